@@ -24,7 +24,7 @@ from raftkv_node.pb import admin_pb2 as pb
 from raftkv_node.pb import admin_pb2_grpc
 from raftkv_operator.api import constants
 from raftkv_playground import client as api
-from raftkv_playground.address_blocks import claim_block
+from raftkv_playground.address_blocks import reserve_block
 from raftkv_playground.client import ApiClient, ApiError, Informer
 from raftkv_playground.kubelet.addresses import AddressPool
 from raftkv_playground.kubelet.node import PODS_PER_NODE, NodeAgent
@@ -156,7 +156,7 @@ class Fleet:
         if not 1 <= nodes <= MAX_NODES:
             raise ValueError(f"1 to {MAX_NODES} nodes")
         self._client = client
-        self._block = claim_block()
+        self._block = reserve_block()
         self._addresses = AddressPool(self._block.pods)
         self._nodes = {f"stand-in-{i}": self._addresses.host(i) for i in range(1, nodes + 1)}
         self._groups: dict[int, Group] = {}

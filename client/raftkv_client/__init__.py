@@ -4,7 +4,7 @@
 wrappers. Each operation is implemented once, as a "flow": a generator that yields I/O steps and does no I/O itself (see
 `steps`).
 
-`members` selects the member for each request and decides on retries. `watching`, `leases` and `locks` implement the
+`members` selects the member for each request and decides on retries. `resumable`, `leases` and `locks` implement the
 features that outlive a single request. `threads` and `tasks` execute the steps.
 """
 

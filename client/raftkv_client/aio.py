@@ -9,8 +9,8 @@ from typing import Self
 
 from raftkv_client import keys, requests
 from raftkv_client.connections import Tls, targets
-from raftkv_client.leases import Keeping
-from raftkv_client.locks import Claim, Observing, holder
+from raftkv_client.leases import LeaseKeeper
+from raftkv_client.locks import Claim, LeaderObserver, holder
 from raftkv_client.members import Members, Observer
 from raftkv_client.tasks import Tasks
 from raftkv_client.transactions import Compare, Key, Operation, Txn, TxnResult
@@ -25,7 +25,7 @@ from raftkv_client.values import (
     as_bytes,
     prefix_end,
 )
-from raftkv_client.watching import Watching
+from raftkv_client.watching import ResumableWatch
 
 TIMEOUT_SECONDS = 10.0
 LEASE_SECONDS = 10
@@ -123,17 +123,17 @@ class Client:
         self, key: Data, value: Data, *, lease: LeaseId = 0, previous: bool = False, timeout: float | None = None
     ) -> Written:
         """Writes a key. With `previous`, the result includes the key's previous state."""
-        return await self._tasks.run(self._members.ask(requests.put(key, value, lease, previous), timeout))
+        return await self._tasks.run(self._members.send(requests.put(key, value, lease, previous), timeout))
 
     async def delete(self, key: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
         """Deletes a key if it exists."""
-        return await self._tasks.run(self._members.ask(requests.delete(as_bytes(key), b"", previous), timeout))
+        return await self._tasks.run(self._members.send(requests.delete(as_bytes(key), b"", previous), timeout))
 
     async def delete_prefix(self, prefix: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
         """Atomically deletes all keys that start with `prefix`."""
         first = as_bytes(prefix)
-        asked = requests.delete(first or b"\0", prefix_end(first), previous)
-        return await self._tasks.run(self._members.ask(asked, timeout))
+        request = requests.delete(first or b"\0", prefix_end(first), previous)
+        return await self._tasks.run(self._members.send(request, timeout))
 
     async def create(self, key: Data, value: Data, *, lease: LeaseId = 0, timeout: float | None = None) -> int | None:
         """Writes a key only if it does not exist. Returns the revision of the write, or None if the key exists."""
@@ -174,7 +174,7 @@ class Client:
         timeout: float | None = None,
     ) -> TxnResult:
         """Runs a transaction: atomically executes `then` if all comparisons in `when` hold, or else `otherwise`."""
-        return await self._tasks.run(self._members.ask(requests.txn(Txn(when, then, otherwise)), timeout))
+        return await self._tasks.run(self._members.send(requests.txn(Txn(when, then, otherwise)), timeout))
 
     def watch(
         self, key: Data, *, start_revision: int = 0, previous: bool = False, timeout: float | None = None
@@ -184,8 +184,8 @@ class Client:
         Without `timeout`, the watch runs indefinitely. With `timeout`, it raises DeadlineExceeded after that many
         seconds.
         """
-        watching = Watching(self._members, as_bytes(key), b"", start_revision, previous, timeout)
-        return Watch(self._tasks, watching)
+        resumable = ResumableWatch(self._members, as_bytes(key), b"", start_revision, previous, timeout)
+        return Watch(self._tasks, resumable)
 
     def watch_prefix(
         self, prefix: Data, *, start_revision: int = 0, previous: bool = False, timeout: float | None = None
@@ -193,19 +193,19 @@ class Client:
         """Returns a watch on all keys that start with `prefix`. The other parameters are those of `watch`."""
         first = as_bytes(prefix)
         span = first or b"\0", prefix_end(first)
-        return Watch(self._tasks, Watching(self._members, *span, start_revision, previous, timeout))
+        return Watch(self._tasks, ResumableWatch(self._members, *span, start_revision, previous, timeout))
 
     async def grant(self, ttl: int, *, timeout: float | None = None) -> int:
         """Grants a lease and returns its ID. The lease is not renewed, so its keys are deleted after `ttl` seconds."""
-        return (await self._tasks.run(self._members.ask(requests.grant(ttl), timeout)))[0]
+        return (await self._tasks.run(self._members.send(requests.grant(ttl), timeout)))[0]
 
     async def revoke(self, lease: LeaseId, *, timeout: float | None = None) -> None:
         """Revokes a lease, which deletes its keys."""
-        await self._tasks.run(self._members.ask(requests.revoke(lease), timeout))
+        await self._tasks.run(self._members.send(requests.revoke(lease), timeout))
 
     def lease(self, ttl: int = LEASE_SECONDS, *, on_lost: Callable[[], object] | None = None) -> Lease:
         """Returns a lease that is granted when it is opened and is renewed until it is closed."""
-        return Lease(self._tasks, Keeping(self._members, ttl), on_lost)
+        return Lease(self._tasks, LeaseKeeper(self._members, ttl), on_lost)
 
     def lock(self, name: Data, *, ttl: int = LEASE_SECONDS, timeout: float | None = None) -> Lock:
         """Returns a distributed lock that is not yet acquired.
@@ -224,7 +224,7 @@ class Client:
 
     def leaders(self, name: Data) -> Leaders:
         """Returns an iterator over the current leader of the election `name` and each later leader."""
-        return Leaders(self._tasks, Observing(self._members, name))
+        return Leaders(self._tasks, LeaderObserver(self._members, name))
 
 
 class Watch:
@@ -235,12 +235,12 @@ class Watch:
     the watch has to resume from a revision that has been compacted.
     """
 
-    def __init__(self, tasks: Tasks, watching: Watching) -> None:
+    def __init__(self, tasks: Tasks, resumable: ResumableWatch) -> None:
         self._tasks = tasks
-        self._watching = watching
+        self._resumable = resumable
 
     async def __aenter__(self) -> Self:
-        await self._tasks.run(self._watching.open())
+        await self._tasks.run(self._resumable.open())
         return self
 
     async def __aexit__(
@@ -252,7 +252,7 @@ class Watch:
         return self
 
     async def __anext__(self) -> Event:
-        event = await self._tasks.run(self._watching.next())
+        event = await self._tasks.run(self._resumable.next())
         if event is None:
             raise StopAsyncIteration
         return event
@@ -260,11 +260,11 @@ class Watch:
     @property
     def revision(self) -> int:
         """The revision up to which all events have been delivered. A later watch can start at the next revision."""
-        return self._watching.revision
+        return self._resumable.revision
 
     def close(self) -> None:
         """Cancels the watch and stops any iteration that is waiting for an event."""
-        self._watching.close()
+        self._resumable.close()
 
 
 class Lease:
@@ -276,21 +276,21 @@ class Lease:
         lost: an event that is set if the lease is lost before it is closed. Its keys are then deleted, or soon will be.
     """
 
-    def __init__(self, tasks: Tasks, keeping: Keeping, on_lost: Callable[[], object] | None) -> None:
+    def __init__(self, tasks: Tasks, keeper: LeaseKeeper, on_lost: Callable[[], object] | None) -> None:
         self._tasks = tasks
-        self._keeping = keeping
+        self._keeper = keeper
         self._on_lost = on_lost
         self._task: asyncio.Task[None] | None = None
         self.lost = asyncio.Event()
 
     @property
     def id(self) -> int:
-        return self._keeping.id
+        return self._keeper.id
 
     @property
     def ttl(self) -> int:
         """The TTL in seconds. The cluster may grant a longer TTL than was requested."""
-        return self._keeping.ttl
+        return self._keeper.ttl
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -303,21 +303,21 @@ class Lease:
 
     async def open(self) -> None:
         """Grants the lease and starts renewing it. Call this method only once."""
-        await self._tasks.run(self._keeping.grant())
+        await self._tasks.run(self._keeper.grant())
         self._task = asyncio.create_task(self._keep(), name=f"raftkv-lease-{self.id:x}")
 
     async def _keep(self) -> None:
-        if await self._tasks.run(self._keeping.keep()):
+        if await self._tasks.run(self._keeper.keep()):
             self.lost.set()
             if self._on_lost is not None:
                 self._on_lost()
 
     async def close(self) -> None:
         """Stops renewing the lease and revokes it, which deletes its keys."""
-        self._keeping.closed = True
+        self._keeper.closed = True
         if self._task is not None:
             self._task.cancel()
-        await self._tasks.run(self._keeping.revoke())
+        await self._tasks.run(self._keeper.revoke())
 
 
 class Lock:
@@ -394,9 +394,9 @@ class Leaders:
     quick succession, only the last may be reported.
     """
 
-    def __init__(self, tasks: Tasks, observing: Observing) -> None:
+    def __init__(self, tasks: Tasks, leader_observer: LeaderObserver) -> None:
         self._tasks = tasks
-        self._observing = observing
+        self._leader_observer = leader_observer
 
     async def __aenter__(self) -> Self:
         return self
@@ -410,10 +410,10 @@ class Leaders:
         return self
 
     async def __anext__(self) -> KeyValue:
-        leader = await self._tasks.run(self._observing.next())
+        leader = await self._tasks.run(self._leader_observer.next())
         if leader is None:
             raise StopAsyncIteration
         return leader
 
     def close(self) -> None:
-        self._observing.close()
+        self._leader_observer.close()

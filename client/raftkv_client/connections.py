@@ -50,10 +50,10 @@ def targets(endpoints: str | Sequence[str], tls: Tls | None) -> tuple[list[str],
     """
     named = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
     found, schemes = [], set()
-    for one in named:
-        scheme, separator, address = one.strip().rpartition("://")
+    for item in named:
+        scheme, separator, address = item.strip().rpartition("://")
         if separator and scheme not in ("http", "https"):
-            raise ValueError(f"an endpoint is HOST:PORT, http://HOST:PORT or https://HOST:PORT, not {one!r}")
+            raise ValueError(f"an endpoint is HOST:PORT, http://HOST:PORT or https://HOST:PORT, not {item!r}")
         address = address.rstrip("/")
         if not address:
             raise ValueError("an endpoint is empty")
@@ -70,7 +70,7 @@ def credentials(tls: Tls) -> Any:
     """Reads the current contents of the PEM files and returns gRPC channel credentials."""
     if (tls.cert_file is None) != (tls.key_file is None):
         raise ValueError("cert_file and key_file go together")
-    ca, key, cert = (Path(one).read_bytes() if one else None for one in (tls.ca_file, tls.key_file, tls.cert_file))
+    ca, key, cert = (Path(item).read_bytes() if item else None for item in (tls.ca_file, tls.key_file, tls.cert_file))
     return grpc.ssl_channel_credentials(ca, key, cert)
 
 

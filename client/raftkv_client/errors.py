@@ -64,6 +64,6 @@ def error_of(failure: Failure, may_have_happened: bool = False) -> Error:
         kind = DeadlineExceeded
     elif "requested lease not found" in text:
         kind = LeaseLost
-    elif code in ("PERMISSION_DENIED", "UNAUTHENTICATED") or any(one in text for one in _DENIED):
+    elif code in ("PERMISSION_DENIED", "UNAUTHENTICATED") or any(item in text for item in _DENIED):
         kind = PermissionDenied
     return kind(text, code, may_have_happened)

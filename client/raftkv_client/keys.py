@@ -18,8 +18,8 @@ COMPACTED_READS = 3
 
 
 def get(members: Members, key: Data, revision: int, serializable: bool, timeout: float | None) -> Flow[KeyValue | None]:
-    asked = requests.read(as_bytes(key), serializable=serializable, revision=revision)
-    found = yield from members.ask(asked, timeout)
+    request = requests.read(as_bytes(key), serializable=serializable, revision=revision)
+    found = yield from members.send(request, timeout)
     return found.kvs[0] if found.kvs else None
 
 
@@ -49,11 +49,11 @@ def get_range(members: Members, span: Span, timeout: float | None) -> Flow[Range
 def _pages(members: Members, span: Span, timeout: float | None) -> Flow[Range]:
     kvs: list[KeyValue] = []
     key, revision, count = span.first, span.revision, None
-    how = {"serializable": span.serializable, "keys_only": span.keys_only}
+    settings = {"serializable": span.serializable, "keys_only": span.keys_only}
     while True:
         size = min(PAGE_KEYS, span.limit - len(kvs)) if span.limit else PAGE_KEYS
-        asked = requests.read(key, span.end, limit=size, revision=revision, **how)
-        page = yield from members.ask(asked, timeout)
+        request = requests.read(key, span.end, limit=size, revision=revision, **settings)
+        page = yield from members.send(request, timeout)
         kvs += page.kvs
         count = page.count if count is None else count
         revision = revision or page.revision
@@ -80,7 +80,7 @@ def remove(members: Members, key: Data, revision: int, timeout: float | None) ->
 
 
 def _if(members: Members, txn: Txn, timeout: float | None) -> Flow[int | None]:
-    done = yield from members.ask(requests.txn(txn), timeout)
+    done = yield from members.send(requests.txn(txn), timeout)
     return done.revision if done.succeeded else None
 
 
@@ -93,7 +93,7 @@ def modify(
         value = as_bytes(change(old.value if old else None))
         unchanged = Key(key).mod_revision == (old.mod_revision if old else 0)
         put = Put(key, value, old.lease if old else 0)
-        done = yield from members.ask(requests.txn(Txn([unchanged], [put])), timeout)
+        done = yield from members.send(requests.txn(Txn([unchanged], [put])), timeout)
         if done.succeeded:
             created, version = (old.create_revision, old.version + 1) if old else (done.revision, 1)
             return KeyValue(as_bytes(key), value, created, done.revision, version, old.lease if old else 0)

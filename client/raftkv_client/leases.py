@@ -10,11 +10,11 @@ from raftkv_client.members import Members
 from raftkv_client.steps import Flow, Pause
 
 RENEWALS_PER_TTL = 3
-TRUSTED_PART = 0.9
+TRUSTED_TTL_FRACTION = 0.9
 """Fraction of the TTL for which a lease is considered valid. The margin warns the owner before the lease expires."""
 
 
-class Keeping:
+class LeaseKeeper:
     """Renews a lease until it is closed or lost.
 
     The local expiry time is measured from when the last acknowledged renewal was *sent*. The client therefore never
@@ -32,8 +32,8 @@ class Keeping:
 
     def grant(self) -> Flow[None]:
         begin = time.monotonic()
-        self.id, self.ttl = yield from self._members.ask(requests.grant(self.ttl))
-        self._until = begin + self.ttl * TRUSTED_PART
+        self.id, self.ttl = yield from self._members.send(requests.grant(self.ttl))
+        self._until = begin + self.ttl * TRUSTED_TTL_FRACTION
 
     def keep(self) -> Flow[bool]:
         """Renews the lease periodically. Returns True when the lease is lost, or False when it is closed."""
@@ -46,20 +46,20 @@ class Keeping:
             if self.closed or begin >= self._until:
                 continue
             try:
-                ttl = yield from self._members.ask(requests.keep_alive(self.id), self._until - begin)
+                ttl = yield from self._members.send(requests.keep_alive(self.id), self._until - begin)
             except Error:
                 if self._members.closed:
                     return not self.closed
                 continue
             if ttl <= 0:
                 return not self.closed
-            self._until = begin + ttl * TRUSTED_PART
+            self._until = begin + ttl * TRUSTED_TTL_FRACTION
         return False
 
     def revoke(self) -> Flow[None]:
         """Revokes the lease, which deletes its keys. Errors are ignored, because the lease then expires anyway."""
         self.closed = True
         try:
-            yield from self._members.ask(requests.revoke(self.id), min(self.ttl, self._members.timeout))
+            yield from self._members.send(requests.revoke(self.id), min(self.ttl, self._members.timeout))
         except Error:
             return

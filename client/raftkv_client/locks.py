@@ -14,7 +14,7 @@ from raftkv_client.members import Members
 from raftkv_client.steps import Flow
 from raftkv_client.transactions import Get, Key, Put, Txn
 from raftkv_client.values import Data, KeyValue, Range, as_bytes, prefix_end
-from raftkv_client.watching import Watching
+from raftkv_client.watching import ResumableWatch
 
 
 class Claim:
@@ -31,7 +31,7 @@ class Claim:
         self._value = as_bytes(value)
         self._timeout = timeout
         self._deadline: float | None = None
-        self._watching: Watching | None = None
+        self._resumable: ResumableWatch | None = None
         self._lost = False
         self.key = b""
         self.fence = 0
@@ -39,8 +39,8 @@ class Claim:
     def lost(self) -> None:
         """Records that the lease is lost and interrupts any wait in `acquire`."""
         self._lost = True
-        if self._watching is not None:
-            self._watching.close()
+        if self._resumable is not None:
+            self._resumable.close()
 
     def acquire(self, lease: int) -> Flow[None]:
         """Joins the queue and waits until this claim is the oldest.
@@ -54,33 +54,33 @@ class Claim:
         self.key = self._prefix + b"%x" % lease
         put, missing = Put(self.key, self._value, lease), Key(self.key).missing
         # Safe to retry: no other client writes this key, and a retry reads the key that the first attempt wrote.
-        enrolled = yield from self._members.ask(requests.txn(Txn([missing], [put], [Get(self.key)]), repeatable=True))
-        self.fence = enrolled.revision if enrolled.succeeded else enrolled.found[0].create_revision
+        queued = yield from self._members.send(requests.txn(Txn([missing], [put], [Get(self.key)]), repeatable=True))
+        self.fence = queued.revision if queued.succeeded else queued.found[0].create_revision
         while True:
-            ahead = yield from self._ahead()
-            if not ahead.kvs:
+            predecessor = yield from self._predecessor()
+            if not predecessor.kvs:
                 break
-            yield from self._wait(ahead.kvs[0].key, ahead.revision)
-        mine = yield from self._members.ask(requests.read(self.key))
-        if not mine.kvs or mine.kvs[0].create_revision != self.fence:
+            yield from self._wait(predecessor.kvs[0].key, predecessor.revision)
+        own_key = yield from self._members.send(requests.read(self.key))
+        if not own_key.kvs or own_key.kvs[0].create_revision != self.fence:
             raise LeaseLost("the lease ended before it was this claim's turn")
 
-    def _ahead(self) -> Flow[Range]:
+    def _predecessor(self) -> Flow[Range]:
         """Reads the claim immediately before this one in the queue. The result is empty if there is none."""
         newest = {"sort_target": "CREATE", "sort_order": "DESCEND", "limit": 1}
-        asked = requests.read(self._prefix, prefix_end(self._prefix), max_create_revision=self.fence - 1, **newest)
-        return (yield from self._members.ask(asked))
+        request = requests.read(self._prefix, prefix_end(self._prefix), max_create_revision=self.fence - 1, **newest)
+        return (yield from self._members.send(request))
 
     def _wait(self, key: bytes, revision: int) -> Flow[None]:
         """Waits until `key` is deleted after `revision`. Also returns if that revision has been compacted."""
         left = None if self._deadline is None else self._deadline - time.monotonic()
         if left is not None and left <= 0:
             raise DeadlineExceeded("somebody else has it", "DEADLINE_EXCEEDED")
-        watching = self._watching = Watching(self._members, key, start_revision=revision + 1, timeout=left)
+        resumable = self._resumable = ResumableWatch(self._members, key, start_revision=revision + 1, timeout=left)
         if self._lost:
-            watching.close()
+            resumable.close()
         try:
-            while (event := (yield from watching.next())) is not None:
+            while (event := (yield from resumable.next())) is not None:
                 if event.type == "DELETE":
                     return
         except Compacted:
@@ -88,7 +88,7 @@ class Claim:
         except DeadlineExceeded:
             raise DeadlineExceeded("somebody else has it", "DEADLINE_EXCEEDED") from None
         finally:
-            watching.close()
+            resumable.close()
         raise LeaseLost("the lease ended before it was this claim's turn")
 
     def proclaim(self, value: Data, lease: int) -> Flow[None]:
@@ -98,7 +98,7 @@ class Claim:
             LeaseLost: if the claim no longer holds the leadership.
         """
         held = Key(self.key).create_revision == self.fence
-        done = yield from self._members.ask(requests.txn(Txn([held], [Put(self.key, value, lease)]), repeatable=True))
+        done = yield from self._members.send(requests.txn(Txn([held], [Put(self.key, value, lease)]), repeatable=True))
         if not done.succeeded:
             raise LeaseLost("somebody else may have been elected")
 
@@ -107,11 +107,11 @@ def holder(members: Members, name: Data, timeout: float | None) -> Flow[tuple[Ke
     """Returns the current holder's key (the oldest claim for `name`, or None) and the revision of the read."""
     prefix = as_bytes(name) + b"/"
     oldest = {"sort_target": "CREATE", "sort_order": "ASCEND", "limit": 1}
-    found = yield from members.ask(requests.read(prefix, prefix_end(prefix), **oldest), timeout)
+    found = yield from members.send(requests.read(prefix, prefix_end(prefix), **oldest), timeout)
     return (found.kvs[0] if found.kvs else None), found.revision
 
 
-class Observing:
+class LeaderObserver:
     """Follows the leader of an election and the value that the leader proclaims."""
 
     def __init__(self, members: Members, name: Data) -> None:
@@ -119,14 +119,14 @@ class Observing:
         self._name = name
         self._prefix = as_bytes(name) + b"/"
         self._last: KeyValue | None = None
-        self._watching: Watching | None = None
+        self._resumable: ResumableWatch | None = None
         self._seen = 0
         self.closed = False
 
     def close(self) -> None:
         self.closed = True
-        if self._watching is not None:
-            self._watching.close()
+        if self._resumable is not None:
+            self._resumable.close()
 
     def next(self) -> Flow[KeyValue | None]:
         """Waits until the leader or its value changes and returns the leader's key. Returns None after `close`."""
@@ -147,12 +147,12 @@ class Observing:
         """
         if not self._seen:
             return True
-        if self._watching is None:
+        if self._resumable is None:
             end = prefix_end(self._prefix)
-            self._watching = Watching(self._members, self._prefix, end, start_revision=self._seen + 1)
+            self._resumable = ResumableWatch(self._members, self._prefix, end, start_revision=self._seen + 1)
         try:
-            event = yield from self._watching.next()
+            event = yield from self._resumable.next()
         except Compacted:
-            self._watching = None
+            self._resumable = None
             return True
         return event is not None and event.kv.mod_revision > self._seen

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TypeAlias, TypeVar
 
 from raftkv_client.errors import Error, error_of
-from raftkv_client.protocol import answer_to
+from raftkv_client.protocol import response_type
 from raftkv_client.requests import Request, authenticate
 from raftkv_client.steps import Failure, Flow, Metadata, Pause, Send
 
@@ -17,31 +17,31 @@ Observer: TypeAlias = Callable[[str, float, str], object]
 """Callback for each request to a member. It receives the method (such as KV/Put), the duration in seconds, and the gRPC
 status name (OK on success)."""
 
-FIRST_PAUSE_SECONDS = 0.05
-LONGEST_PAUSE_SECONDS = 1.0
-SHORTEST_TRY_SECONDS = 1.0
+INITIAL_BACKOFF_SECONDS = 0.05
+MAX_BACKOFF_SECONDS = 1.0
+MIN_ATTEMPT_SECONDS = 1.0
 LOGINS_PER_CALL = 3
 
 _NOT_SENT = ("failed to connect to all addresses", "DNS resolution failed")
 """Prefixes of the gRPC error messages which mean that no connection was available, so the request was not sent."""
-_REFUSED_BEFORE = (
+_REJECTED_BEFORE_PROPOSAL = (
     "etcdserver: no leader",
     "etcdserver: too many requests",
     "etcdserver: rpc not supported for learner",
 )
 """Errors that a member returns before it proposes the write."""
-_LOG_IN = ("invalid auth token", "revision of auth store is old", "user name is empty")
+_AUTH_ERRORS = ("invalid auth token", "revision of auth store is old", "user name is empty")
 """Errors for a missing or outdated auth token. The request had no effect."""
-_NO_LOGIN_NEEDED = "authentication is not enabled"
+_AUTH_DISABLED = "authentication is not enabled"
 
 
-def certainly_not_done(failure: Failure) -> bool:
+def had_no_effect(failure: Failure) -> bool:
     """Returns True if the failed request cannot have had any effect."""
     not_sent = failure.code == "UNAVAILABLE" and failure.text.startswith(_NOT_SENT)
-    return not_sent or failure.text in _REFUSED_BEFORE
+    return not_sent or failure.text in _REJECTED_BEFORE_PROPOSAL
 
 
-def pause_after(failures: int, members: int) -> float:
+def backoff_seconds(failures: int, members: int) -> float:
     """Returns the seconds to wait before the next attempt.
 
     The delay is zero until every member has been tried. After each full round it grows exponentially, with jitter.
@@ -49,8 +49,8 @@ def pause_after(failures: int, members: int) -> float:
     rounds, rest = divmod(failures, members)
     if rest:
         return 0.0
-    longest: float = FIRST_PAUSE_SECONDS * 2 ** min(rounds - 1, 10)
-    return min(longest, LONGEST_PAUSE_SECONDS) * random.uniform(0.5, 1)
+    backoff: float = INITIAL_BACKOFF_SECONDS * 2 ** min(rounds - 1, 10)
+    return min(backoff, MAX_BACKOFF_SECONDS) * random.uniform(0.5, 1)
 
 
 class Members:
@@ -76,7 +76,7 @@ class Members:
         self._token: str | None = None
         self._observer = observer
 
-    def leave(self, member: int) -> None:
+    def fail_over_from(self, member: int) -> None:
         """Switches from `member` to the next member, unless another call has already switched."""
         if self.current == member:
             self.current = (member + 1) % self.count
@@ -96,23 +96,23 @@ class Members:
         token = self._token
         if token is None:
             try:
-                token = yield from self._ask(authenticate(*self._user), deadline, leader)
+                token = yield from self._send_with_retries(authenticate(*self._user), deadline, leader)
             except Failure as failure:
-                if _NO_LOGIN_NEEDED not in failure.text:
+                if _AUTH_DISABLED not in failure.text:
                     raise error_of(failure) from None
                 token = ""
             self._token = token
         return (*leader, ("token", token)) if token else leader
 
-    def log_in_again(self, text: str, metadata: Metadata) -> bool:
+    def should_reauthenticate(self, text: str, metadata: Metadata) -> bool:
         """Returns True if the error `text` calls for authenticating again, and discards the rejected token if so."""
-        if self._user is None or not any(one in text for one in _LOG_IN):
+        if self._user is None or not any(fragment in text for fragment in _AUTH_ERRORS):
             return False
         if self._token == dict(metadata).get("token", ""):
             self._token = None
         return True
 
-    def ask(self, request: Request[T], timeout: float | None = None) -> Flow[T]:
+    def send(self, request: Request[T], timeout: float | None = None) -> Flow[T]:
         """Sends the request to an available member and returns the parsed response.
 
         A request that is not `repeatable` is retried only if it certainly had no effect.
@@ -125,14 +125,16 @@ class Members:
         while True:
             metadata = yield from self.metadata(request.local, deadline)
             try:
-                return (yield from self._ask(request, deadline, metadata))
+                return (yield from self._send_with_retries(request, deadline, metadata))
             except Failure as failure:
                 logins += 1
-                if logins > LOGINS_PER_CALL or not self.log_in_again(failure.text, metadata):
-                    unsure = not request.repeatable and failure.code in _UNSURE and not certainly_not_done(failure)
-                    raise error_of(failure, unsure) from None
+                if logins > LOGINS_PER_CALL or not self.should_reauthenticate(failure.text, metadata):
+                    outcome_unknown = (
+                        not request.repeatable and failure.code in _UNKNOWN_OUTCOME_CODES and not had_no_effect(failure)
+                    )
+                    raise error_of(failure, outcome_unknown) from None
 
-    def _ask(self, request: Request[T], deadline: float, metadata: Metadata) -> Flow[T]:
+    def _send_with_retries(self, request: Request[T], deadline: float, metadata: Metadata) -> Flow[T]:
         """Tries the members in turn until one responds, the failure cannot be retried, or the deadline passes."""
         failures = 0
         message = request.message.SerializeToString()
@@ -141,31 +143,31 @@ class Members:
                 raise Error("the client is closed", "CANCELLED")
             member, begin = self.current, time.monotonic()
             try:
-                seconds = self._seconds(request, deadline - begin)
-                answer = yield Send(member, request.method, message, metadata, seconds)
+                seconds = self._attempt_timeout(request, deadline - begin)
+                response = yield Send(member, request.method, message, metadata, seconds)
             except Failure as failure:
                 self.observe(request.method, begin, failure.code)
-                again = certainly_not_done(failure) or (request.repeatable and failure.code in _ELSEWHERE)
-                if again or failure.code in _ELSEWHERE:
-                    self.leave(member)
+                retry = had_no_effect(failure) or (request.repeatable and failure.code in _FAILOVER_CODES)
+                if retry or failure.code in _FAILOVER_CODES:
+                    self.fail_over_from(member)
                 failures += 1
-                pause = pause_after(failures, self.count)
-                if not again or time.monotonic() + pause >= deadline:
+                pause = backoff_seconds(failures, self.count)
+                if not retry or time.monotonic() + pause >= deadline:
                     raise
                 if pause:
                     yield Pause(pause)
             else:
                 self.observe(request.method, begin, "OK")
-                return request.parse(answer_to(request.method).FromString(answer))
+                return request.parse(response_type(request.method).FromString(response))
 
-    def _seconds(self, request: Request[T], left: float) -> float:
+    def _attempt_timeout(self, request: Request[T], left: float) -> float:
         """Returns the timeout of one attempt. A repeatable request keeps half the remaining time for other members."""
         if request.repeatable and self.count > 1:
-            return max(left / 2, min(left, SHORTEST_TRY_SECONDS))
+            return max(left / 2, min(left, MIN_ATTEMPT_SECONDS))
         return max(left, 0.0)
 
 
-_ELSEWHERE = ("UNAVAILABLE", "DEADLINE_EXCEEDED")
+_FAILOVER_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED")
 """Status codes after which another member may be able to serve the request."""
-_UNSURE = (*_ELSEWHERE, "CANCELLED", "UNKNOWN", "INTERNAL")
+_UNKNOWN_OUTCOME_CODES = (*_FAILOVER_CODES, "CANCELLED", "UNKNOWN", "INTERNAL")
 """Status codes after which a write may have been applied."""

@@ -31,7 +31,7 @@ def message(name: str) -> Any:
 
 
 @cache
-def answer_to(method: str) -> Any:
+def response_type(method: str) -> Any:
     """Returns the response class of a method such as KV/Range."""
     service, _, name = method.partition("/")
     found = _POOL.FindServiceByName(f"etcdserverpb.{service}").methods_by_name[name]

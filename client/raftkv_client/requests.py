@@ -38,48 +38,48 @@ def event(found: Any) -> Event:
     return Event("DELETE" if found.type else "PUT", key_value(found.kv), previous)
 
 
-def _range(answer: Any) -> Range:
-    return Range(tuple(map(key_value, answer.kvs)), answer.header.revision, answer.more, answer.count)
+def _range(response: Any) -> Range:
+    return Range(tuple(map(key_value, response.kvs)), response.header.revision, response.more, response.count)
 
 
-def _written(answer: Any) -> Written:
-    return Written(answer.header.revision, key_value(answer.prev_kv) if answer.HasField("prev_kv") else None)
+def _written(response: Any) -> Written:
+    return Written(response.header.revision, key_value(response.prev_kv) if response.HasField("prev_kv") else None)
 
 
-def _deleted(answer: Any) -> Deleted:
-    return Deleted(answer.header.revision, answer.deleted, tuple(map(key_value, answer.prev_kvs)))
+def _deleted(response: Any) -> Deleted:
+    return Deleted(response.header.revision, response.deleted, tuple(map(key_value, response.prev_kvs)))
 
 
-def _txn_result(answer: Any) -> TxnResult:
+def _txn_result(response: Any) -> TxnResult:
     parse: dict[str, Callable[[Any], Range | Written | Deleted | TxnResult]] = {
         "response_range": _range,
         "response_put": _written,
         "response_delete_range": _deleted,
         "response_txn": _txn_result,
     }
-    kinds = ((one.WhichOneof("response"), one) for one in answer.responses)
-    results = tuple(parse[kind](getattr(one, kind)) for kind, one in kinds)
-    return TxnResult(answer.succeeded, answer.header.revision, results)
+    kinds = ((item.WhichOneof("response"), item) for item in response.responses)
+    results = tuple(parse[kind](getattr(item, kind)) for kind, item in kinds)
+    return TxnResult(response.succeeded, response.header.revision, results)
 
 
 def read(key: bytes, end: bytes = b"", **fields: Any) -> Request[Range]:
     """Builds a Range request. `fields` are additional fields of etcd's RangeRequest."""
-    asked = message("RangeRequest")(key=key, range_end=end, **fields)
-    return Request("KV/Range", asked, _range, repeatable=True, local=asked.serializable)
+    body = message("RangeRequest")(key=key, range_end=end, **fields)
+    return Request("KV/Range", body, _range, repeatable=True, local=body.serializable)
 
 
 def put(key: Data, value: Data, lease: LeaseId, previous: bool) -> Request[Written]:
-    asked = message("PutRequest")(key=as_bytes(key), value=as_bytes(value), lease=lease_id(lease), prev_kv=previous)
-    return Request("KV/Put", asked, _written)
+    body = message("PutRequest")(key=as_bytes(key), value=as_bytes(value), lease=lease_id(lease), prev_kv=previous)
+    return Request("KV/Put", body, _written)
 
 
 def delete(key: bytes, end: bytes, previous: bool) -> Request[Deleted]:
-    asked = message("DeleteRangeRequest")(key=key, range_end=end, prev_kv=previous)
-    return Request("KV/DeleteRange", asked, _deleted)
+    body = message("DeleteRangeRequest")(key=key, range_end=end, prev_kv=previous)
+    return Request("KV/DeleteRange", body, _deleted)
 
 
-def txn(what: Txn, *, repeatable: bool = False) -> Request[TxnResult]:
-    return Request("KV/Txn", txn_message(what), _txn_result, repeatable or only_reads(what))
+def txn(transaction: Txn, *, repeatable: bool = False) -> Request[TxnResult]:
+    return Request("KV/Txn", txn_message(transaction), _txn_result, repeatable or only_reads(transaction))
 
 
 def grant(ttl: int) -> Request[tuple[int, int]]:
@@ -87,13 +87,13 @@ def grant(ttl: int) -> Request[tuple[int, int]]:
 
     The request is safe to retry. If a response is lost, the unused lease has no keys and expires.
     """
-    asked = message("LeaseGrantRequest")(TTL=ttl)
-    return Request("Lease/LeaseGrant", asked, lambda answer: (answer.ID, answer.TTL), repeatable=True)
+    body = message("LeaseGrantRequest")(TTL=ttl)
+    return Request("Lease/LeaseGrant", body, lambda response: (response.ID, response.TTL), repeatable=True)
 
 
 def revoke(lease: LeaseId) -> Request[None]:
-    asked = message("LeaseRevokeRequest")(ID=lease_id(lease))
-    return Request("Lease/LeaseRevoke", asked, lambda answer: None, repeatable=True)
+    body = message("LeaseRevokeRequest")(ID=lease_id(lease))
+    return Request("Lease/LeaseRevoke", body, lambda response: None, repeatable=True)
 
 
 def keep_alive(lease: int) -> Request[int]:
@@ -101,10 +101,10 @@ def keep_alive(lease: int) -> Request[int]:
 
     LeaseKeepAlive is a streaming RPC, but it also works as a unary call.
     """
-    asked = message("LeaseKeepAliveRequest")(ID=lease)
-    return Request("Lease/LeaseKeepAlive", asked, lambda answer: int(answer.TTL), repeatable=True)
+    body = message("LeaseKeepAliveRequest")(ID=lease)
+    return Request("Lease/LeaseKeepAlive", body, lambda response: int(response.TTL), repeatable=True)
 
 
 def authenticate(name: str, password: str) -> Request[str]:
-    asked = message("AuthenticateRequest")(name=name, password=password)
-    return Request("Auth/Authenticate", asked, lambda answer: str(answer.token), repeatable=True)
+    body = message("AuthenticateRequest")(name=name, password=password)
+    return Request("Auth/Authenticate", body, lambda response: str(response.token), repeatable=True)

@@ -26,8 +26,8 @@ class Tasks:
         self._methods: dict[tuple[int, str, bool], Any] = {}
 
     async def close(self) -> None:
-        for one in self._channels.values():
-            await one.close()
+        for item in self._channels.values():
+            await item.close()
 
     async def run(self, flow: Flow[T]) -> T:
         """Runs the flow to completion and returns its result."""
@@ -50,10 +50,10 @@ class Tasks:
             return await asyncio.sleep(step.seconds)
         try:
             if isinstance(step, Receive):
-                answer = await step.stream.read()  # type: ignore[attr-defined]
-                if answer is grpc.aio.EOF:
+                response = await step.stream.read()  # type: ignore[attr-defined]
+                if response is grpc.aio.EOF:
                     raise Failure("UNAVAILABLE", "the member has ended the stream")
-                return answer
+                return response
             call = self._method(step)(step.message, timeout=step.timeout, metadata=step.metadata)
             return call if isinstance(step, Open) else await call
         except grpc.aio.AioRpcError as error:
@@ -68,12 +68,12 @@ class Tasks:
             raise Failure("CANCELLED", "the call was cancelled") from None
 
     def _method(self, step: Send | Open) -> Any:
-        many = isinstance(step, Open)
-        known = self._methods.get((step.member, step.method, many))
+        streaming = isinstance(step, Open)
+        known = self._methods.get((step.member, step.method, streaming))
         if known is None:
             channel = self._channel(step.member)
-            kind = channel.unary_stream if many else channel.unary_unary
-            known = self._methods[step.member, step.method, many] = kind(f"/etcdserverpb.{step.method}")
+            kind = channel.unary_stream if streaming else channel.unary_unary
+            known = self._methods[step.member, step.method, streaming] = kind(f"/etcdserverpb.{step.method}")
         return known
 
     def _channel(self, member: int) -> Any:

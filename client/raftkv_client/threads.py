@@ -18,16 +18,16 @@ class Threads:
     """Holds the gRPC channels to all members and runs flows. It is usable from any thread."""
 
     def __init__(self, targets: Sequence[str], tls: Tls | None) -> None:
-        how = options(tls)
+        settings = options(tls)
         if tls is None:
-            self._channels = [grpc.insecure_channel(one, how) for one in targets]
+            self._channels = [grpc.insecure_channel(item, settings) for item in targets]
         else:
-            self._channels = [grpc.secure_channel(one, credentials(tls), how) for one in targets]
+            self._channels = [grpc.secure_channel(item, credentials(tls), settings) for item in targets]
         self._methods: dict[tuple[int, str, bool], Any] = {}
 
     def close(self) -> None:
-        for one in self._channels:
-            one.close()
+        for item in self._channels:
+            item.close()
 
     def run(self, flow: Flow[T], pause: Callable[[float], object] = time.sleep) -> T:
         """Runs the flow to completion and returns its result. `pause` sleeps for at most the given seconds."""
@@ -61,10 +61,10 @@ class Threads:
             raise Failure("CANCELLED", str(error)) from None
 
     def _method(self, step: Send | Open) -> Any:
-        many = isinstance(step, Open)
-        known = self._methods.get((step.member, step.method, many))
+        streaming = isinstance(step, Open)
+        known = self._methods.get((step.member, step.method, streaming))
         if known is None:
             channel = self._channels[step.member]
-            kind = channel.unary_stream if many else channel.unary_unary
-            known = self._methods[step.member, step.method, many] = kind(f"/etcdserverpb.{step.method}")
+            kind = channel.unary_stream if streaming else channel.unary_unary
+            known = self._methods[step.member, step.method, streaming] = kind(f"/etcdserverpb.{step.method}")
         return known

@@ -146,7 +146,7 @@ class TxnResult:
     @property
     def found(self) -> tuple[KeyValue, ...]:
         """The keys returned by the transaction's `Get` operations, in order. Nested transactions are not included."""
-        return tuple(kv for one in self.results if isinstance(one, Range) for kv in one)
+        return tuple(kv for item in self.results if isinstance(item, Range) for kv in item)
 
 
 _VALUE_FIELDS = {
@@ -158,37 +158,37 @@ _VALUE_FIELDS = {
 }
 
 
-def _compare(one: Compare) -> Any:
+def _compare(item: Compare) -> Any:
     return message("Compare")(
-        key=one.key, target=one.target, result=one.result, **{_VALUE_FIELDS[one.target]: one.value}
+        key=item.key, target=item.target, result=item.result, **{_VALUE_FIELDS[item.target]: item.value}
     )
 
 
-def _operation(one: Operation) -> Any:
-    made = message("RequestOp")
-    if isinstance(one, Txn):
-        return made(request_txn=txn_message(one))
-    name = as_bytes(one.key)
-    if isinstance(one, Put):
-        put = message("PutRequest")(key=name, value=as_bytes(one.value), lease=lease_id(one.lease))
-        return made(request_put=put)
-    span = {"key": name or b"\0", "range_end": prefix_end(name)} if one.prefix else {"key": name}
-    if isinstance(one, Get):
-        return made(request_range=message("RangeRequest")(**span))
-    return made(request_delete_range=message("DeleteRangeRequest")(**span))
+def _operation(item: Operation) -> Any:
+    request_op = message("RequestOp")
+    if isinstance(item, Txn):
+        return request_op(request_txn=txn_message(item))
+    name = as_bytes(item.key)
+    if isinstance(item, Put):
+        put = message("PutRequest")(key=name, value=as_bytes(item.value), lease=lease_id(item.lease))
+        return request_op(request_put=put)
+    span = {"key": name or b"\0", "range_end": prefix_end(name)} if item.prefix else {"key": name}
+    if isinstance(item, Get):
+        return request_op(request_range=message("RangeRequest")(**span))
+    return request_op(request_delete_range=message("DeleteRangeRequest")(**span))
 
 
 def txn_message(txn: Txn) -> Any:
     """Converts a transaction to etcd's TxnRequest message."""
     return message("TxnRequest")(
-        compare=[_compare(one) for one in txn.when],
-        success=[_operation(one) for one in txn.then],
-        failure=[_operation(one) for one in txn.otherwise],
+        compare=[_compare(item) for item in txn.when],
+        success=[_operation(item) for item in txn.then],
+        failure=[_operation(item) for item in txn.otherwise],
     )
 
 
 def only_reads(txn: Txn) -> bool:
     """Returns True if neither branch of the transaction contains a write."""
     return all(
-        isinstance(one, Get) or (isinstance(one, Txn) and only_reads(one)) for one in (*txn.then, *txn.otherwise)
+        isinstance(item, Get) or (isinstance(item, Txn) and only_reads(item)) for item in (*txn.then, *txn.otherwise)
     )

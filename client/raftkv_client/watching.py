@@ -7,19 +7,19 @@ from collections import deque
 from typing import Any
 
 from raftkv_client.errors import COMPACTED, Compacted, DeadlineExceeded, Error, Unavailable, error_of
-from raftkv_client.members import Members, pause_after
-from raftkv_client.protocol import answer_to, message
+from raftkv_client.members import Members, backoff_seconds
+from raftkv_client.protocol import message, response_type
 from raftkv_client.requests import event
 from raftkv_client.steps import Failure, Flow, Metadata, Open, Pause, Receive, Stream
 from raftkv_client.values import Event
 
 _METHOD = "Watch/Watch"
-_CONNECTS_AGAIN = ("UNAVAILABLE", "INTERNAL", "CANCELLED")
+_RECONNECT_CODES = ("UNAVAILABLE", "INTERNAL", "CANCELLED")
 """Status codes on which the watch reconnects: the member stopped, the connection broke, or the leader was lost."""
 _BUSY = "etcdserver: too many requests"
 
 
-class Watching:
+class ResumableWatch:
     """Delivers the events of a key range in revision order, each exactly once.
 
     A single create request opens the stream, and nothing else is sent on it. Reconnecting therefore works like the
@@ -36,7 +36,7 @@ class Watching:
         timeout: float | None = None,
     ) -> None:
         self._members = members
-        self._wish = {"key": key, "range_end": end, "prev_kv": previous, "progress_notify": True}
+        self._create_fields = {"key": key, "range_end": end, "prev_kv": previous, "progress_notify": True}
         self._next = start_revision
         self._deadline = None if timeout is None else time.monotonic() + timeout
         self._pending: deque[Event] = deque()
@@ -67,9 +67,9 @@ class Watching:
         Raises:
             Error: if the watch is not created within the client's request timeout.
         """
-        give_up = time.monotonic() + self._members.timeout
+        open_deadline = time.monotonic() + self._members.timeout
         while not (self.created or self.closed):
-            yield from self._advance(give_up)
+            yield from self._advance(open_deadline)
 
     def next(self) -> Flow[Event | None]:
         """Returns the next event, or None if the watch was closed."""
@@ -82,7 +82,7 @@ class Watching:
             self._delivered = found.kv.mod_revision
         return found
 
-    def _advance(self, give_up: float | None) -> Flow[None]:
+    def _advance(self, open_deadline: float | None) -> Flow[None]:
         """Receives and processes one response, connecting first if necessary, or handles one failure."""
         try:
             if not self._intact:
@@ -91,19 +91,19 @@ class Watching:
             # reconnect.
             stream, self._intact = self._stream, False
             assert stream is not None
-            answer = answer_to(_METHOD).FromString((yield Receive(stream)))
-            if answer.canceled:
-                self._refused(answer)
+            response = response_type(_METHOD).FromString((yield Receive(stream)))
+            if response.canceled:
+                self._raise_cancelled(response)
             self._intact = True
             self._failures = 0
-            self._take(answer)
+            self._handle_response(response)
         except GeneratorExit:
             if self._stream is not None:
                 self._stream.cancel()
             raise
         except Failure as failure:
             if not self.closed:
-                yield from self._broken(failure, give_up)
+                yield from self._handle_failure(failure, open_deadline)
 
     def _connect(self) -> Flow[None]:
         now = time.monotonic()
@@ -112,37 +112,37 @@ class Watching:
         except (Unavailable, DeadlineExceeded) as error:
             raise Failure("UNAVAILABLE", str(error)) from None
         left = None if self._deadline is None else max(0.0, self._deadline - now)
-        create = message("WatchCreateRequest")(start_revision=self._next, **self._wish)
-        asked = message("WatchRequest")(create_request=create).SerializeToString()
+        create = message("WatchCreateRequest")(start_revision=self._next, **self._create_fields)
+        request = message("WatchRequest")(create_request=create).SerializeToString()
         self.member, self._opened = self._members.current, now
-        self._stream = yield Open(self.member, _METHOD, asked, self._metadata, left)
+        self._stream = yield Open(self.member, _METHOD, request, self._metadata, left)
         if self.closed:
             self._stream.cancel()
 
-    def _take(self, answer: Any) -> None:
-        revision = answer.header.revision
-        if answer.created:
+    def _handle_response(self, response: Any) -> None:
+        revision = response.header.revision
+        if response.created:
             self.created = True
             if not self._next:
                 # Without a start revision, the watch starts after the member's current revision.
                 self._next, self._delivered = revision + 1, revision
-        elif answer.events:
-            self._pending.extend(map(event, answer.events))
-            self._next = answer.events[-1].kv.mod_revision + 1
+        elif response.events:
+            self._pending.extend(map(event, response.events))
+            self._next = response.events[-1].kv.mod_revision + 1
         elif revision >= self._next:
             # Progress notification: all events up to this revision were sent. Advancing the resume point keeps a later
             # compaction from failing a reconnect.
             self._next, self._delivered = revision + 1, revision
 
-    def _refused(self, answer: Any) -> None:
+    def _raise_cancelled(self, response: Any) -> None:
         """Raises the error for a watch that the member has cancelled, based on the reason in the response."""
-        reason = answer.cancel_reason
-        if answer.compact_revision or COMPACTED in reason:
+        reason = response.cancel_reason
+        if response.compact_revision or COMPACTED in reason:
             text = f"etcdserver: mvcc: {COMPACTED}"
-            raise Compacted(f"{text} (oldest: {answer.compact_revision})", answer.compact_revision)
+            raise Compacted(f"{text} (oldest: {response.compact_revision})", response.compact_revision)
         raise Failure("PERMISSION_DENIED" if "permission denied" in reason else "", reason or "the watch was cancelled")
 
-    def _broken(self, failure: Failure, give_up: float | None) -> Flow[None]:
+    def _handle_failure(self, failure: Failure, open_deadline: float | None) -> Flow[None]:
         """Handles a failed stream: backs off before the next connection, or raises if the watch must not reconnect."""
         self._members.observe(_METHOD, self._opened, failure.code or "CANCELLED")
         if self._members.closed:
@@ -151,10 +151,10 @@ class Watching:
         if self._deadline is not None and now >= self._deadline:
             raise DeadlineExceeded("the time of the watch is over", "DEADLINE_EXCEEDED")
         self._failures += 1
-        login = self._members.log_in_again(failure.text, self._metadata)
-        again = login or failure.code in _CONNECTS_AGAIN or failure.text == _BUSY
-        if not again or (give_up is not None and now >= give_up):
+        login = self._members.should_reauthenticate(failure.text, self._metadata)
+        retry = login or failure.code in _RECONNECT_CODES or failure.text == _BUSY
+        if not retry or (open_deadline is not None and now >= open_deadline):
             raise error_of(failure)
         if not login:
-            self._members.leave(self.member)
-        yield Pause(pause_after(self._failures, self._members.count))
+            self._members.fail_over_from(self.member)
+        yield Pause(backoff_seconds(self._failures, self._members.count))

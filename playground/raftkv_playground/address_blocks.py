@@ -32,7 +32,7 @@ class Block:
         self.holder.close()
 
 
-def claim_block() -> Block:
+def reserve_block() -> Block:
     """Reserves and returns the first free block. Raises RuntimeError if all blocks are in use."""
     for number in range(BLOCKS):
         holder = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

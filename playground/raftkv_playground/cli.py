@@ -12,7 +12,7 @@ from pathlib import Path
 DEPLOY = Path(__file__).parent / "deploy"
 """Directory of RaftKV's manifests and samples: a symlink to ``deploy`` in the repository, and a copy in a wheel."""
 SAMPLES = DEPLOY / "samples"
-PARTS = {
+COMPONENTS = {
     "controllers": "raftkv_playground.controllers.manager",
     "kubelet": "raftkv_playground.kubelet.main",
 }
@@ -32,8 +32,8 @@ class _Defaults(argparse.ArgumentDefaultsHelpFormatter):
 
 def sample(name: str) -> Path:
     """Returns ``name`` as a path, or the bundled sample with that name if no such file exists."""
-    path, ours = Path(name), SAMPLES / f"{name}.yaml"
-    return ours if not path.exists() and ours.exists() else path
+    path, bundled = Path(name), SAMPLES / f"{name}.yaml"
+    return bundled if not path.exists() and bundled.exists() else path
 
 
 def _samples() -> str:
@@ -98,18 +98,18 @@ def parser() -> argparse.ArgumentParser:
         help="port of the page that shows the cluster, on 127.0.0.1; 0 takes a free one, -1 none",
     )  # fmt: skip
     up.add_argument("--log-level", default="INFO", help="of the parts' logs")
-    for name in PARTS:
+    for name in COMPONENTS:
         commands.add_parser(name, help=f"run only the {name}", add_help=False)
     return root
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    words = list(sys.argv[1:] if argv is None else argv)
-    if words and words[0] in PARTS:
-        part = importlib.import_module(PARTS[words[0]])
-        code: int = part.main(words[1:])
+    arguments = list(sys.argv[1:] if argv is None else argv)
+    if arguments and arguments[0] in COMPONENTS:
+        component = importlib.import_module(COMPONENTS[arguments[0]])
+        code: int = component.main(arguments[1:])
         return code
-    options = parser().parse_args(words)
+    options = parser().parse_args(arguments)
     if options.operator and not options.apply:
         options.apply = [DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml", DEPLOY / "rbac.yaml"]
     if not 1 <= options.nodes <= 9:
@@ -124,7 +124,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 async def _up(options: argparse.Namespace) -> int:
     from raftkv_playground.supervisor import Options, Supervisor
 
-    wanted = Options(
+    settings = Options(
         nodes=options.nodes,
         port=options.port,
         state_dir=options.state_dir,
@@ -144,7 +144,7 @@ async def _up(options: argparse.Namespace) -> int:
         page_port=options.page if options.page >= 0 else None,
     )
     try:
-        supervisor = Supervisor(wanted)
+        supervisor = Supervisor(settings)
     except OSError as error:
         print(f"cannot start: {error}", file=sys.stderr)
         return 1

@@ -259,11 +259,11 @@ class ApiClient:
         try:
             async with self._open().request(
                 method, self.base_url + path, params=query or None, data=data, headers=headers
-            ) as answer:
-                raw = await answer.read()
-                if answer.status >= 400:
-                    raise error_of(answer.status, raw)
-                if "json" in answer.headers.get("Content-Type", ""):
+            ) as response:
+                raw = await response.read()
+                if response.status >= 400:
+                    raise error_of(response.status, raw)
+                if "json" in response.headers.get("Content-Type", ""):
                     return json.loads(raw)
                 return raw.decode(errors="replace")
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -279,8 +279,8 @@ class ApiClient:
         self, resource: Resource, name: str, namespace: str | None = None, *, subresource: str | None = None
     ) -> Object:
         """Returns one object. Raises ``ApiError`` with ``not_found`` set if it does not exist."""
-        answer: Object = await self.request("GET", resource.path(namespace, name, subresource))
-        return answer
+        response: Object = await self.request("GET", resource.path(namespace, name, subresource))
+        return response
 
     async def list(
         self,
@@ -323,10 +323,10 @@ class ApiClient:
         """
         if subresource is None:
             body = {"apiVersion": resource.api_version, "kind": resource.kind, **body}
-        answer: Object = await self.request(
+        response: Object = await self.request(
             "POST", resource.path(namespace, name, subresource), query=self._write_query(dry_run), body=body
         )
-        return answer
+        return response
 
     async def replace(
         self,
@@ -343,13 +343,13 @@ class ApiClient:
         """
         metadata = body["metadata"]
         body = {"apiVersion": resource.api_version, "kind": resource.kind, **body}
-        answer: Object = await self.request(
+        response: Object = await self.request(
             "PUT",
             resource.path(namespace or metadata.get("namespace"), metadata["name"], subresource),
             query=self._write_query(dry_run),
             body=body,
         )
-        return answer
+        return response
 
     async def patch(
         self,
@@ -372,14 +372,14 @@ class ApiClient:
         query = self._write_query(dry_run, field_manager)
         if type == "apply" and force:
             query["force"] = "true"
-        answer: Object = await self.request(
+        response: Object = await self.request(
             "PATCH",
             resource.path(namespace, name, subresource),
             query=query,
             body=patch,
             content_type=_PATCH_CONTENT_TYPE[type],
         )
-        return answer
+        return response
 
     async def delete(
         self,
@@ -406,8 +406,8 @@ class ApiClient:
             options["gracePeriodSeconds"] = grace
         if propagation:
             options["propagationPolicy"] = propagation
-        answer: Object = await self.request("DELETE", resource.path(namespace, name), body=options)
-        return answer
+        response: Object = await self.request("DELETE", resource.path(namespace, name), body=options)
+        return response
 
     async def watch(
         self,
@@ -434,10 +434,10 @@ class ApiClient:
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=10, sock_read=WATCH_SILENCE_SECONDS)
         path = resource.path(namespace)
         try:
-            async with self._open().get(self.base_url + path, params=query, timeout=timeout) as answer:
-                if answer.status >= 400:
-                    raise error_of(answer.status, await answer.read())
-                async for line in _lines(answer.content):
+            async with self._open().get(self.base_url + path, params=query, timeout=timeout) as response:
+                if response.status >= 400:
+                    raise error_of(response.status, await response.read())
+                async for line in _lines(response.content):
                     event = json.loads(line)
                     if event["type"] == "ERROR":
                         raise error_of(500, json.dumps(event["object"]).encode())
@@ -553,7 +553,7 @@ class Informer:
                     field_selector=self._field_selector,
                 ):
                     version = event.resource_version
-                    self._take(event)
+                    self._apply_event(event)
                     backoff.reset()
             except ApiError as error:
                 if error.code != 0:
@@ -572,27 +572,27 @@ class Informer:
             # A different uid means that the object was re-created, so handlers must also see the old one's deletion.
             if key not in found or found[key]["metadata"]["uid"] != old["metadata"]["uid"]:
                 del self.store[key]
-                self._tell("DELETED", old)
+                self._notify_handlers("DELETED", old)
         for key, item in found.items():
             before = self.store.get(key)
             if before is None or before["metadata"]["resourceVersion"] != item["metadata"]["resourceVersion"]:
                 self.store[key] = item
-                self._tell("ADDED" if before is None else "MODIFIED", item)
+                self._notify_handlers("ADDED" if before is None else "MODIFIED", item)
         return version
 
-    def _take(self, event: WatchEvent) -> None:
+    def _apply_event(self, event: WatchEvent) -> None:
         if event.type == "BOOKMARK":
             return
         key = _key(event.object)
         if event.type == "DELETED":
             self.store.pop(key, None)
-            self._tell("DELETED", event.object)
+            self._notify_handlers("DELETED", event.object)
         else:
             before = self.store.get(key)
             self.store[key] = event.object
-            self._tell("ADDED" if before is None else "MODIFIED", event.object)
+            self._notify_handlers("ADDED" if before is None else "MODIFIED", event.object)
 
-    def _tell(self, type: EventType, item: Object) -> None:
+    def _notify_handlers(self, type: EventType, item: Object) -> None:
         for handler in self._handlers:
             try:
                 handler(type, item)

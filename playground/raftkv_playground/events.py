@@ -17,7 +17,7 @@ from raftkv_playground.objects import now, object_reference
 
 log = logging.getLogger(__name__)
 
-REMEMBERED_EVENTS = 1000
+MAX_CACHED_EVENTS = 1000
 """Maximum number of Events cached for deduplication. The least recently used Event is evicted first."""
 PENDING_EVENTS = 1000
 """Maximum number of Events waiting to be written. Further Events are logged and dropped."""
@@ -97,5 +97,5 @@ class EventRecorder:
     def _remember(self, identity: tuple[str, ...], value: tuple[str, str, int]) -> None:
         self._known[identity] = value
         self._known.move_to_end(identity)
-        while len(self._known) > REMEMBERED_EVENTS:
+        while len(self._known) > MAX_CACHED_EVENTS:
             self._known.popitem(last=False)

@@ -22,7 +22,7 @@ KILL_ROUNDS = 20
 ROUND_SECONDS = 0.1
 
 
-def marked(marker: str) -> list[int]:
+def marked_pids(marker: str) -> list[int]:
     """Returns the PIDs of all other processes whose environment contains the marker."""
     wanted = f"{MARKER}={marker}".encode()
     found = []
@@ -41,7 +41,7 @@ def marked(marker: str) -> list[int]:
 def kill_marked(marker: str) -> None:
     """Kills all marked processes. Repeats up to ``KILL_ROUNDS`` times, because a process may fork in the meantime."""
     for _ in range(KILL_ROUNDS):
-        left = marked(marker)
+        left = marked_pids(marker)
         if not left:
             return
         for pid in left:

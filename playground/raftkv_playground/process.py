@@ -21,7 +21,7 @@ def log_to_stderr(component: str, level: str = "INFO") -> None:
     )
 
 
-async def end_on_signals(work: Coroutine[Any, Any, None]) -> None:
+async def stop_on_signals(work: Coroutine[Any, Any, None]) -> None:
     """Runs ``work`` to completion. On SIGTERM or SIGINT, cancels it and waits for its cleanup."""
     task = asyncio.ensure_future(work)
     loop = asyncio.get_running_loop()

@@ -36,7 +36,7 @@ from typing import Any, TextIO
 import yaml
 
 from raftkv_playground import client as api
-from raftkv_playground.address_blocks import Block, claim_block
+from raftkv_playground.address_blocks import Block, reserve_block
 from raftkv_playground.addresses import host_port
 from raftkv_playground.apply import apply, documents, find_resource
 from raftkv_playground.client import ApiClient, ApiError
@@ -78,7 +78,7 @@ class Options:
     kubelet: bool = True
     operator: bool = True
     operator_args: Sequence[str] = ()
-    operator_account: tuple[str, str] = ("raftkv-system", "raftkv-operator")
+    operator_service_account: tuple[str, str] = ("raftkv-system", "raftkv-operator")
     ready_file: Path | None = None
     timeout_seconds: float = 60.0
     restart_backoff_seconds: float = 1.0
@@ -96,14 +96,14 @@ class Progress:
         self._out = out
         self._begin = time.monotonic()
 
-    def say(self, text: str) -> None:
+    def print_line(self, text: str) -> None:
         print(f"[{time.monotonic() - self._begin:6.1f} s] {text}", file=self._out, flush=True)
 
     async def wait(self, what: str, work: Awaitable[str]) -> None:
         """Announces the wait for ``what``, awaits ``work``, and prints the text that it returns."""
-        self.say(f"waiting for {what} ...")
+        self.print_line(f"waiting for {what} ...")
         result = await work
-        self.say(f"{what}: {result}")
+        self.print_line(f"{what}: {result}")
 
 
 @dataclass(slots=True)
@@ -136,7 +136,7 @@ class Supervisor:
         self._janitor: subprocess.Popen[bytes] | None = None
         self._children: list[Child] = []
         self._watchers: list[asyncio.Task[None]] = []
-        self._over: asyncio.Future[str] | None = None
+        self._shutdown: asyncio.Future[str] | None = None
         self._stopping = False
         self._started = False
         self._disks = Disks(self.state)
@@ -210,26 +210,34 @@ class Supervisor:
         delay = RESTART_FIRST_SECONDS
         while True:
             assert child.process is not None
-            ended = await child.process.wait()
+            exit_status = await child.process.wait()
             if self._stopping:
                 return
-            how = f"killed by {signal.Signals(ended.signal).name}" if ended.signal else f"exit code {ended.code}"
+            cause = (
+                f"killed by {signal.Signals(exit_status.signal).name}"
+                if exit_status.signal
+                else f"exit code {exit_status.code}"
+            )
             if child.essential:
                 what = "with it the playground's state is gone" if self._started else "its log says why"
-                self._end(f"{'' if self._started else 'cannot start: '}the {child.name} ended ({how}); {what}")
+                self._request_shutdown(
+                    f"{'' if self._started else 'cannot start: '}the {child.name} ended ({cause}); {what}"
+                )
                 return
-            if (ended.finished - ended.started).total_seconds() > RESTART_RESET_SECONDS:
+            if (exit_status.finished - exit_status.started).total_seconds() > RESTART_RESET_SECONDS:
                 delay = RESTART_FIRST_SECONDS
             child.restarts += 1
-            self.progress.say(f"the {child.name} ended ({how}); starting it again in {delay:g} s; its log: {child.log}")
+            self.progress.print_line(
+                f"the {child.name} ended ({cause}); starting it again in {delay:g} s; its log: {child.log}"
+            )
             await asyncio.sleep(delay)
             delay = min(delay * 2, RESTART_LIMIT_SECONDS)
             if not self._stopping:
                 self._launch(child)
 
-    def _end(self, why: str) -> None:
-        if self._over is not None and not self._over.done():
-            self._over.set_result(why)
+    def _request_shutdown(self, reason: str) -> None:
+        if self._shutdown is not None and not self._shutdown.done():
+            self._shutdown.set_result(reason)
 
     async def _stop(self) -> None:
         """Stops the children in reverse start order. The janitor exits last and should find nothing left to kill."""
@@ -256,23 +264,23 @@ class Supervisor:
 
     async def run(self) -> int:
         loop = asyncio.get_running_loop()
-        self._over = loop.create_future()
+        self._shutdown = loop.create_future()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            loop.add_signal_handler(number, self._end, "")
+            loop.add_signal_handler(number, self._request_shutdown, "")
         starting = asyncio.create_task(self._start_all(), name="start")
         try:
-            either: set[asyncio.Future[Any]] = {starting, self._over}
+            either: set[asyncio.Future[Any]] = {starting, self._shutdown}
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
             if starting.done():
                 starting.result()
-                await self._over
-            why = self._over.result()
-            self.progress.say(why or "ending")
-            if why:
+                await self._shutdown
+            reason = self._shutdown.result()
+            self.progress.print_line(reason or "ending")
+            if reason:
                 self._show_logs()
-            return 1 if why else 0
+            return 1 if reason else 0
         except (StartError, ApiError, OSError, yaml.YAMLError) as error:
-            self.progress.say(f"cannot start: {error}")
+            self.progress.print_line(f"cannot start: {error}")
             self._show_logs()
             return 1
         finally:
@@ -291,13 +299,13 @@ class Supervisor:
                     print(f"--- {child.name}", *lines, sep="\n", file=self._out, flush=True)
 
     async def _start_all(self) -> None:
-        self.progress.say(f"state: {self.state}")
+        self.progress.print_line(f"state: {self.state}")
         if self.options.ready_file is not None:
             self.options.ready_file.unlink(missing_ok=True)
         self._lock_state()
         self._start_janitor()
         try:
-            self._block = claim_block()
+            self._block = reserve_block()
         except RuntimeError as error:
             raise StartError(str(error)) from error
         await self._start_apiserver()
@@ -312,13 +320,13 @@ class Supervisor:
             await self._apply_all(client, self.options.samples)
             for item in documents(self.options.samples):
                 if item["kind"] == CLUSTER_KIND and self.options.operator:
-                    await self._follow(client, item)
-            await self._greet(client)
+                    await self._wait_for_cluster(client, item)
+            await self._print_instructions(client)
         self._started = True
         if self.options.ready_file is not None:
             self.options.ready_file.write_text(f"{self.kubeconfig}\n")
 
-    async def _until(self, what: str, done: Callable[[], Awaitable[str | None]]) -> str:
+    async def _poll(self, what: str, done: Callable[[], Awaitable[str | None]]) -> str:
         """Polls ``done`` until it returns a string, and returns that string.
 
         On timeout, raises StartError with the last API error.
@@ -355,7 +363,7 @@ class Supervisor:
                 await client.request("GET", "/readyz")
                 return client.base_url
 
-        await self.progress.wait("the API server", self._until("the API server", ready))
+        await self.progress.wait("the API server", self._poll("the API server", ready))
         for name in ("controllers", "kubelet", "admin"):
             token = (directory / "tokens" / name).read_text().strip()
             path = self.kubeconfig if name == "admin" else self.state / f"{name}.kubeconfig"
@@ -389,33 +397,33 @@ class Supervisor:
             names = [node["metadata"]["name"] for node in nodes if condition_true(node, "Ready")]
             return f"{', '.join(sorted(names))} ready" if len(names) >= self.options.nodes else None
 
-        return await self._until("the nodes", ready)
+        return await self._poll("the nodes", ready)
 
     async def _apply_all(self, client: ApiClient, paths: Sequence[Path]) -> None:
         for item in documents(paths):
             await apply(client, item)
-            self.progress.say(f"applied {item['kind']} {item['metadata']['name']}")
+            self.progress.print_line(f"applied {item['kind']} {item['metadata']['name']}")
 
-    async def _follow(self, client: ApiClient, item: Mapping[str, Any]) -> None:
+    async def _wait_for_cluster(self, client: ApiClient, item: Mapping[str, Any]) -> None:
         """Prints the cluster's status messages until it is ready. A timeout does not fail the startup."""
         resource = await find_resource(client, item)
         name, namespace = item["metadata"]["name"], item["metadata"].get("namespace", "default")
-        self.progress.say(f"waiting for cluster {name} ...")
-        deadline, told = time.monotonic() + self.options.timeout_seconds, ""
+        self.progress.print_line(f"waiting for cluster {name} ...")
+        deadline, last_message = time.monotonic() + self.options.timeout_seconds, ""
         while time.monotonic() < deadline:
             live = await client.get(resource, name, namespace)
             message = str(status_of(live).get("message") or "")
-            if message and message != told:
-                self.progress.say(f"cluster {name}: {message}")
-                told = message
+            if message and message != last_message:
+                self.progress.print_line(f"cluster {name}: {message}")
+                last_message = message
             if condition_true(live, "Ready") and status_of(live).get("observedGeneration"):
                 return
             await asyncio.sleep(POLL_SECONDS)
-        self.progress.say(f"cluster {name} is not ready yet; look at `kubectl describe rkv {name}`")
+        self.progress.print_line(f"cluster {name} is not ready yet; look at `kubectl describe rkv {name}`")
 
     async def _start_operator(self, client: ApiClient) -> None:
         """Starts the operator with its ServiceAccount's token, so it has exactly the permissions in the manifests."""
-        namespace, name = self.options.operator_account
+        namespace, name = self.options.operator_service_account
 
         async def token() -> str | None:
             body = {
@@ -423,17 +431,17 @@ class Supervisor:
                 "kind": "TokenRequest",
                 "spec": {"expirationSeconds": TOKEN_SECONDS},
             }
-            answer = await client.create(api.SERVICE_ACCOUNTS, body, namespace, name=name, subresource="token")
-            return str(answer["status"]["token"])
+            response = await client.create(api.SERVICE_ACCOUNTS, body, namespace, name=name, subresource="token")
+            return str(response["status"]["token"])
 
-        secret = await self._until(f"the operator's service account {namespace}/{name}", token)
+        secret = await self._poll(f"the operator's service account {namespace}/{name}", token)
         path = self.state / "operator.kubeconfig"
         write_kubeconfig(path, read_kubeconfig(self.kubeconfig), "operator", secret, namespace)
         raftkv = Path(sys.executable).with_name("raftkv")
         argv = [str(raftkv), "operator", f"--kubeconfig={path}", *self.options.operator_args]
         names = f"hosts-file:{self.state / 'names' / 'default.hosts'}"
         self.start("operator", argv, env={"KUBECONFIG": str(path), "RAFTKV_RESOLVER": names})
-        self.progress.say(f"the operator runs as ServiceAccount {namespace}/{name}")
+        self.progress.print_line(f"the operator runs as ServiceAccount {namespace}/{name}")
 
     async def _client_addresses(self, client: ApiClient) -> list[str]:
         """Returns the client URLs of the clusters that the samples define."""
@@ -457,9 +465,9 @@ class Supervisor:
         (self.state / "page").write_text(f"{address}\n")
         return f"    {address}    in a browser: the cluster, live\n"
 
-    async def _greet(self, client: ApiClient) -> None:
+    async def _print_instructions(self, client: ApiClient) -> None:
         stamp = datetime.datetime.now().strftime("%H:%M:%S")
-        self.progress.say(f"ready at {stamp}; Ctrl-C ends it. In another terminal:")
+        self.progress.print_line(f"ready at {stamp}; Ctrl-C ends it. In another terminal:")
         addresses = await self._client_addresses(client)
         etcdctl = "".join(f"    etcdctl --endpoints={address} put hello world\n" for address in addresses)
         text = f"""

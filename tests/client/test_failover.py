@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 from raftkv_client import Client, DeadlineExceeded, Error, PermissionDenied, Unavailable, requests
-from raftkv_client.leases import Keeping
+from raftkv_client.leases import LeaseKeeper
 from raftkv_client.members import Members
 from raftkv_client.protocol import message
 from raftkv_client.steps import Failure, Flow, Pause, Send
@@ -136,7 +136,7 @@ def put() -> requests.Request[object]:
 @pytest.mark.parametrize("refusal", [CONNECTION_REFUSED, NO_LEADER, TOO_MANY], ids=lambda one: one.text[:25])
 def test_a_write_that_was_certainly_not_done_goes_to_the_next_member(refusal: Failure) -> None:
     cluster = Members(3, 10, None, None, None)
-    sent = tried(cluster.ask(put()), iter([refusal, refusal, WRITTEN]))
+    sent = tried(cluster.send(put()), iter([refusal, refusal, WRITTEN]))
     assert [one.member for one in sent] == [0, 1, 2]
     assert cluster.current == 2
 
@@ -145,23 +145,23 @@ def test_a_write_that_was_certainly_not_done_goes_to_the_next_member(refusal: Fa
 def test_a_write_that_may_have_been_done_is_not_sent_again(loss: Failure) -> None:
     cluster = Members(3, 10, None, None, None)
     with pytest.raises(Error) as raised:
-        tried(cluster.ask(put()), iter([loss]))
+        tried(cluster.send(put()), iter([loss]))
     assert raised.value.may_have_happened
     assert cluster.current == 1
-    sent = tried(cluster.ask(requests.read(b"key")), iter([loss, loss, READ]))
+    sent = tried(cluster.send(requests.read(b"key")), iter([loss, loss, READ]))
     assert [one.member for one in sent] == [1, 2, 0]
 
 
 def test_a_read_leaves_time_for_other_members() -> None:
-    sent = tried(Members(3, 8, None, None, None).ask(requests.read(b"key")), iter([LATE, READ]))
+    sent = tried(Members(3, 8, None, None, None).send(requests.read(b"key")), iter([LATE, READ]))
     assert 3.5 < (sent[0].timeout or 0) <= 4
-    alone = tried(Members(1, 8, None, None, None).ask(requests.read(b"key")), iter([READ]))
+    alone = tried(Members(1, 8, None, None, None).send(requests.read(b"key")), iter([READ]))
     assert 7.5 < (alone[0].timeout or 0) <= 8
 
 
 def test_the_time_for_a_call_is_kept() -> None:
     with pytest.raises(DeadlineExceeded):
-        tried(Members(2, 0.01, None, None, None).ask(requests.read(b"key")), iter([LATE] * 100))
+        tried(Members(2, 0.01, None, None, None).send(requests.read(b"key")), iter([LATE] * 100))
 
 
 def test_an_old_token_is_renewed_and_the_write_sent_again() -> None:
@@ -170,24 +170,24 @@ def test_an_old_token_is_renewed_and_the_write_sent_again() -> None:
         return answer
 
     cluster = Members(1, 10, "root", "secret", None)
-    sent = tried(cluster.ask(put()), iter([token("one"), OLD_TOKEN, token("two"), WRITTEN]))
+    sent = tried(cluster.send(put()), iter([token("one"), OLD_TOKEN, token("two"), WRITTEN]))
     assert [dict(one.metadata).get("token") for one in sent] == [None, "one", None, "two"]
     assert [one.method for one in sent] == ["Auth/Authenticate", "KV/Put"] * 2
-    assert len(tried(cluster.ask(put()), iter([WRITTEN]))) == 1
+    assert len(tried(cluster.send(put()), iter([WRITTEN]))) == 1
 
 
 def test_logins_come_to_an_end() -> None:
     cluster = Members(1, 10, "root", "secret", None)
     token = message("AuthenticateResponse")(token="never good").SerializeToString()
     with pytest.raises(PermissionDenied, match="invalid auth token"):
-        tried(cluster.ask(put()), iter([token, OLD_TOKEN] * 10))
+        tried(cluster.send(put()), iter([token, OLD_TOKEN] * 10))
 
 
 def test_a_cluster_without_logins_takes_a_client_with_a_user() -> None:
     needless = Failure("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")
     cluster = Members(1, 10, "root", "secret", None)
-    assert len(tried(cluster.ask(put()), iter([needless, WRITTEN]))) == 2
-    assert len(tried(cluster.ask(put()), iter([WRITTEN]))) == 1
+    assert len(tried(cluster.send(put()), iter([needless, WRITTEN]))) == 2
+    assert len(tried(cluster.send(put()), iter([WRITTEN]))) == 1
 
 
 def test_a_lease_is_given_up_before_it_can_have_ended(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,7 +196,7 @@ def test_a_lease_is_given_up_before_it_can_have_ended(monkeypatch: pytest.Monkey
     clock = SimpleNamespace(monotonic=lambda: now[0])
     monkeypatch.setattr("raftkv_client.leases.time", clock)
     monkeypatch.setattr("raftkv_client.members.time", clock)
-    keeping = Keeping(Members(2, 10, None, None, None), 6)
+    keeping = LeaseKeeper(Members(2, 10, None, None, None), 6)
     tried(keeping.grant(), iter([message("LeaseGrantResponse")(ID=7, TTL=6).SerializeToString()]))
     flow, renewals = keeping.keep(), 0
     step = next(flow)
@@ -222,5 +222,5 @@ def test_a_lease_is_given_up_before_it_can_have_ended(monkeypatch: pytest.Monkey
 def test_every_request_is_told_to_the_observer() -> None:
     told: list[tuple[str, str]] = []
     cluster = Members(2, 10, None, None, lambda method, seconds, outcome: told.append((method, outcome)))
-    tried(cluster.ask(put()), iter([NO_LEADER, WRITTEN]))
+    tried(cluster.send(put()), iter([NO_LEADER, WRITTEN]))
     assert told == [("KV/Put", "UNAVAILABLE"), ("KV/Put", "OK")]

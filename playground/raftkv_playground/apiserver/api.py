@@ -22,15 +22,15 @@ from raftkv_playground.apiserver.requests import (
     Target,
     attributes_of,
     decode_object,
+    negotiate_format,
     number,
     options_of,
+    parse_bool,
     parse_path,
     read_body,
     read_object,
     respond,
-    truth,
     verb_of,
-    wanted_of,
 )
 from raftkv_playground.apiserver.resources import Options, Resources
 from raftkv_playground.apiserver.reviews import Reviews
@@ -183,7 +183,7 @@ class Api:
         self, request: web.Request, kind: Kind, target: Target, user: User, warnings: list[str]
     ) -> web.StreamResponse:
         verb = verb_of(request.method, target, request.query)
-        if verb == "watch" or (verb == "get" and truth(request.query.get("watch")) and "watch" in request.query):
+        if verb == "watch" or (verb == "get" and parse_bool(request.query.get("watch")) and "watch" in request.query):
             return await self.lister.watch(request, kind, target)
         if verb not in kind.verbs or (kind.namespaced and not target.namespace and verb in {"create", "update"}):
             raise errors.method_not_allowed()
@@ -215,7 +215,7 @@ class Api:
         self, request: web.Request, kind: Kind, item: Object, status: int = 200, warnings: list[str] | None = None
     ) -> web.Response:
         """Returns a response with one object in the format that the Accept header requests."""
-        wanted = wanted_of(request)
+        wanted = negotiate_format(request)
         if wanted.form == "table":
             meta = {"resourceVersion": item["metadata"].get("resourceVersion", "")}
             item = render(kind, [item], meta, request.query.get("includeObject", "Metadata"))
@@ -317,7 +317,7 @@ class Api:
         meta = {"resourceVersion": str(self.resources.store.revision)}
         if kind.custom is not None:
             meta["continue"] = ""
-        return respond(self.lister.render(kind, items, meta, wanted_of(request), request.query))
+        return respond(self.lister.render(kind, items, meta, negotiate_format(request), request.query))
 
     # -------------------------------------------------------------------------------------------- subresources
 

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from raftkv_playground.apiserver.errors import Failure, Object, forbidden, unauthorized
 from raftkv_playground.apiserver.store import Store
 
-TOKEN_SECONDS_DEFAULT = 3600
-TOKEN_SECONDS_LEAST = 600
-TOKEN_SECONDS_MOST = 1 << 32
+DEFAULT_TOKEN_SECONDS = 3600
+MIN_TOKEN_SECONDS = 600
+MAX_TOKEN_SECONDS = 1 << 32
 MASTERS = "system:masters"
 
 

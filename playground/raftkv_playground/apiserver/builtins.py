@@ -94,7 +94,7 @@ def _core(registry: Registry) -> None:
         sub="binding eviction log proxy status",
         all_category=True,
     )
-    add("PodTemplate", "podtemplates", core.DeletedShownStrategy())
+    add("PodTemplate", "podtemplates", core.ReturnDeletedStrategy())
     add(
         "ReplicationController",
         "replicationcontrollers",
@@ -103,7 +103,7 @@ def _core(registry: Registry) -> None:
         sub="scale status",
         all_category=True,
     )
-    add("ResourceQuota", "resourcequotas", core.DeletedShownStrategy(), short="quota", sub=_STATUS)
+    add("ResourceQuota", "resourcequotas", core.ReturnDeletedStrategy(), short="quota", sub=_STATUS)
     add("Secret", "secrets", core.SecretStrategy())
     add("ServiceAccount", "serviceaccounts", core.ServiceAccountStrategy(), short="sa", sub="token")
     add("Service", "services", core.ServiceStrategy(), short="svc", sub="proxy status", all_category=True)

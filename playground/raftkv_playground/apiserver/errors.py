@@ -133,8 +133,8 @@ def invalid(kind: str, group: str, name: str, errors: list[FieldError]) -> Failu
 
     Duplicate errors appear once in the message, but each is listed as a cause.
     """
-    said = list(dict.fromkeys(map(str, errors)))
-    text = said[0] if len(said) == 1 else "[" + ", ".join(said) + "]"
+    messages = list(dict.fromkeys(map(str, errors)))
+    text = messages[0] if len(messages) == 1 else "[" + ", ".join(messages) + "]"
     causes = [{"reason": e.reason, "message": e.text, "field": e.field} for e in errors]
     return Failure(
         422,

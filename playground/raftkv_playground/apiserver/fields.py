@@ -80,11 +80,14 @@ def to_fields_v1(paths: Iterable[Path]) -> Object:
             node = child
         leaf = node.setdefault(path[-1], {})
         leaf["."] = {}
-    return _tidy(root)
+    return _drop_redundant_dots(root)
 
 
-def _tidy(node: Object) -> Object:
-    return {key: ({} if set(child) <= {"."} else _tidy(child)) if key != "." else {} for key, child in node.items()}
+def _drop_redundant_dots(node: Object) -> Object:
+    return {
+        key: ({} if set(child) <= {"."} else _drop_redundant_dots(child)) if key != "." else {}
+        for key, child in node.items()
+    }
 
 
 def from_fields_v1(node: Object, prefix: Path = ()) -> Paths:
@@ -311,7 +314,7 @@ def remove(value: Any, shape: Shape, paths: Paths, prefix: Path = ()) -> Any:
 # --------------------------------------------------------------------------------------------- update and apply
 
 
-def _disown_below(paths: Paths, reset: Paths) -> Paths:
+def _without_reset_paths(paths: Paths, reset: Paths) -> Paths:
     return {p for p in paths if p not in _NEVER_OWNED and not any(p[: len(r)] == r for r in reset)}
 
 
@@ -328,17 +331,17 @@ def update(
     ``reset`` lists the subtrees that this endpoint never writes, for example ``status`` on the main resource.
     """
     difference = compare(old, new, shape)
-    removed = _disown_below(difference.removed, reset)
-    changed = _disown_below(difference.added | difference.modified, reset)
+    removed = _without_reset_paths(difference.removed, reset)
+    changed = _without_reset_paths(difference.added | difference.modified, reset)
     for other in managers.values():
         if other.identity != writer.identity:
             other.paths -= changed
         other.paths -= removed
-    mine = managers.setdefault(writer.identity, writer)
-    before = set(mine.paths)
-    mine.paths |= changed
-    if mine.paths != before or mine is writer:
-        mine.time = writer.time
+    own_paths = managers.setdefault(writer.identity, writer)
+    before = set(own_paths.paths)
+    own_paths.paths |= changed
+    if own_paths.paths != before or own_paths is writer:
+        own_paths.time = writer.time
     _cap_updates(managers)
 
 
@@ -371,7 +374,7 @@ def apply(
     """
     last = managers.get(writer.identity)
     last_paths = set(last.paths) if last else set()
-    wanted = _disown_below(field_set(config, shape), reset)
+    wanted = _without_reset_paths(field_set(config, shape), reset)
     merged = merge(live, config, shape)
     writer.paths = wanted
     writer.time = last.time if last is not None else None

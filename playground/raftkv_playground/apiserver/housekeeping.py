@@ -39,34 +39,34 @@ class Housekeeping:
         self._ca_certificate = ca_certificate
         self._tasks: set[asyncio.Task[None]] = set()
         self._terminating: set[tuple[str, str]] = set()
-        self._store.listen(self._heard)
+        self._store.listen(self._on_change)
 
-    def _heard(self, change: Change) -> None:
+    def _on_change(self, change: Change) -> None:
         if change.resource not in {DEFINITIONS, NAMESPACES}:
             return
         # Defer the work so that it does not run inside the write that triggered this notification.
-        asyncio.get_running_loop().call_soon(self._act, change)
+        asyncio.get_running_loop().call_soon(self._handle_change, change)
 
     async def stop(self) -> None:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _act(self, change: Change) -> None:
+    def _handle_change(self, change: Change) -> None:
         name = change.object["metadata"]["name"]
         item = self._store.get(change.resource, "", name)
         if change.resource == DEFINITIONS:
             if item is None:
-                self._withdraw(change.object)
+                self._unregister_kinds(change.object)
             elif item["metadata"].get("deletionTimestamp"):
-                self._start(("crd", name), self._end_definition(name))
+                self._start(("crd", name), self._finalize_definition(name))
             else:
                 self._establish(item)
         elif item is not None:
             if item["metadata"].get("deletionTimestamp"):
-                self._start(("ns", name), self._end_namespace(name))
+                self._start(("ns", name), self._finalize_namespace(name))
             elif change.kind == "ADDED":
-                self._equip(name)
+                self._populate_namespace(name)
 
     def _start(self, key: tuple[str, str], work: object) -> None:
         if key in self._terminating:
@@ -96,7 +96,7 @@ class Housekeeping:
                 registry.drop(kind.group, kind.version, kind.plural)
         for key, kind in wanted.items():
             if registry.find(*key) is None:
-                self._store.born(kind.key)
+                self._store.register_resource(kind.key)
             registry.add(kind)
         conditions = [
             ("NamesAccepted", "NoConflicts", "no conflicts found"),
@@ -120,13 +120,13 @@ class Housekeeping:
         new["metadata"]["managedFields"] = encode_managers(managers.values())
         self._store.put(DEFINITIONS, new)
 
-    def _withdraw(self, item: Object) -> None:
+    def _unregister_kinds(self, item: Object) -> None:
         for kind in self._resources.registry.all():
             if kind.custom and kind.custom.name == item["metadata"]["name"]:
                 self._resources.registry.drop(kind.group, kind.version, kind.plural)
                 self._store.close_watchers(kind.key)
 
-    async def _end_definition(self, name: str) -> None:
+    async def _finalize_definition(self, name: str) -> None:
         while (item := self._store.get(DEFINITIONS, "", name)) is not None:
             key = (item["spec"]["group"], item["spec"]["names"]["plural"])
             kind = self._resources.registry.by_key(key)
@@ -143,7 +143,7 @@ class Housekeeping:
 
     # ---------------------------------------------------------------------------------------------- namespaces
 
-    def _equip(self, name: str) -> None:
+    def _populate_namespace(self, name: str) -> None:
         if self._store.get(("", "serviceaccounts"), name, "default") is None:
             account = {"metadata": _meta(name, "default")}
             self._store.put(("", "serviceaccounts"), {"kind": "ServiceAccount", "apiVersion": "v1", **account})
@@ -152,7 +152,7 @@ class Housekeeping:
             item = {"kind": "ConfigMap", "apiVersion": "v1", "metadata": meta, "data": {"ca.crt": self._ca_certificate}}
             self._store.put(("", "configmaps"), item)
 
-    async def _end_namespace(self, name: str) -> None:
+    async def _finalize_namespace(self, name: str) -> None:
         # Wait briefly so that clients can observe the Terminating phase, during which new objects are rejected.
         await asyncio.sleep(RETRY_SECONDS)
         while (item := self._store.get(NAMESPACES, "", name)) is not None:

@@ -78,8 +78,8 @@ def generate_name(prefix: str) -> str:
 
     The prefix is truncated so that the result has at most 63 characters.
     """
-    room = GENERATED_NAME_LIMIT_BYTES - GENERATED_SUFFIX_CHARACTERS
-    return prefix[:room] + "".join(random.choices(_SUFFIX_ALPHABET, k=GENERATED_SUFFIX_CHARACTERS))
+    prefix_limit = GENERATED_NAME_LIMIT_BYTES - GENERATED_SUFFIX_CHARACTERS
+    return prefix[:prefix_limit] + "".join(random.choices(_SUFFIX_ALPHABET, k=GENERATED_SUFFIX_CHARACTERS))
 
 
 def new_uid() -> str:

@@ -137,10 +137,10 @@ def _paths(kind: Kind, name: str) -> dict[str, Object]:
     root = f"/apis/{kind.group}/{kind.version}" if kind.group else f"/api/{kind.version}"
     base = f"{root}/namespaces/{{namespace}}/{kind.plural}" if kind.namespaced else f"{root}/{kind.plural}"
     content = {"application/json": {"schema": ref(name)}}
-    answer = {"200": {"description": "OK", "content": content}}
+    response = {"200": {"description": "OK", "content": content}}
 
     def operation(action: str, parameters: str, body: Any = None) -> Object:
-        entry: Object = {"parameters": _query(parameters), "responses": answer}
+        entry: Object = {"parameters": _query(parameters), "responses": response}
         if body:
             entry["requestBody"] = {"content": body, "required": True}
         return {**entry, "x-kubernetes-action": action, "x-kubernetes-group-version-kind": gvk(kind)}

@@ -137,26 +137,26 @@ class Proxy:
         logs: bool = False,
     ) -> web.StreamResponse:
         try:
-            answer = await self._client().request(
+            upstream = await self._client().request(
                 method, url, params=query, headers=headers, data=body, allow_redirects=False
             )
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             text = f"error trying to reach service: {error}"
             raise Failure(503, "ServiceUnavailable", text, {}) from None
-        async with answer:
-            if logs and answer.status >= 400:
-                text = (await answer.text()).strip()
-                code = answer.status if answer.status < 500 else 500
+        async with upstream:
+            if logs and upstream.status >= 400:
+                text = (await upstream.text()).strip()
+                code = upstream.status if upstream.status < 500 else 500
                 raise Failure(
                     code, "BadRequest" if code == 400 else "NotFound" if code == 404 else "InternalError", text
                 )
-            kept = {k: v for k, v in answer.headers.items() if k.lower() not in _HOP_BY_HOP | {"content-length"}}
+            kept = {k: v for k, v in upstream.headers.items() if k.lower() not in _HOP_BY_HOP | {"content-length"}}
             if logs:
                 kept = {"Content-Type": "text/plain"}
-            response = web.StreamResponse(status=answer.status, headers=kept)
+            response = web.StreamResponse(status=upstream.status, headers=kept)
             await response.prepare(request)
             try:
-                async for chunk in answer.content.iter_any():
+                async for chunk in upstream.content.iter_any():
                     await response.write(chunk)
                 await response.write_eof()
             except (aiohttp.ClientError, ConnectionError):

@@ -64,7 +64,7 @@ def verb_of(method: str, target: Target, query: Any) -> str:
     if target.name:
         return verb
     if verb == "get":
-        return "watch" if truth(query.get("watch")) else "list"
+        return "watch" if parse_bool(query.get("watch")) else "list"
     return "deletecollection" if verb == "delete" else verb
 
 
@@ -78,7 +78,7 @@ def attributes_of(method: str, target: Target, query: Any) -> Attributes:
     return Attributes(verb, target.group, target.version, target.plural, target.subresource, namespace, name)
 
 
-def truth(value: str | None) -> bool:
+def parse_bool(value: str | None) -> bool:
     return value is not None and value.lower() in {"", "1", "true", "t"}
 
 
@@ -108,12 +108,12 @@ def options_of(request: web.Request) -> Options:
         field = errors.too_long("fieldManager", 128)
         raise errors.invalid("CreateOptions", "meta.k8s.io", "", [field])
     return Options(
-        manager, validation, query.get("dryRun") == "All", truth(query.get("force")) if "force" in query else False
+        manager, validation, query.get("dryRun") == "All", parse_bool(query.get("force")) if "force" in query else False
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ResponseFormat:
     """The response format that was negotiated from the Accept header."""
 
     form: str = "json"
@@ -121,24 +121,24 @@ class Wanted:
     media: str = "application/json"
 
 
-def wanted_of(request: web.Request) -> Wanted:
+def negotiate_format(request: web.Request) -> ResponseFormat:
     """Returns the first supported format in the Accept header. Raises a 406 failure if there is none."""
     accept = request.headers.get("Accept", "")
     if not accept.strip():
-        return Wanted()
+        return ResponseFormat()
     for entry in accept.split(","):
         media, *parameters = (p.strip() for p in entry.split(";"))
         values = dict(p.partition("=")[::2] for p in parameters)
         if media in {"application/json", "*/*", "application/*"}:
             match values.get("as"):
                 case None:
-                    return Wanted()
+                    return ResponseFormat()
                 case "Table" if values.get("g") == "meta.k8s.io" and values.get("v") == "v1":
-                    return Wanted("table")
+                    return ResponseFormat("table")
                 case "PartialObjectMetadata" | "PartialObjectMetadataList":
-                    return Wanted("partial")
+                    return ResponseFormat("partial")
         elif media in {"application/yaml", "text/yaml"} and "as" not in values:
-            return Wanted("json", "application/yaml")
+            return ResponseFormat("json", "application/yaml")
     raise errors.not_acceptable(["application/json", "application/yaml", _PROTOBUF])
 
 

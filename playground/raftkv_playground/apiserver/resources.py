@@ -66,7 +66,7 @@ class Resources:
         ``partial`` marks an apply configuration, which is checked but not defaulted.
         """
         unknown: list[str] = []
-        item = self._shaped(kind, body, unknown)
+        item = self._normalize(kind, body, unknown)
         if unknown and options.field_validation != "Ignore":
             if options.field_validation == "Strict":
                 listed = ", ".join(f'unknown field "{f}"' for f in unknown)
@@ -79,7 +79,7 @@ class Resources:
             kind.strategy.default(item)
         return item
 
-    def _shaped(self, kind: Kind, body: Object, unknown: list[str]) -> Object:
+    def _normalize(self, kind: Kind, body: Object, unknown: list[str]) -> Object:
         try:
             if kind.custom is None:
                 item = normalise(body, kind.shape, kind.kind, unknown)
@@ -230,7 +230,7 @@ class Resources:
         body = transform(old)
         new = self.decode(kind, body, options)
         managers = self._base_managers(old, body)
-        self._carry_over(kind, new, old)
+        self._copy_protected_metadata(kind, new, old)
         writer = self._writer(kind, subresource, options)
         fields.update(old, new, kind.shape, managers, writer, self._reset(kind, subresource))
         if subresource == "scale":
@@ -298,12 +298,12 @@ class Resources:
         merged_or_none = fields.apply(live, config, kind.shape, managers, writer, reset, options.force)
         changed = merged_or_none is not None
         new = self.decode(kind, copy.deepcopy(merged_or_none or live), Options(options.manager, "Ignore"))
-        self._carry_over(kind, new, old)
+        self._copy_protected_metadata(kind, new, old)
         if changed:
             writer.time = metadata.now()
         return self._change(kind, old, new, managers, subresource, options), False
 
-    def _carry_over(self, kind: Kind, new: Object, old: Object) -> None:
+    def _copy_protected_metadata(self, kind: Kind, new: Object, old: Object) -> None:
         """Copies the metadata fields that a client may omit or may not set from the stored object to ``new``."""
         meta, before = new["metadata"], old["metadata"]
         for key in ("uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "name", "namespace"):
@@ -339,15 +339,15 @@ class Resources:
         self._validate_change(kind, new, old, subresource)
         strategy.admit_update(new, old, self)
         options.warnings += strategy.warnings(new)
-        if _same_but_times(new, old):
+        if _equal_ignoring_times(new, old):
             return old
         if options.dry_run:
             return new
         stored = kind.convert_in(new) if kind.convert_in else new
         if meta.get("deletionTimestamp") and self._finished(kind, new):
-            answer = copy.deepcopy(new)
+            response = copy.deepcopy(new)
             self.store.remove(kind.key, stored)
-            return answer
+            return response
         return kind.present(self.store.put(kind.key, stored))
 
     def _finished(self, kind: Kind, item: Object) -> bool:
@@ -425,11 +425,11 @@ class Resources:
 
     def _preconditions(self, kind: Kind, item: Object, wanted: Object) -> None:
         meta = item["metadata"]
-        for key, word in (("uid", "UID"), ("resourceVersion", "ResourceVersion")):
+        for key, label in (("uid", "UID"), ("resourceVersion", "ResourceVersion")):
             value = wanted.get(key)
             if value and value != meta[key]:
                 text = (
-                    f"the {word} in the precondition ({value}) does not match the {word} in record ({meta[key]}). The "
+                    f"the {label} in the precondition ({value}) does not match the {label} in record ({meta[key]}). The "
                     "object might have been " + ("deleted and then recreated" if key == "uid" else "modified")
                 )
                 raise errors.conflict(kind.kind, kind.group, meta["name"], text)
@@ -468,14 +468,14 @@ class Resources:
         return item
 
 
-def _same_but_times(new: Object, old: Object) -> bool:
+def _equal_ignoring_times(new: Object, old: Object) -> bool:
     """Returns True if two objects are equal apart from the timestamps in managedFields."""
     if any(new.get(k) != old.get(k) for k in new.keys() | old.keys() if k != "metadata"):
         return False
-    return _timeless(new["metadata"]) == _timeless(old["metadata"])
+    return _without_times(new["metadata"]) == _without_times(old["metadata"])
 
 
-def _timeless(meta: Object) -> Object:
+def _without_times(meta: Object) -> Object:
     entries = [{k: v for k, v in e.items() if k != "time"} for e in meta.get("managedFields") or []]
     entries.sort(key=lambda e: (e["operation"], e["manager"], e.get("subresource", ""), e["apiVersion"]))
     return {**meta, "managedFields": entries}

@@ -84,7 +84,7 @@ class Store:
         self._log_limit = log_limit
         self._compacted = FIRST_REVISION
         """Oldest revision at which a watch can start."""
-        self._born: dict[ResourceKey, int] = {}
+        self._first_revisions: dict[ResourceKey, int] = {}
         self._watchers: dict[ResourceKey, set[Watcher]] = {}
         self._listeners: list[Callable[[Change], None]] = []
 
@@ -95,9 +95,9 @@ class Store:
         """
         self._listeners.append(listener)
 
-    def born(self, resource: ResourceKey) -> None:
+    def register_resource(self, resource: ResourceKey) -> None:
         """Records that a resource is served from the current revision on. Watches of it cannot start earlier."""
-        self._born[resource] = self.revision
+        self._first_revisions[resource] = self.revision
 
     def get(self, resource: ResourceKey, namespace: str, name: str) -> Object | None:
         return self._objects.get(resource, {}).get((namespace, name))
@@ -147,7 +147,7 @@ class Store:
 
     def oldest(self, resource: ResourceKey) -> int:
         """Returns the oldest revision at which a watch of the resource can start."""
-        return max(self._compacted, self._born.get(resource, 0))
+        return max(self._compacted, self._first_revisions.get(resource, 0))
 
     def watch(self, resource: ResourceKey, since: int | None) -> Watcher:
         """Creates a watcher. If ``since`` is given, the changes after that revision are replayed first.

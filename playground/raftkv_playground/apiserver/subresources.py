@@ -11,9 +11,9 @@ from aiohttp import web
 
 from raftkv_playground.apiserver import errors, fields, patches
 from raftkv_playground.apiserver.auth import (
-    TOKEN_SECONDS_DEFAULT,
-    TOKEN_SECONDS_LEAST,
-    TOKEN_SECONDS_MOST,
+    DEFAULT_TOKEN_SECONDS,
+    MAX_TOKEN_SECONDS,
+    MIN_TOKEN_SECONDS,
     Authenticator,
 )
 from raftkv_playground.apiserver.crd.definition import value_at
@@ -57,7 +57,7 @@ class Subresources:
 
     # --------------------------------------------------------------------------------------------------- scale
 
-    def _show(self, kind: Kind, item: Object) -> Object:
+    def _scale_of(self, kind: Kind, item: Object) -> Object:
         meta = item["metadata"]
         shown = {k: meta[k] for k in ("name", "namespace", "uid", "resourceVersion", "creationTimestamp") if k in meta}
         if kind.custom is not None:
@@ -78,7 +78,7 @@ class Subresources:
         """Handles a GET, PUT or PATCH of the scale subresource."""
         raw = await read_body(request)
         item = self._resources.get(kind, target.namespace, target.name)
-        shown = self._show(kind, item)
+        shown = self._scale_of(kind, item)
         if request.method == "GET":
             return shown
         wanted = self._wanted_scale(request, raw, shown)
@@ -99,7 +99,7 @@ class Subresources:
             return new
 
         changed = self._resources.update(kind, target.namespace, target.name, transform, "scale", options)
-        return self._show(kind, changed)
+        return self._scale_of(kind, changed)
 
     def _wanted_scale(self, request: web.Request, raw: bytes, shown: Object) -> Object:
         try:
@@ -201,9 +201,9 @@ class Subresources:
         account = self._resources.get(kind, target.namespace, target.name)
         spec = dict(body.get("spec") or {})
         if spec.get("expirationSeconds") is None:
-            spec["expirationSeconds"] = TOKEN_SECONDS_DEFAULT
+            spec["expirationSeconds"] = DEFAULT_TOKEN_SECONDS
         seconds = spec["expirationSeconds"]
-        if not isinstance(seconds, int) or not TOKEN_SECONDS_LEAST <= seconds <= TOKEN_SECONDS_MOST:
+        if not isinstance(seconds, int) or not MIN_TOKEN_SECONDS <= seconds <= MAX_TOKEN_SECONDS:
             text = "may not specify a duration less than 10 minutes"
             field = errors.invalid_value("spec.expirationSeconds", seconds, text)
             raise errors.invalid("TokenRequest", "authentication.k8s.io", target.name, [field])

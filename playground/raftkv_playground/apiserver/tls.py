@@ -62,7 +62,7 @@ def create(directory: Path, host: str) -> ssl.SSLContext:
 
     The certificate is valid for ``host``. The CA key is discarded after signing, so every start creates a new CA.
     """
-    authority_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+    ca_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=True,
@@ -75,11 +75,11 @@ def create(directory: Path, host: str) -> ssl.SSLContext:
         decipher_only=False,
     )
     issuer = "raftkv-playground-ca"
-    authority = (
-        _builder(issuer, issuer, authority_key)
+    ca_certificate = (
+        _builder(issuer, issuer, ca_key)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
-        .sign(authority_key, hashes.SHA256())
+        .sign(ca_key, hashes.SHA256())
     )
     names: list[x509.GeneralName] = [x509.DNSName(n) for n in _NAMES]
     addresses = {"127.0.0.1", "::1"}
@@ -88,17 +88,17 @@ def create(directory: Path, host: str) -> ssl.SSLContext:
     except ValueError:
         names.append(x509.DNSName(host))
     names += [x509.IPAddress(ipaddress.ip_address(a)) for a in sorted(addresses)]
-    authority_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
+    ca_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
     certificate = (
         _builder("kube-apiserver", issuer, key)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .add_extension(authority_id, critical=False)
-        .sign(authority_key, hashes.SHA256())
+        .add_extension(ca_key_id, critical=False)
+        .sign(ca_key, hashes.SHA256())
     )
     pem = serialization.Encoding.PEM
-    (directory / "ca.crt").write_bytes(authority.public_bytes(pem))
+    (directory / "ca.crt").write_bytes(ca_certificate.public_bytes(pem))
     (directory / "apiserver.crt").write_bytes(certificate.public_bytes(pem))
     write_private(directory / "apiserver.key", _pem(key))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -14,12 +14,12 @@ from aiohttp import web
 from raftkv_playground.apiserver import errors, selectors, tables
 from raftkv_playground.apiserver.errors import Failure, Object
 from raftkv_playground.apiserver.kinds import Kind
-from raftkv_playground.apiserver.requests import Target, Wanted, number, respond, truth, wanted_of
+from raftkv_playground.apiserver.requests import ResponseFormat, Target, negotiate_format, number, parse_bool, respond
 from raftkv_playground.apiserver.store import Change, Gone, Store
 
 BOOKMARK_SECONDS = 30.0
 """Interval between bookmarks on an idle watch that allows them. kopf closes a stream after 70 s of silence."""
-WATCH_SECONDS_LEAST = 1800
+MIN_WATCH_SECONDS = 1800
 """Minimum duration of a watch without timeoutSeconds. The actual duration is random, up to twice this value."""
 SNAPSHOTS_LIMIT = 64
 """Maximum number of retained snapshots of paginated lists.
@@ -69,14 +69,16 @@ class Lister:
         if kind.custom is not None:
             meta["continue"] = ""
         if limit and len(items) > limit:
-            meta["continue"] = self._keep(items[limit - 1], items[limit:], revision, namespaced=bool(target.namespace))
+            meta["continue"] = self._save_continuation(
+                items[limit - 1], items[limit:], revision, namespaced=bool(target.namespace)
+            )
             if not query.get("labelSelector") and not query.get("fieldSelector"):
                 meta["remainingItemCount"] = len(items) - limit
             items = items[:limit]
-        wanted = wanted_of(request)
+        wanted = negotiate_format(request)
         return respond(self.render(kind, items, meta, wanted, query), media=wanted.media)
 
-    def render(self, kind: Kind, items: list[Object], meta: Object, wanted: Wanted, query: Any) -> Object:
+    def render(self, kind: Kind, items: list[Object], meta: Object, wanted: ResponseFormat, query: Any) -> Object:
         """Returns the body of a list response in the requested format."""
         shown = [kind.present(i) for i in items]
         if wanted.form == "table":
@@ -115,7 +117,7 @@ class Lister:
             if match == "Exact" and revision != self._store.revision:
                 raise errors.expired(f"The resourceVersion for the provided list is too old: {revision}")
 
-    def _keep(self, last: Object, rest: list[Object], revision: int, *, namespaced: bool) -> str:
+    def _save_continuation(self, last: Object, rest: list[Object], revision: int, *, namespaced: bool) -> str:
         meta = last["metadata"]
         key = f"/{meta['name']}" if namespaced or not meta.get("namespace") else f"/{meta['namespace']}/{meta['name']}"
         text = json.dumps({"v": "meta.k8s.io/v1", "rv": revision, "start": key + "\x00"}, separators=(",", ":"))
@@ -144,14 +146,14 @@ class Lister:
         query = request.query
         predicate = self.select(kind, target, query)
         version, initial = query.get("resourceVersion", ""), query.get("sendInitialEvents")
-        bookmarks = truth(query.get("allowWatchBookmarks")) if "allowWatchBookmarks" in query else False
+        bookmarks = parse_bool(query.get("allowWatchBookmarks")) if "allowWatchBookmarks" in query else False
         self._check_initial(query, initial)
         wanted_seconds = max(number(query, "timeoutSeconds"), 0)
-        stream = _Stream(request, kind, wanted_of(request), query)
+        stream = _Stream(request, kind, negotiate_format(request), query)
         revision = parse_version(version) if version else 0
         if revision > self._store.revision:
             raise too_large(revision, self._store.revision)
-        from_now = truth(initial) if initial is not None else revision == 0
+        from_now = parse_bool(initial) if initial is not None else revision == 0
         try:
             watcher = self._store.watch(kind.key, None if from_now else revision)
         except Gone as gone:
@@ -168,7 +170,7 @@ class Lister:
                 await stream.send("ADDED", item)
             if from_now and bookmarks:
                 await stream.bookmark(at, ended=True)
-            seconds = wanted_seconds or WATCH_SECONDS_LEAST * random.uniform(1, 2)
+            seconds = wanted_seconds or MIN_WATCH_SECONDS * random.uniform(1, 2)
             await self._follow(stream, watcher.queue, predicate, seconds, bookmarks)
         except (ConnectionResetError, ConnectionError):
             pass
@@ -246,7 +248,7 @@ def too_large(wanted: int, current: int) -> Failure:
 class _Stream:
     """The response stream of a watch. It writes one JSON line per event, in the format that the client accepts."""
 
-    def __init__(self, request: web.Request, kind: Kind, wanted: Wanted, query: Any) -> None:
+    def __init__(self, request: web.Request, kind: Kind, wanted: ResponseFormat, query: Any) -> None:
         self._request, self._kind, self._wanted = request, kind, wanted
         self._include = query.get("includeObject", "Metadata")
         self._first = True

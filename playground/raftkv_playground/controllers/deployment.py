@@ -43,7 +43,7 @@ HISTORY_LIMIT = 10
 class Plan:
     actions: list[Action] = field(default_factory=list)
     status: Object = field(default_factory=dict)
-    again_seconds: float | None = None
+    requeue_seconds: float | None = None
 
 
 def _plain_template(replicaset: Object) -> str:
@@ -114,7 +114,7 @@ def plan(deployment: Object, replicasets: Sequence[Object]) -> Plan:
             if _revision(new) < last:
                 _patch(result, new, {"metadata": {"annotations": {REVISION: str(last + 1)}}})
             _roll(result, deployment, new, old, wanted)
-        _forget_old(result, deployment, old)
+        _prune_history(result, deployment, old)
     _report(result, deployment, new, replicasets, wanted)
     return result
 
@@ -137,8 +137,8 @@ def _new_size(deployment: Object, current: int, old: Sequence[Object], wanted: i
         gone = all(int(status_of(item).get("replicas") or 0) == 0 and _size(item) == 0 for item in old)
         return wanted if gone else current
     surge, _ = _limits(deployment, wanted)
-    room = wanted + surge - sum(map(_size, old)) - current
-    return min(wanted, current + max(0, room))
+    headroom = wanted + surge - sum(map(_size, old)) - current
+    return min(wanted, current + max(0, headroom))
 
 
 def _create_new(result: Plan, deployment: Object, old: Sequence[Object], wanted: int, revision: int) -> None:
@@ -157,8 +157,8 @@ def _scale(result: Plan, deployment: Object, replicaset: Object, size: int) -> N
     if before == size:
         return
     _patch(result, replicaset, {"spec": {"replicas": size}})
-    name, word = replicaset["metadata"]["name"], "up" if size > before else "down"
-    message = f"Scaled {word} replica set {name} from {before} to {size}"
+    name, direction = replicaset["metadata"]["name"], "up" if size > before else "down"
+    message = f"Scaled {direction} replica set {name} from {before} to {size}"
     result.actions.append(Record(deployment, "Normal", "ScalingReplicaSet", message))
 
 
@@ -188,7 +188,7 @@ def _roll(result: Plan, deployment: Object, new: Object, old: Sequence[Object], 
             spare -= less
 
 
-def _forget_old(result: Plan, deployment: Object, old: Sequence[Object]) -> None:
+def _prune_history(result: Plan, deployment: Object, old: Sequence[Object]) -> None:
     limit = deployment["spec"].get("revisionHistoryLimit")
     empty = [item for item in old if _size(item) == 0 and not status_of(item).get("replicas") and not deleting(item)]
     empty.sort(key=_revision)
@@ -260,7 +260,7 @@ def _progress(result: Plan, deployment: Object, new: Object | None, *, complete:
         message = f"{name} has timed out progressing."
         return {**base, "status": "False", "reason": "ProgressDeadlineExceeded", "message": message,
                 "lastUpdateTime": last}  # fmt: skip
-    result.again_seconds = deadline - age_seconds(last) + 1
+    result.requeue_seconds = deadline - age_seconds(last) + 1
     return {**base, "reason": "ReplicaSetUpdated", "message": f"{name} is progressing.", "lastUpdateTime": last}
 
 
@@ -292,4 +292,4 @@ class DeploymentController(Controller):
             deployment = await self.client.patch(api.DEPLOYMENTS, key[1], key[0], patch)
         if result.status != status_of(deployment):
             await self.client.replace(api.DEPLOYMENTS, {**deployment, "status": result.status}, subresource="status")
-        return result.again_seconds
+        return result.requeue_seconds

@@ -37,7 +37,7 @@ OwnerState = Literal["solid", "waiting", "absent"]
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class Decision:
     """The garbage collector's decision for one object.
 
     ``delete`` is the propagation policy with which to delete the object. ``keep`` lists the owner references to retain
@@ -48,7 +48,7 @@ class Verdict:
     keep: list[Object] | None = None
 
 
-def judge(item: Mapping[str, Any], state_of: Callable[[Object], OwnerState]) -> Verdict:
+def decide(item: Mapping[str, Any], state_of: Callable[[Object], OwnerState]) -> Decision:
     """Decides whether to delete an object or to remove some of its owner references. Has no side effects.
 
     ``state_of`` returns the state of an owner: ``solid`` (it exists), ``waiting`` (it is in foreground deletion) or
@@ -56,18 +56,18 @@ def judge(item: Mapping[str, Any], state_of: Callable[[Object], OwnerState]) -> 
     """
     owners = item["metadata"].get("ownerReferences") or []
     if not owners or item["metadata"].get("deletionTimestamp"):
-        return Verdict()
+        return Decision()
     states = [(reference, state_of(reference)) for reference in owners]
     solid = [reference for reference, state in states if state == "solid"]
     waiting = [reference for reference, state in states if state == "waiting"]
     if solid:
-        return Verdict(keep=solid) if len(solid) < len(owners) else Verdict()
+        return Decision(keep=solid) if len(solid) < len(owners) else Decision()
     if waiting:
-        return Verdict("Foreground")
+        return Decision("Foreground")
     finalizers = item["metadata"].get("finalizers") or []
     if ORPHAN in finalizers:
-        return Verdict("Orphan")
-    return Verdict("Foreground" if FOREGROUND in finalizers else "Background")
+        return Decision("Orphan")
+    return Decision("Foreground" if FOREGROUND in finalizers else "Background")
 
 
 @dataclass(slots=True)
@@ -179,7 +179,7 @@ class GarbageCollector:
 
     async def run(self) -> None:
         self._informers.start()
-        refresher = asyncio.create_task(self._keep_fresh(), name="garbage collector discovery")
+        refresher = asyncio.create_task(self._refresh_periodically(), name="garbage collector discovery")
         try:
             while True:
                 key = await self._queue.take()
@@ -198,7 +198,7 @@ class GarbageCollector:
             await asyncio.gather(refresher, return_exceptions=True)
             await self._informers.stop()
 
-    async def _keep_fresh(self) -> None:
+    async def _refresh_periodically(self) -> None:
         while True:
             self._again.clear()
             try:
@@ -229,11 +229,11 @@ class GarbageCollector:
             return
         if not item["metadata"].get("ownerReferences"):
             return
-        await self._carry_out(resource, item, await self._judge(item))
+        await self._execute(resource, item, await self._decide(item))
 
-    async def _judge(self, item: Object) -> Verdict:
+    async def _decide(self, item: Object) -> Decision:
         states = {r["uid"]: await self._owner_state(r, item) for r in item["metadata"]["ownerReferences"]}
-        return judge(item, lambda reference: states[reference["uid"]])
+        return decide(item, lambda reference: states[reference["uid"]])
 
     async def _owner_state(self, reference: Object, item: Object) -> OwnerState:
         known = self._graph.objects.get(reference["uid"])
@@ -281,21 +281,21 @@ class GarbageCollector:
                 return Resource(group, version, entry["name"], entry["kind"], entry["namespaced"])
         return None
 
-    async def _carry_out(self, resource: Resource, item: Object, verdict: Verdict) -> None:
+    async def _execute(self, resource: Resource, item: Object, decision: Decision) -> None:
         metadata = item["metadata"]
         namespace = metadata.get("namespace")
         try:
-            if verdict.delete:
+            if decision.delete:
                 await self.client.delete(
                     resource,
                     metadata["name"],
                     namespace,
                     uid=metadata["uid"],
                     resource_version=metadata["resourceVersion"],
-                    propagation=verdict.delete,
+                    propagation=decision.delete,
                 )
-            elif verdict.keep is not None:
-                await self._set_owners(resource, item, verdict.keep)
+            elif decision.keep is not None:
+                await self._set_owners(resource, item, decision.keep)
         except ApiError as error:
             if not error.not_found:
                 raise
@@ -334,6 +334,6 @@ class GarbageCollector:
             if _reference_to(dependent, uid_of(owner)).get("blockOwnerDeletion"):
                 blocking = True
             if not deleting(dependent):
-                await self._carry_out(kind, dependent, await self._judge(dependent))
+                await self._execute(kind, dependent, await self._decide(dependent))
         if not blocking:
             await self._remove_finalizer(resource, owner, FOREGROUND)

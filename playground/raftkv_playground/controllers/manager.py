@@ -31,7 +31,7 @@ from raftkv_playground.controllers.storage import (
     VolumeReclaimer,
     storage_classes,
 )
-from raftkv_playground.process import end_on_signals, log_to_stderr
+from raftkv_playground.process import log_to_stderr, stop_on_signals
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +101,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     async def run() -> None:
         async with ApiClient.from_kubeconfig(options.kubeconfig, field_manager="playground-controllers") as client:
             manager = Manager(client, volumes_dir=options.volumes_dir, node_grace_seconds=options.node_grace)
-            await end_on_signals(manager.run())
+            await stop_on_signals(manager.run())
 
     asyncio.run(run())
     return 0

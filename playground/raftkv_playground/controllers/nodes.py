@@ -30,7 +30,7 @@ from raftkv_playground.objects import (
 LEASE_NAMESPACE = "kube-node-lease"
 GRACE_SECONDS = 40.0
 """Time without a heartbeat after which a node is considered unreachable (node-monitor-grace-period in Kubernetes)."""
-LOOK_AGAIN_SECONDS = 5.0
+RECHECK_SECONDS = 5.0
 UNSCHEDULABLE = "node.kubernetes.io/unschedulable"
 BY_READINESS = {"False": "node.kubernetes.io/not-ready", "Unknown": "node.kubernetes.io/unreachable"}
 
@@ -45,8 +45,8 @@ def taints_of(node: Object) -> list[Object]:
     wanted += [(readiness, "NoSchedule"), (readiness, "NoExecute")] if readiness else []
     ours = {UNSCHEDULABLE, *BY_READINESS.values()}
     kept = [t for t in node["spec"].get("taints") or [] if t["key"] not in ours or (t["key"], t["effect"]) in wanted]
-    there = {(taint["key"], taint["effect"]) for taint in kept}
-    return kept + [{"key": k, "effect": e, "timeAdded": now()} for k, e in wanted if (k, e) not in there]
+    present = {(taint["key"], taint["effect"]) for taint in kept}
+    return kept + [{"key": k, "effect": e, "timeAdded": now()} for k, e in wanted if (k, e) not in present]
 
 
 def tolerated_seconds(pod: Object, node: Object) -> float | None:
@@ -59,7 +59,11 @@ def tolerated_seconds(pod: Object, node: Object) -> float | None:
         if taint["effect"] != "NoExecute":
             continue
         covering = tolerations(pod, taint)
-        bounds = [float(one["tolerationSeconds"]) for one in covering if one.get("tolerationSeconds") is not None]
+        bounds = [
+            float(toleration["tolerationSeconds"])
+            for toleration in covering
+            if toleration.get("tolerationSeconds") is not None
+        ]
         if bounds or not covering:
             left.append(max(0.0, min(bounds, default=0.0) - age_seconds(taint.get("timeAdded"))))
     return min(left, default=None)
@@ -80,26 +84,26 @@ class NodeLifecycle(Controller):
         if node is None:
             return None
         node = {"apiVersion": "v1", "kind": "Node", **node}
-        silent = self._silent_seconds(node) >= self._grace_seconds
+        heartbeat_age = self._heartbeat_age_seconds(node) >= self._grace_seconds
         ready = condition(node, "Ready")
-        if silent and (ready is None or ready["status"] != "Unknown"):
+        if heartbeat_age and (ready is None or ready["status"] != "Unknown"):
             node = await self._mark_unknown(node)
         taints = taints_of(node)
         if taints != (node["spec"].get("taints") or []):
             await self.client.replace(api.NODES, {**node, "spec": {**node["spec"], "taints": taints}})
-        if silent:
+        if heartbeat_age:
             await self._mark_pods(key[1])
-        return LOOK_AGAIN_SECONDS
+        return RECHECK_SECONDS
 
-    def _silent_seconds(self, node: Object) -> float:
+    def _heartbeat_age_seconds(self, node: Object) -> float:
         """Returns the seconds since the node's last heartbeat, from its Lease or its status, whichever is newer."""
         lease = self.store(api.LEASES).get((LEASE_NAMESPACE, node["metadata"]["name"]))
-        signs = (
+        heartbeats = (
             ((lease or {}).get("spec") or {}).get("renewTime"),
             (condition(node, "Ready") or {}).get("lastHeartbeatTime"),
             node["metadata"].get("creationTimestamp"),
         )
-        return min(age_seconds(sign) for sign in signs if sign)
+        return min(age_seconds(heartbeat) for heartbeat in heartbeats if heartbeat)
 
     async def _mark_unknown(self, node: Object) -> Object:
         name = node["metadata"]["name"]

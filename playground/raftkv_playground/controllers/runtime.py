@@ -75,11 +75,11 @@ class WorkQueue:
                 async with asyncio.timeout(timeout):
                     await self._wake.wait()
 
-    def done(self, key: Key, again_after_seconds: float | None = None) -> None:
+    def done(self, key: Key, requeue_after_seconds: float | None = None) -> None:
         self._failures.pop(key, None)
         self._release(key)
-        if again_after_seconds is not None:
-            self.add(key, max(again_after_seconds, RETRY_FIRST_SECONDS))
+        if requeue_after_seconds is not None:
+            self.add(key, max(requeue_after_seconds, RETRY_FIRST_SECONDS))
 
     def failed(self, key: Key) -> float:
         """Requeues the key with backoff, and returns the delay in seconds."""

@@ -40,7 +40,7 @@ HOSTNAME = "kubernetes.io/hostname"
 
 
 @dataclass(slots=True)
-class World:
+class ClusterState:
     """The cluster state used for scheduling. ``pods`` contains all pods that are bound to a node and not finished."""
 
     nodes: Sequence[Object]
@@ -98,33 +98,33 @@ def _counted(reasons: Counter[str]) -> str:
     return ", ".join(sorted(f"{count} {reason}" for reason, count in reasons.items()))
 
 
-def choose(pod: Object, world: World) -> Choice:
+def choose(pod: Object, cluster: ClusterState) -> Choice:
     """Selects the node for ``pod``, or reports why no node fits. Has no side effects."""
-    whole = _whole_pod_reason(pod, world)
+    whole = _whole_pod_reason(pod, cluster)
     if whole:
-        return Choice(None, {node["metadata"]["name"]: whole for node in world.nodes}, whole)
+        return Choice(None, {node["metadata"]["name"]: whole for node in cluster.nodes}, whole)
     reasons: dict[str, str] = {}
-    fitting: list[tuple[float, str]] = []
-    for node in world.nodes:
+    matching: list[tuple[float, str]] = []
+    for node in cluster.nodes:
         name = node["metadata"]["name"]
-        reason = _filter(pod, node, world)
+        reason = _filter(pod, node, cluster)
         if reason:
             reasons[name] = reason
         else:
-            fitting.append((-_score(pod, node, world), name))
-    if fitting:
-        return Choice(min(fitting)[1])
+            matching.append((-_score(pod, node, cluster), name))
+    if matching:
+        return Choice(min(matching)[1])
     return Choice(None, reasons)
 
 
 # -- filters
 
 
-def _whole_pod_reason(pod: Object, world: World) -> str | None:
+def _whole_pod_reason(pod: Object, cluster: ClusterState) -> str | None:
     """Returns a reason that rules out every node (a missing, lost or terminating claim), or None if there is none."""
     namespace = pod["metadata"]["namespace"]
     for name in claim_names(pod):
-        claim = world.claims.get((namespace, name))
+        claim = cluster.claims.get((namespace, name))
         if claim is None:
             return f'persistentvolumeclaim "{name}" not found'
         if deleting(claim):
@@ -134,13 +134,13 @@ def _whole_pod_reason(pod: Object, world: World) -> str | None:
     return None
 
 
-def _taken(pod: Object, world: World) -> str | None:
+def _taken(pod: Object, cluster: ClusterState) -> str | None:
     """Returns a failure reason if another pod uses one of this pod's ReadWriteOncePod claims, and otherwise None."""
     namespace = pod["metadata"]["namespace"]
     for name in claim_names(pod):
-        if "ReadWriteOncePod" not in (world.claims[(namespace, name)]["spec"].get("accessModes") or []):
+        if "ReadWriteOncePod" not in (cluster.claims[(namespace, name)]["spec"].get("accessModes") or []):
             continue
-        for other in world.pods:
+        for other in cluster.pods:
             same = other["metadata"]["uid"] == pod["metadata"]["uid"]
             if not same and other["metadata"]["namespace"] == namespace and name in claim_names(other):
                 return CLAIM_TAKEN
@@ -153,15 +153,15 @@ def claim_names(pod: Object) -> list[str]:
     return [v["persistentVolumeClaim"]["claimName"] for v in volumes if v.get("persistentVolumeClaim")]
 
 
-def _filter(pod: Object, node: Object, world: World) -> str | None:
+def _filter(pod: Object, node: Object, cluster: ClusterState) -> str | None:
     checks: tuple[Callable[[], str | None], ...] = (
         lambda: _cordon(pod, node),
         lambda: _taint(pod, node),
         lambda: None if _node_affinity(pod, node) else "node(s) didn't match Pod's node affinity/selector",
-        lambda: _taken(pod, world),
-        lambda: _volumes(pod, node, world),
-        lambda: _pod_affinity(pod, node, world),
-        lambda: _spread(pod, node, world),
+        lambda: _taken(pod, cluster),
+        lambda: _volumes(pod, node, cluster),
+        lambda: _pod_affinity(pod, node, cluster),
+        lambda: _spread(pod, node, cluster),
     )
     for check in checks:
         reason = check()
@@ -180,7 +180,7 @@ def _tolerates(toleration: Object, taint: Object) -> bool:
 
 def tolerations(pod: Object, taint: Object) -> list[Object]:
     """Returns the pod's tolerations that match the taint."""
-    return [one for one in pod["spec"].get("tolerations") or [] if _tolerates(one, taint)]
+    return [toleration for toleration in pod["spec"].get("tolerations") or [] if _tolerates(toleration, taint)]
 
 
 def _cordon(pod: Object, node: Object) -> str | None:
@@ -224,15 +224,15 @@ def _affinity(pod: Object, kind: str) -> Object:
     return (pod["spec"].get("affinity") or {}).get(kind) or {}
 
 
-def _volumes(pod: Object, node: Object, world: World) -> str | None:
+def _volumes(pod: Object, node: Object, cluster: ClusterState) -> str | None:
     """Returns the reason why the pod's volumes rule out the node, or None if they do not.
 
     Bound volumes must be accessible from the node. An unbound claim must not have a different selected node.
     """
     namespace = pod["metadata"]["namespace"]
     for name in claim_names(pod):
-        claim = world.claims[(namespace, name)]
-        volume = world.volumes.get(claim["spec"].get("volumeName") or "")
+        claim = cluster.claims[(namespace, name)]
+        volume = cluster.volumes.get(claim["spec"].get("volumeName") or "")
         required = (((volume or {}).get("spec") or {}).get("nodeAffinity") or {}).get("required")
         if required and not any(node_term_matches(term, node) for term in required["nodeSelectorTerms"]):
             return "node(s) didn't match PersistentVolume's node affinity"
@@ -255,50 +255,50 @@ def _domain(node: Object | None, key: str) -> str | None:
     return labels_of(node).get(key) if node else None
 
 
-def _nodes_by_name(world: World) -> dict[str, Object]:
-    return {node["metadata"]["name"]: node for node in world.nodes}
+def _nodes_by_name(cluster: ClusterState) -> dict[str, Object]:
+    return {node["metadata"]["name"]: node for node in cluster.nodes}
 
 
-def _in_domain(world: World, node: Object, key: str) -> list[Object]:
+def _in_domain(cluster: ClusterState, node: Object, key: str) -> list[Object]:
     """Returns the bound pods whose node has the same value for the topology ``key`` as ``node``."""
-    value, nodes = _domain(node, key), _nodes_by_name(world)
+    value, nodes = _domain(node, key), _nodes_by_name(cluster)
     if value is None:
         return []
-    return [pod for pod in world.pods if _domain(nodes.get(pod["spec"].get("nodeName") or ""), key) == value]
+    return [pod for pod in cluster.pods if _domain(nodes.get(pod["spec"].get("nodeName") or ""), key) == value]
 
 
 def _required(pod: Object, kind: str) -> list[Object]:
     return _affinity(pod, kind).get("requiredDuringSchedulingIgnoredDuringExecution") or []
 
 
-def _pod_affinity(pod: Object, node: Object, world: World) -> str | None:
+def _pod_affinity(pod: Object, node: Object, cluster: ClusterState) -> str | None:
     for term in _required(pod, "podAntiAffinity"):
-        if any(_term_selects(term, pod, other) for other in _in_domain(world, node, term["topologyKey"])):
+        if any(_term_selects(term, pod, other) for other in _in_domain(cluster, node, term["topologyKey"])):
             return "node(s) didn't match pod anti-affinity rules"
     # The anti-affinity rules of existing pods also apply to the incoming pod.
-    for other in world.pods:
+    for other in cluster.pods:
         for term in _required(other, "podAntiAffinity"):
-            if _term_selects(term, other, pod) and other in _in_domain(world, node, term["topologyKey"]):
+            if _term_selects(term, other, pod) and other in _in_domain(cluster, node, term["topologyKey"]):
                 return "node(s) didn't satisfy existing pods anti-affinity rules"
     for term in _required(pod, "podAffinity"):
-        there = any(_term_selects(term, pod, other) for other in _in_domain(world, node, term["topologyKey"]))
-        anywhere = any(_term_selects(term, pod, other) for other in world.pods)
+        present = any(_term_selects(term, pod, other) for other in _in_domain(cluster, node, term["topologyKey"]))
+        anywhere = any(_term_selects(term, pod, other) for other in cluster.pods)
         # The first pod of a group with affinity to itself is allowed, although no matching pod exists yet.
-        if not there and (anywhere or not _term_selects(term, pod, pod)):
+        if not present and (anywhere or not _term_selects(term, pod, pod)):
             return "node(s) didn't match pod affinity rules"
     return None
 
 
-def _spread_counts(constraint: Object, pod: Object, world: World) -> dict[str, int]:
+def _spread_counts(constraint: Object, pod: Object, cluster: ClusterState) -> dict[str, int]:
     """Returns the number of matching pods per topology domain, for the domains that the pod's node affinity allows."""
     key = constraint["topologyKey"]
     counts: dict[str, int] = {}
-    nodes = _nodes_by_name(world)
-    for node in world.nodes:
+    nodes = _nodes_by_name(cluster)
+    for node in cluster.nodes:
         value = _domain(node, key)
         if value is not None and _node_affinity(pod, node):
             counts.setdefault(value, 0)
-    for other in world.pods:
+    for other in cluster.pods:
         value = _domain(nodes.get(other["spec"].get("nodeName") or ""), key)
         same = other["metadata"]["namespace"] == pod["metadata"]["namespace"]
         if value in counts and same and not deleting(other):
@@ -306,11 +306,11 @@ def _spread_counts(constraint: Object, pod: Object, world: World) -> dict[str, i
     return counts
 
 
-def _spread(pod: Object, node: Object, world: World) -> str | None:
+def _spread(pod: Object, node: Object, cluster: ClusterState) -> str | None:
     for constraint in pod["spec"].get("topologySpreadConstraints") or []:
         if constraint.get("whenUnsatisfiable", "DoNotSchedule") != "DoNotSchedule":
             continue
-        counts = _spread_counts(constraint, pod, world)
+        counts = _spread_counts(constraint, pod, cluster)
         value = _domain(node, constraint["topologyKey"])
         if value is None or value not in counts:
             return "node(s) didn't match pod topology spread constraints (missing required label)"
@@ -325,7 +325,7 @@ _PREFERENCE = 1_000.0
 """Score weight of a preference. It is large enough to always outweigh the number of pods on a node."""
 
 
-def _score(pod: Object, node: Object, world: World) -> float:
+def _score(pod: Object, node: Object, cluster: ClusterState) -> float:
     score = 0.0
     preferred = "preferredDuringSchedulingIgnoredDuringExecution"
     for entry in _affinity(pod, "nodeAffinity").get(preferred) or []:
@@ -334,17 +334,17 @@ def _score(pod: Object, node: Object, world: World) -> float:
     for kind, sign in (("podAffinity", 1), ("podAntiAffinity", -1)):
         for entry in _affinity(pod, kind).get(preferred) or []:
             term = entry["podAffinityTerm"]
-            near = sum(_term_selects(term, pod, other) for other in _in_domain(world, node, term["topologyKey"]))
+            near = sum(_term_selects(term, pod, other) for other in _in_domain(cluster, node, term["topologyKey"]))
             score += sign * _PREFERENCE * float(entry["weight"]) * near
     for constraint in pod["spec"].get("topologySpreadConstraints") or []:
         if constraint.get("whenUnsatisfiable", "DoNotSchedule") != "DoNotSchedule":
             value = _domain(node, constraint["topologyKey"])
-            score -= _PREFERENCE * _spread_counts(constraint, pod, world).get(value or "", 0)
+            score -= _PREFERENCE * _spread_counts(constraint, pod, cluster).get(value or "", 0)
     for taint in node["spec"].get("taints") or []:
         if taint["effect"] == "PreferNoSchedule" and not tolerations(pod, taint):
             score -= _PREFERENCE
     name = node["metadata"]["name"]
-    return score - len([other for other in world.pods if other["spec"].get("nodeName") == name])
+    return score - len([other for other in cluster.pods if other["spec"].get("nodeName") == name])
 
 
 class Scheduler(Controller):
@@ -367,9 +367,9 @@ class Scheduler(Controller):
                 self.queue.add(key)
 
     def _waiting(self) -> list[Key]:
-        return [key_of(pod) for pod in self.store(api.PODS).values() if self._mine(pod)]
+        return [key_of(pod) for pod in self.store(api.PODS).values() if self._is_own_pod(pod)]
 
-    def _mine(self, pod: Object) -> bool:
+    def _is_own_pod(self, pod: Object) -> bool:
         spec = pod["spec"]
         return (
             not spec.get("nodeName")
@@ -380,13 +380,13 @@ class Scheduler(Controller):
             and pod["metadata"]["uid"] not in self._bound_to
         )
 
-    def world(self) -> World:
+    def cluster(self) -> ClusterState:
         pods = []
         for pod in self.store(api.PODS).values():
             node = pod["spec"].get("nodeName") or self._bound_to.get(pod["metadata"]["uid"])
             if node and not pod_finished(pod):
                 pods.append({**pod, "spec": {**pod["spec"], "nodeName": node}})
-        return World(
+        return ClusterState(
             nodes=sorted(self.store(api.NODES).values(), key=key_of),
             pods=pods,
             claims=self.store(api.PERSISTENT_VOLUME_CLAIMS),
@@ -395,19 +395,19 @@ class Scheduler(Controller):
 
     async def sync(self, key: Key) -> float | None:
         pod = self.store(api.PODS).get(key)
-        if pod is None or not self._mine(pod):
+        if pod is None or not self._is_own_pod(pod):
             return None
         pod = {"apiVersion": "v1", "kind": "Pod", **pod}
-        choice = choose(pod, self.world())
+        choice = choose(pod, self.cluster())
         if choice.node is None:
             await self._report_unschedulable(pod, choice.message())
             return None
-        if await self._promise_claims(pod, choice.node):
+        if await self._annotate_claims(pod, choice.node):
             return 1.0
         await self._bind(pod, choice.node)
         return None
 
-    async def _promise_claims(self, pod: Object, node: str) -> bool:
+    async def _annotate_claims(self, pod: Object, node: str) -> bool:
         """Annotates the pod's unbound claims with the selected node, as WaitForFirstConsumer provisioning requires.
 
         Returns True while any claim is unbound.

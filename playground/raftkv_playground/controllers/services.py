@@ -70,8 +70,8 @@ def endpoints_of(service: Mapping[str, Any], pods: Iterable[Object]) -> list[End
             continue
         if not selector.items() <= labels_of(pod).items() or pod_finished(pod):
             continue
-        serving, going = pod_ready(pod), deleting(pod)
-        found.append(Endpoint(pod, address, publish or (serving and not going), serving, going))
+        serving, is_terminating = pod_ready(pod), deleting(pod)
+        found.append(Endpoint(pod, address, publish or (serving and not is_terminating), serving, is_terminating))
     return sorted(found, key=lambda endpoint: key_of(endpoint.pod))
 
 

@@ -52,12 +52,12 @@ class Plan:
     """The result of planning one sync.
 
     The controller executes ``actions`` in order and then writes ``status`` if it differs from the stored status. It
-    syncs again after ``again_seconds``, if set.
+    syncs again after ``requeue_seconds``, if set.
     """
 
     actions: list[Action] = field(default_factory=list)
     status: Object = field(default_factory=dict)
-    again_seconds: float | None = None
+    requeue_seconds: float | None = None
 
 
 @dataclass(slots=True)
@@ -241,7 +241,7 @@ class _Planner:
             Record(self.set, "Normal", "SuccessfulDelete", message),
         ]
 
-    def _fill(self) -> bool:
+    def _create_missing_pods(self) -> bool:
         """Creates missing pods and deletes finished ones. Returns True if the next step must wait."""
         for ordinal in range(self.first, self.first + self.replicas):
             pod = self.pods.get(ordinal)
@@ -264,11 +264,11 @@ class _Planner:
             return False
         if not pod_available(pod, self.minimum_ready):
             since = (condition(pod, "Ready") or {}).get("lastTransitionTime")
-            self.plan.again_seconds = max(0.1, self.minimum_ready - age_seconds(since))
+            self.plan.requeue_seconds = max(0.1, self.minimum_ready - age_seconds(since))
             return False
         return True
 
-    def _shrink(self) -> bool:
+    def _scale_down(self) -> bool:
         """Deletes pods outside the ordinal range, highest first. Returns True if the next step must wait."""
         condemned = sorted((n for n in self.pods if not self.first <= n < self.first + self.replicas), reverse=True)
         for ordinal in condemned:
@@ -278,13 +278,13 @@ class _Planner:
                     return True
                 continue
             if retention(self.set)[1] == "Delete":
-                self._hand_claims_to(pod, ordinal)
+                self._set_claim_owner(pod, ordinal)
             self._delete(pod)
             if self.ordered:
                 return True
         return bool(condemned)
 
-    def _hand_claims_to(self, pod: Object, ordinal: int) -> None:
+    def _set_claim_owner(self, pod: Object, ordinal: int) -> None:
         """Makes the pod the owner of its claims, so that they are deleted with it (``whenScaled: Delete``)."""
         for name in claim_names(self.set, ordinal).values():
             claim = self.seen.claims.get(name)
@@ -378,8 +378,8 @@ class _Planner:
             return self.plan
         self._adopt()
         self._keep_claims_owned()
-        wait = self._fill()
-        if not (wait and self.ordered) and not self._shrink():
+        wait = self._create_missing_pods()
+        if not (wait and self.ordered) and not self._scale_down():
             self._roll()
         used = {self.update_name, self.current_name, *(history.pod_revision(pod) for pod in self.pods.values())}
         for revision in history.unused(self.seen.revisions, used, self.spec.get("revisionHistoryLimit")):
@@ -442,4 +442,4 @@ class StatefulSetController(Controller):
         if result.status != status_of(statefulset):
             body = {**statefulset, "status": result.status}
             await self.client.replace(api.STATEFUL_SETS, body, subresource="status")
-        return result.again_seconds
+        return result.requeue_seconds

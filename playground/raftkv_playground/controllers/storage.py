@@ -89,7 +89,7 @@ def find_volume(claim: Object, class_name: str, volumes: Iterable[Object]) -> Ob
 
     Has no side effects.
     """
-    fitting = []
+    matching = []
     for volume in volumes:
         spec = volume["spec"]
         if deleting(volume):
@@ -110,18 +110,20 @@ def find_volume(claim: Object, class_name: str, volumes: Iterable[Object]) -> Ob
         selector = claim["spec"].get("selector")
         if selector is not None and not selector_matches(selector, labels_of(volume)):
             continue
-        fitting.append(volume)
-    return min(fitting, key=lambda v: (quantity(v["spec"]["capacity"]["storage"]), v["metadata"]["name"]), default=None)
+        matching.append(volume)
+    return min(
+        matching, key=lambda v: (quantity(v["spec"]["capacity"]["storage"]), v["metadata"]["name"]), default=None
+    )
 
 
 def build_volume(claim: Object, storage_class: Object) -> Object:
     """Returns a new PersistentVolume for the claim: a network disk, or a local disk on the selected node."""
     metadata = claim["metadata"]
     name = f"pvc-{metadata['uid']}"
-    reach: Object = {}
+    affinity: Object = {}
     if (storage_class.get("parameters") or {}).get("reach") == "node":
         here = {"key": HOSTNAME, "operator": "In", "values": [annotations_of(claim)[SELECTED_NODE]]}
-        reach = {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}}}
+        affinity = {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}}}
     return {
         "metadata": {
             "name": name,
@@ -142,7 +144,7 @@ def build_volume(claim: Object, storage_class: Object) -> Object:
                 "name": metadata["name"],
                 "uid": metadata["uid"],
             },
-            **reach,
+            **affinity,
         },
     }
 
@@ -294,7 +296,7 @@ class VolumeReclaimer(Controller):
             elif phase not in ("Available", "Bound"):
                 await self._set_phase(volume, "Available")
             return None
-        if not reference.get("uid") or await self._claim_lives(reference):
+        if not reference.get("uid") or await self._claim_exists(reference):
             return None
         if phase != "Released":
             volume = await self._set_phase(volume, "Released")
@@ -302,7 +304,7 @@ class VolumeReclaimer(Controller):
             await self._remove(volume)
         return None
 
-    async def _claim_lives(self, reference: Object) -> bool:
+    async def _claim_exists(self, reference: Object) -> bool:
         """Returns True if the referenced claim still exists.
 
         A cache miss is confirmed with the API server, because a stale cache must not cause data loss.
@@ -349,12 +351,12 @@ class VolumeReclaimer(Controller):
 
 def _remove_directory(path: Path) -> None:
     """Deletes a directory. It is renamed first, so that no pod can see partially deleted data."""
-    doomed = path.with_name(f".deleting-{path.name}")
+    tombstone = path.with_name(f".deleting-{path.name}")
     try:
-        path.rename(doomed)
+        path.rename(tombstone)
     except FileNotFoundError:
         return
-    shutil.rmtree(doomed, ignore_errors=True)
+    shutil.rmtree(tombstone, ignore_errors=True)
 
 
 class ClaimProtection(Controller):

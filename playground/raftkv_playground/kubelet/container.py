@@ -22,7 +22,7 @@ from raftkv_playground.kubelet.images import Image, find
 from raftkv_playground.kubelet.logs import LogFile
 from raftkv_playground.kubelet.plan import ConfigError, ProcessPlan
 from raftkv_playground.kubelet.process import Exit, Process
-from raftkv_playground.kubelet.registries import refusal
+from raftkv_playground.kubelet.registries import pull_denial
 from raftkv_playground.kubelet.status import ContainerState, restarts, running, terminated, waiting
 from raftkv_playground.objects import Object, format_time
 
@@ -118,17 +118,15 @@ class Container:
         """Resolves the container's image. Simulates pull errors and retries until the image is available."""
         while self.image is None:
             found, kubelet = find(self.worker.kubelet.images, self.spec["image"]), self.worker.kubelet
-            refused = await refusal(kubelet.client, kubelet.registries, self.worker.pod, self.spec["image"])
-            if found is not None and not refused:
+            pull_error = await pull_denial(kubelet.client, kubelet.registries, self.worker.pod, self.spec["image"])
+            if found is not None and not pull_error:
                 self.image = found
                 self.worker.event(
                     "Normal", "Pulled", f'Container image "{self.spec["image"]}" already present on machine'
                 )
                 break
             image = f'image "{self.spec["image"]}"'
-            text = (
-                f"failed to pull and unpack {image}: {refused or 'not among the images that this playground may run'}"
-            )
+            text = f"failed to pull and unpack {image}: {pull_error or 'not among the images that this playground may run'}"
             self.worker.event("Warning", "Failed", f"Failed to pull {image}: {text}")
             self.worker.event("Warning", "Failed", "Error: ErrImagePull")
             self._wait_for("ErrImagePull", text)
@@ -173,7 +171,9 @@ class Container:
         self.worker.event("Normal", "Started", f"Started container {self.name} (pid {self.process.pid})")
         self.state.state = running(format_time(self.process.started))
         self.worker.changed()
-        tasks = asyncio.create_task(self._attend(self.process), name=f"probes {self.worker.label}/{self.name}")
+        tasks = asyncio.create_task(
+            self._run_hooks_and_probes(self.process), name=f"probes {self.worker.label}/{self.name}"
+        )
         try:
             ended = await self.process.wait()
         finally:
@@ -211,7 +211,7 @@ class Container:
         assert self.plan is not None and self.image is not None
         return probes.Target(self.spec, self.worker.state.pod_ip, self.plan, self.image)
 
-    async def _attend(self, process: Process) -> None:
+    async def _run_hooks_and_probes(self, process: Process) -> None:
         """Runs the postStart hook and the probes for one run of the container."""
         if hook := (self.spec.get("lifecycle") or {}).get("postStart"):
             passed, text = await probes.check(hook, self.target(), 300)
@@ -230,41 +230,45 @@ class Container:
                 group.create_task(self._probe("Readiness", probe, self._set_ready))
             if life := self.spec.get("livenessProbe"):
 
-                async def judge(passed: bool) -> None:
+                async def on_result(passed: bool) -> None:
                     if not passed:
                         await self._kill(process, "liveness probe", life)
 
-                group.create_task(self._probe("Liveness", life, judge))
+                group.create_task(self._probe("Liveness", life, on_result))
 
     async def _until_started(self, process: Process, probe: Object) -> None:
         verdict: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        async def judge(passed: bool) -> None:
+        async def on_result(passed: bool) -> None:
             if passed and not verdict.done():
                 verdict.set_result(None)
             elif not passed:
                 await self._kill(process, "startup probe", probe)
 
-        task = asyncio.create_task(self._probe("Startup", probe, judge))
+        task = asyncio.create_task(self._probe("Startup", probe, on_result))
         try:
             await verdict
         finally:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
-    async def _probe(self, kind: str, probe: Object, judge: Callable[[bool], Awaitable[None]]) -> None:
+    async def _probe(self, kind: str, probe: Object, on_result: Callable[[bool], Awaitable[None]]) -> None:
         threshold, period = probes.threshold_of(probe), probes.period_of(probe)
-        clock, told_at, told = asyncio.get_running_loop().time, 0.0, ""
+        clock, last_event_at, last_message = asyncio.get_running_loop().time, 0.0, ""
         # A process cannot respond immediately after it starts, so probing at once would only cause noisy Events.
         await asyncio.sleep(max(float(probe.get("initialDelaySeconds") or 0), FIRST_PROBE_SECONDS))
         while True:
             passed, text = await probes.check(probe, self.target(), probes.timeout_of(probe))
-            if not passed and not self._stopping and (text != told or clock() - told_at > UNHEALTHY_EVENT_SECONDS):
+            if (
+                not passed
+                and not self._stopping
+                and (text != last_message or clock() - last_event_at > UNHEALTHY_EVENT_SECONDS)
+            ):
                 self.worker.event("Warning", "Unhealthy", f"{kind} probe failed: {text}")
-                told_at, told = clock(), text
+                last_event_at, last_message = clock(), text
             verdict = threshold.add(passed)
             if verdict is not None:
-                await judge(verdict)
+                await on_result(verdict)
             # Probe a container that is not ready more often, because users or controllers are waiting for it.
             eager = kind == "Readiness" and not self.state.ready
             await asyncio.sleep(min(period, EAGER_PERIOD_SECONDS) if eager else period)

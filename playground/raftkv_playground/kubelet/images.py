@@ -56,11 +56,11 @@ def find(images: Mapping[str, Image], reference: str) -> Image | None:
 
 def raftkv_image() -> Image:
     """Returns the built-in image, which runs the ``raftkv`` executable next to the current interpreter."""
-    folder = Path(sys.executable).parent
-    raftkv = (str(folder / "raftkv"),)
+    directory = Path(sys.executable).parent
+    raftkv = (str(directory / "raftkv"),)
     return Image(
         entrypoint=raftkv,
-        programs={"raftkv": raftkv, "kubectl-raftkv": (str(folder / "kubectl-raftkv"),)},
+        programs={"raftkv": raftkv, "kubectl-raftkv": (str(directory / "kubectl-raftkv"),)},
         env={"PYTHONUNBUFFERED": "1"},
     )
 

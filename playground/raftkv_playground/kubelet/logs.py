@@ -2,7 +2,7 @@
 
 A process writes directly to its log file. A slow kubelet therefore never blocks a pod, and no output is lost if the
 kubelet crashes. Once per second, the kubelet records the size of each active file. ``--since`` and ``--timestamps`` use
-these records, so they are accurate to about ``NOTE_SECONDS``.
+these records, so they are accurate to about ``LOG_INDEX_SECONDS``.
 
 When a file exceeds ``LOG_LIMIT_BYTES``, its older half is discarded in place. The process is unaffected because it
 writes in append mode, but output written during the truncation may be lost.
@@ -20,14 +20,14 @@ from pathlib import Path
 
 from raftkv_playground.objects import format_time
 
-NOTE_SECONDS = 1.0
+LOG_INDEX_SECONDS = 1.0
 LOG_LIMIT_BYTES = 64 << 20
 FOLLOW_SECONDS = 0.2
 CHUNK_BYTES = 1 << 16
 TAIL_MESSAGE_LINES = 80
 TAIL_MESSAGE_BYTES = 2048
 """The Kubernetes limits on a termination message that is taken from the log."""
-KEPT_STARTS = 2
+RETAINED_LOG_FILES = 2
 """Number of log files kept per container: the current run and the previous one."""
 
 
@@ -46,11 +46,11 @@ class LogFile:
         except FileNotFoundError:
             return
         if size > LOG_LIMIT_BYTES:
-            size = self._cut()
+            size = self._truncate()
         if not self.notes or self.notes[-1][1] != size:
             self.notes.append((moment, size))
 
-    def _cut(self) -> int:
+    def _truncate(self) -> int:
         with self.path.open("r+b") as file:
             file.seek(-LOG_LIMIT_BYTES // 2, os.SEEK_END)
             file.readline()
@@ -172,7 +172,7 @@ def _stamp(log: LogFile, offset: int, block: bytes) -> bytes:
     return b"".join(lines)
 
 
-class LogKeeper:
+class LogManager:
     """Manages the log files of a pod, grouped by container and ordered from oldest to newest run."""
 
     def __init__(self, directory: Path) -> None:
@@ -186,14 +186,14 @@ class LogKeeper:
         path.touch()
         files = self._files.setdefault(container, [])
         files.append(LogFile(path))
-        while len(files) > KEPT_STARTS:
+        while len(files) > RETAINED_LOG_FILES:
             files.pop(0).path.unlink(missing_ok=True)
         return files[-1]
 
     def recover(self, container: str) -> None:
         """Loads the container's log files that a previous kubelet process left."""
         found = sorted((self._directory / container).glob("*.log"), key=lambda path: int(path.stem))
-        self._files[container] = [LogFile(path, closed=True) for path in found[-KEPT_STARTS:]]
+        self._files[container] = [LogFile(path, closed=True) for path in found[-RETAINED_LOG_FILES:]]
 
     def find(self, container: str, previous: bool = False) -> LogFile | None:
         files = self._files.get(container, [])

@@ -27,7 +27,7 @@ from raftkv_playground.kubelet.server import KubeletServer
 from raftkv_playground.kubelet.volumes import Attachments, NodeRoot, VolumeMounter
 from raftkv_playground.kubelet.worker import NodeServices, PodWorker
 from raftkv_playground.objects import Object, deleting, uid_of
-from raftkv_playground.process import end_on_signals, log_to_stderr
+from raftkv_playground.process import log_to_stderr, stop_on_signals
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ ZONES = "abc"
 SHUTDOWN_GRACE_SECONDS = 3.0
 """Grace period for pods when the kubelet itself shuts down."""
 PMEM_MOUNT = Path("mnt/pmem0")
-PMEM_FOLDER = "raftkv"
+PMEM_DIRECTORY = "raftkv"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class Layout:
         ``/mnt/pmem0`` simulates persistent memory on tmpfs.
         """
         pmem = self.memory / "nodes" / node / "pmem0"
-        (pmem / PMEM_FOLDER).mkdir(parents=True, exist_ok=True)
+        (pmem / PMEM_DIRECTORY).mkdir(parents=True, exist_ok=True)
         mount = self.root(node) / PMEM_MOUNT
         mount.parent.mkdir(parents=True, exist_ok=True)
         if not mount.exists():
@@ -116,7 +116,7 @@ class Kubelets:
         self._resolver = Resolver(layout.names, self._services, self._slices)
         self._shared: dict[str, NodeServices] = {}
         self._workers: dict[str, tuple[PodWorker, asyncio.Task[None]]] = {}
-        self._dark = set(nodes)
+        self._powered_off = set(nodes)
         """Nodes that are powered off."""
 
     def _prepare(self) -> None:
@@ -166,10 +166,10 @@ class Kubelets:
         if node not in self._shared:
             return
         if type == "DELETED":
-            if node in self._dark:
+            if node in self._powered_off:
                 self._forget(node, uid)
             return
-        if node in self._dark:
+        if node in self._powered_off:
             return
         worker = PodWorker(self._shared[node], pod)
         if deleting(pod):
@@ -177,9 +177,9 @@ class Kubelets:
             worker.update(pod)
         task = asyncio.create_task(worker.run(), name=f"pod {worker.label}")
         self._workers[uid] = (worker, task)
-        task.add_done_callback(lambda done: self._worker_ended(uid, done))
+        task.add_done_callback(lambda done: self._on_worker_exit(uid, done))
 
-    def _worker_ended(self, uid: str, task: asyncio.Task[None]) -> None:
+    def _on_worker_exit(self, uid: str, task: asyncio.Task[None]) -> None:
         worker, _ = self._workers.pop(uid)
         if not task.cancelled() and (error := task.exception()):
             log.error("pod %s: its worker failed", worker.label, exc_info=error)
@@ -194,17 +194,17 @@ class Kubelets:
 
     # -- power
 
-    async def _keep_node(self, agent: NodeAgent) -> None:
+    async def _run_node(self, agent: NodeAgent) -> None:
         """Runs a node whenever its simulated power switch is on, across any number of power cycles."""
         switch = self.layout.switch(agent.name)
         while True:
-            await switch.turned(off=False)
-            self._dark.discard(agent.name)
+            await switch.wait_for(off=False)
+            self._powered_off.discard(agent.name)
             for pod in list(self._pods.store.values()):
                 if pod["spec"].get("nodeName") == agent.name:
                     self._pod_changed("ADDED", pod)
             reporting = asyncio.create_task(agent.run(), name=f"reports of {agent.name}")
-            cut = asyncio.create_task(switch.turned(off=True), name=f"switch of {agent.name}")
+            cut = asyncio.create_task(switch.wait_for(off=True), name=f"switch of {agent.name}")
             try:
                 await asyncio.wait({reporting, cut}, return_when=asyncio.FIRST_COMPLETED)
                 if reporting.done():
@@ -218,7 +218,7 @@ class Kubelets:
     async def _cut_power(self, node: str) -> None:
         """Simulates a power failure by killing all of the node's pods immediately, without updating the API."""
         log.info("node %s has no power", node)
-        self._dark.add(node)
+        self._powered_off.add(node)
         tasks = [task for worker, task in self._workers.values() if worker.kubelet.node == node]
         for task in tasks:
             task.cancel()
@@ -257,7 +257,7 @@ class Kubelets:
             log.info("nodes %s are ready", ", ".join(self.nodes))
             async with asyncio.TaskGroup() as group:
                 for agent in agents:
-                    group.create_task(self._keep_node(agent), name=f"node {agent.name}")
+                    group.create_task(self._run_node(agent), name=f"node {agent.name}")
                 for shared in self._shared.values():
                     group.create_task(shared.events.run(), name=f"events {shared.node}")
                 group.create_task(self._resolver.run(), name="names")
@@ -323,7 +323,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                 server_token=options.server_token_file.read_text().strip() if options.server_token_file else None,
                 settings=Settings(options.restart_backoff, options.restart_backoff_limit),
             )
-            await end_on_signals(kubelets.run())
+            await stop_on_signals(kubelets.run())
 
     asyncio.run(run())
     return 0

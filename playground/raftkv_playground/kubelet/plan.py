@@ -254,8 +254,8 @@ def plan_container(
     # Variables that the kubelet set already contain host paths. Skip them, in case a mount path matches by accident.
     own = base_env.keys() - {variable["name"] for variable in container.get("env") or []}
     env = {name: value if name in own else rewriter(value) for name, value in env.items()}
-    wished = container.get("workingDir")
-    directory = (rewriter.host_path(wished) if wished else None) or cwd
+    working_dir = container.get("workingDir")
+    directory = (rewriter.host_path(working_dir) if working_dir else None) or cwd
     return ProcessPlan(image.command_line(command, args), env, directory, rewriter)
 
 

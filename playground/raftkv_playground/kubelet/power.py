@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-LOOK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 
 
 class Switch:
@@ -22,7 +22,7 @@ class Switch:
     def off(self) -> bool:
         return self._file.exists()
 
-    async def turned(self, *, off: bool) -> None:
+    async def wait_for(self, *, off: bool) -> None:
         """Waits until the switch is in the given state."""
         while self.off is not off:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)

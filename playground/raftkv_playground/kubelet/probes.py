@@ -87,12 +87,12 @@ async def _http(action: Mapping[str, Any], target: Target) -> tuple[bool, str]:
     # Like the real kubelet, HTTP probes do not verify certificates.
     async with (
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=False, force_close=True)) as session,
-        session.get(url, headers=headers, allow_redirects=False) as answer,
+        session.get(url, headers=headers, allow_redirects=False) as response,
     ):
-        body = await answer.content.read(BODY_LIMIT_BYTES)
-        passed = 200 <= answer.status < 400
+        body = await response.content.read(BODY_LIMIT_BYTES)
+        passed = 200 <= response.status < 400
         text = "" if passed else f": {body[:200].decode(errors='replace').strip()}"
-        return passed, f"HTTP probe: statuscode: {answer.status}{text}"
+        return passed, f"HTTP probe: statuscode: {response.status}{text}"
 
 
 async def _tcp(action: Mapping[str, Any], target: Target) -> tuple[bool, str]:
@@ -114,10 +114,10 @@ async def _grpc(action: Mapping[str, Any], target: Target) -> tuple[bool, str]:
     async with grpc.aio.insecure_channel(host_port(target.pod_ip, action["port"])) as channel:
         call = channel.unary_unary(_HEALTH_CHECK, request_serializer=bytes, response_deserializer=bytes)
         try:
-            answer: bytes = await call(request)
+            response: bytes = await call(request)
         except grpc.aio.AioRpcError as error:
             return False, f"grpc: {error.code().name}: {error.details()}"
-    status = answer[1] if answer[:1] == b"\x08" else 0
+    status = response[1] if response[:1] == b"\x08" else 0
     return status == _SERVING, f"grpc health status {status}"
 
 

@@ -79,7 +79,7 @@ class ServiceProxy:
     def __init__(self, services: Informer, slices: Informer, events: EventRecorder) -> None:
         self._services, self._slices, self.events = services, slices, events
         self._servers: dict[Frontend, asyncio.Server] = {}
-        self._turn: dict[Frontend, int] = {}
+        self._last_backend: dict[Frontend, int] = {}
         self._open: dict[Frontend, int] = {}
         self._changed = asyncio.Event()
         services.add_handler(lambda _type, _item: self._changed.set())
@@ -125,8 +125,8 @@ class ServiceProxy:
         found = backends(frontend, self._slices.store.values())
         if not found:
             return []
-        turn = self._turn[frontend] = (self._turn.get(frontend, -1) + 1) % len(found)
-        return found[turn:] + found[:turn]
+        index = self._last_backend[frontend] = (self._last_backend.get(frontend, -1) + 1) % len(found)
+        return found[index:] + found[:index]
 
     async def _serve(self, frontend: Frontend, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._open.get(frontend, 0) >= CONNECTIONS_PER_PORT:

@@ -36,16 +36,16 @@ def logins(secret: Object, host: str) -> Iterator[str]:
         return
 
 
-async def refusal(client: ApiClient, registries: Path, pod: Object, image: str) -> str:
+async def pull_denial(client: ApiClient, registries: Path, pod: Object, image: str) -> str:
     """Returns the error message if the registry denies the pod's image pull, and an empty string otherwise."""
     host = image.partition("/")[0]
     registry = registries / host
     if not registry.is_file():
         return ""
     wanted = registry.read_text().strip()
-    for one in pod["spec"].get("imagePullSecrets") or ():
+    for reference in pod["spec"].get("imagePullSecrets") or ():
         try:
-            secret = await client.get(api.SECRETS, one["name"], pod["metadata"]["namespace"])
+            secret = await client.get(api.SECRETS, reference["name"], pod["metadata"]["namespace"])
         except ApiError:
             continue  # Like the real kubelet, skip a missing Secret.
         if wanted in logins(secret, host):

@@ -37,7 +37,9 @@ class Rewriter:
     def __call__(self, value: str) -> str:
         if self._pod_ip:
             value = _UNSPECIFIED.sub(self._pod_ip, value)
-            value = _ALSO_ON_LOOPBACK.sub(lambda one: one["url"] if one["host"] == self._pod_ip else one[0], value)
+            value = _ALSO_ON_LOOPBACK.sub(
+                lambda url_match: url_match["url"] if url_match["host"] == self._pod_ip else url_match[0], value
+            )
         if self._pattern is None:
             return value
         return self._pattern.sub(lambda match: self._mounts[match[0]], value)

@@ -89,9 +89,9 @@ class KubeletServer:
         given = request.headers.get("Authorization", "").removeprefix("Bearer ")
         if self._token and not hmac.compare_digest(given.encode(), self._token.encode()):
             raise web.HTTPUnauthorized(text="Unauthorized")
-        answer = await handler(request)  # type: ignore[misc]
-        assert isinstance(answer, web.StreamResponse)
-        return answer
+        response = await handler(request)  # type: ignore[misc]
+        assert isinstance(response, web.StreamResponse)
+        return response
 
     async def _logs(self, request: web.Request) -> web.StreamResponse:
         where = request.match_info
@@ -108,13 +108,13 @@ class KubeletServer:
             what = "previous terminated container" if previous else "container"
             text = f'{what} "{where["container"]}" in pod "{where["pod"]}" not found'
             raise web.HTTPBadRequest(text=text)
-        answer = web.StreamResponse(headers={"Content-Type": "text/plain; charset=utf-8"})
-        await answer.prepare(request)
+        response = web.StreamResponse(headers={"Content-Type": "text/plain; charset=utf-8"})
+        await response.prepare(request)
         with contextlib.suppress(ConnectionError, asyncio.CancelledError):
             async for block in read(file, options):
-                await answer.write(block)
-            await answer.write_eof()
-        return answer
+                await response.write(block)
+            await response.write_eof()
+        return response
 
 
 async def _healthy(_request: web.Request) -> web.Response:

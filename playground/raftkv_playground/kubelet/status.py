@@ -117,27 +117,27 @@ def _not_ready_names(containers: Sequence[ContainerState]) -> str:
 def _conditions(pod: Mapping[str, Any], state: PodState, phase: Phase, before: Sequence[Object]) -> list[Object]:
     done = phase == "Succeeded"
     ready = state.initialized and phase == "Running" and all(container.ready for container in state.containers)
-    why: Object = {}
+    reason: Object = {}
     if not ready:
         names = _not_ready_names(state.containers)
-        why = {"reason": "ContainersNotReady", "message": f"containers with unready status: [{names}]"}
+        reason = {"reason": "ContainersNotReady", "message": f"containers with unready status: [{names}]"}
         if done:
-            why = {"reason": "PodCompleted"}
+            reason = {"reason": "PodCompleted"}
     pending = _not_ready_names(state.init)
     initialized: Object = {"type": "Initialized", "status": "True" if state.initialized else "False"}
     if not state.initialized:
         initialized |= {"reason": "ContainersNotInitialized",
                         "message": f"containers with incomplete status: [{pending}]"}  # fmt: skip
-    truth = {True: "True", False: "False"}
+    parse_bool = {True: "True", False: "False"}
     gates = [gate["conditionType"] for gate in pod["spec"].get("readinessGates") or []]
     passed = all(any(c["type"] == g and c["status"] == "True" for c in before) for g in gates)
-    pod_why = why if not ready else {"reason": "ReadinessGatesNotReady"}
+    pod_reason = reason if not ready else {"reason": "ReadinessGatesNotReady"}
     result = list(before)
     for entry in (
-        {"type": "PodReadyToStartContainers", "status": truth[bool(state.pod_ip)]},
+        {"type": "PodReadyToStartContainers", "status": parse_bool[bool(state.pod_ip)]},
         initialized,
-        {"type": "Ready", "status": truth[ready and passed], **({} if ready and passed else pod_why)},
-        {"type": "ContainersReady", "status": truth[ready], **why},
+        {"type": "Ready", "status": parse_bool[ready and passed], **({} if ready and passed else pod_reason)},
+        {"type": "ContainersReady", "status": parse_bool[ready], **reason},
         {"type": "PodScheduled", "status": "True"},
     ):
         result = with_condition(result, entry)

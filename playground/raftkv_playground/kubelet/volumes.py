@@ -129,9 +129,9 @@ def write_files(directory: Path, files: Mapping[str, tuple[bytes, int]]) -> None
 
 
 def _same(current: Path, files: Mapping[str, tuple[bytes, int]]) -> bool:
-    there = {str(path.relative_to(current)): path for path in current.rglob("*") if path.is_file()}
-    return there.keys() == files.keys() and all(
-        there[name].read_bytes() == content and stat.S_IMODE(there[name].stat().st_mode) == mode
+    existing = {str(path.relative_to(current)): path for path in current.rglob("*") if path.is_file()}
+    return existing.keys() == files.keys() and all(
+        existing[name].read_bytes() == content and stat.S_IMODE(existing[name].stat().st_mode) == mode
         for name, (content, mode) in files.items()
     )
 
@@ -289,14 +289,14 @@ class VolumeMounter:
         }
         if audience:
             spec["audiences"] = [audience]
-        answer = await self._client.create(
+        response = await self._client.create(
             api.SERVICE_ACCOUNTS,
             {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec},
             metadata["namespace"],
             name=pod["spec"].get("serviceAccountName") or "default",
             subresource="token",
         )
-        return str(answer["status"]["token"])
+        return str(response["status"]["token"])
 
 
 def _downward(context: PodContext, entry: Object) -> bytes:

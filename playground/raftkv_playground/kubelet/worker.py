@@ -28,7 +28,7 @@ from raftkv_playground.janitor import MARKER
 from raftkv_playground.kubelet.addresses import AddressPool
 from raftkv_playground.kubelet.container import DEFAULT_TERMINATION_PATH, Container, Settings
 from raftkv_playground.kubelet.images import Image
-from raftkv_playground.kubelet.logs import NOTE_SECONDS, LogKeeper
+from raftkv_playground.kubelet.logs import LOG_INDEX_SECONDS, LogManager
 from raftkv_playground.kubelet.plan import (
     PodContext,
     ProcessPlan,
@@ -53,7 +53,7 @@ FORCED_GRACE_SECONDS = 2.0
 TOKEN_SECONDS = 30 * 24 * 3600
 SERVICE_ACCOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 LOST_EXIT_CODE = 137
-PASSED_ON = ("PYTHONPATH", "PLAYGROUND_DISK_STALL")
+INHERITED_VARIABLES = ("PYTHONPATH", "PLAYGROUND_DISK_STALL")
 """Environment variables that pods inherit: the Python module path and the flag file for simulated disk stalls."""
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -89,10 +89,10 @@ class PodWorker:
         self.namespace, self.name = str(metadata["namespace"]), str(metadata["name"])
         self.label = f"{self.name}_{self.namespace}({self.uid})"
         self.directory = kubelet.pods_dir / self.uid
-        self.logs = LogKeeper(self.directory / "logs")
+        self.logs = LogManager(self.directory / "logs")
         self.state = PodState(
-            init=[_fresh(container) for container in pod["spec"].get("initContainers") or []],
-            containers=[_fresh(container) for container in pod["spec"]["containers"]],
+            init=[_initial_state(container) for container in pod["spec"].get("initContainers") or []],
+            containers=[_initial_state(container) for container in pod["spec"]["containers"]],
         )
         self._volumes: dict[str, str] = {}
         self._running: list[Container] = []
@@ -146,34 +146,34 @@ class PodWorker:
         self.directory.mkdir(parents=True, exist_ok=True)
         helpers = [
             asyncio.create_task(self._write_statuses(), name=f"status {self.label}"),
-            asyncio.create_task(self._note_logs(), name=f"logs {self.label}"),
+            asyncio.create_task(self._index_logs(), name=f"logs {self.label}"),
         ]
-        life = asyncio.create_task(self._live(), name=f"pod {self.label}")
+        pod_task = asyncio.create_task(self._run_pod(), name=f"pod {self.label}")
         stop = asyncio.create_task(self._stop.wait())
         try:
-            await asyncio.wait({life, stop}, return_when=asyncio.FIRST_COMPLETED)
-            if life.done() and not life.cancelled() and (error := life.exception()):
+            await asyncio.wait({pod_task, stop}, return_when=asyncio.FIRST_COMPLETED)
+            if pod_task.done() and not pod_task.cancelled() and (error := pod_task.exception()):
                 # The cause is a kubelet bug or an unexpected spec. Report it in the pod's status so that it is not
                 # lost.
                 log.error("pod %s", self.label, exc_info=error)
                 self.state.failed = ("KubeletError", f"{type(error).__name__}: {error}")
                 self.changed()
             await stop
-            await self._end(life)
+            await self._terminate(pod_task)
         finally:
             for container in [*self._running, *self._sidecars]:
                 container.kill()
-            for task in (life, stop, *helpers):
+            for task in (pod_task, stop, *helpers):
                 task.cancel()
-            await asyncio.gather(life, stop, *helpers, return_exceptions=True)
+            await asyncio.gather(pod_task, stop, *helpers, return_exceptions=True)
         await asyncio.to_thread(self.kubelet.mounter.release, self.uid, self.directory)
         self.kubelet.addresses.release(self.uid)
 
-    async def _live(self) -> None:
+    async def _run_pod(self) -> None:
         if pod_finished(self.pod):
-            self._recall()
+            self._restore_container_states()
             return
-        self._recall()
+        self._restore_container_states()
         self.state.started = status_of(self.pod).get("startTime") or now()
         await self._mount()
         if self.pod["spec"].get("hostNetwork"):
@@ -191,7 +191,7 @@ class PodWorker:
             refresh.cancel()
             await asyncio.gather(refresh, return_exceptions=True)
 
-    def _recall(self) -> None:
+    def _restore_container_states(self) -> None:
         """Restores container states from the pod's status after a kubelet restart.
 
         The processes of the previous kubelet died with it, so running containers are recorded as terminated.
@@ -297,7 +297,7 @@ class PodWorker:
             "HOSTNAME": str(self.pod["spec"].get("hostname") or self.name),
             MARKER: self.kubelet.marker,
             # The playground's own environment acts as the image, so pods inherit these variables from it.
-            **{name: os.environ[name] for name in PASSED_ON if name in os.environ},
+            **{name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ},
             "RAFTKV_RESOLVER": f"hosts-file:{self.kubelet.resolver.path(self.namespace)}",
         }
         path = container.get("terminationMessagePath") or DEFAULT_TERMINATION_PATH
@@ -370,14 +370,14 @@ class PodWorker:
             except (MountError, ApiError) as error:
                 log.info("%s: volumes not refreshed: %s", self.label, error)
 
-    async def _note_logs(self) -> None:
+    async def _index_logs(self) -> None:
         while True:
-            await asyncio.sleep(NOTE_SECONDS)
+            await asyncio.sleep(LOG_INDEX_SECONDS)
             self.logs.note()
 
     # -- termination
 
-    async def _end(self, life: asyncio.Task[None]) -> None:
+    async def _terminate(self, pod_task: asyncio.Task[None]) -> None:
         grace = self.pod["metadata"].get("deletionGracePeriodSeconds")
         seconds = self.grace_seconds if grace is None else float(grace)
         if self._gone.is_set():
@@ -398,14 +398,14 @@ class PodWorker:
         # Wait for the container tasks to record the exits.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(5):
-                await self._settled()
+                await self._wait_until_stopped()
         await self._stop_sidecars(min(seconds, FORCED_GRACE_SECONDS))
-        life.cancel()
-        await asyncio.gather(life, return_exceptions=True)
+        pod_task.cancel()
+        await asyncio.gather(pod_task, return_exceptions=True)
         if not self._gone.is_set():
             await self._remove()
 
-    async def _settled(self) -> None:
+    async def _wait_until_stopped(self) -> None:
         while any(container.state.running for container in self._running):
             await asyncio.sleep(0.01)
 
@@ -445,13 +445,13 @@ class PodWorker:
         if status == self._written:
             return
         patch = {"metadata": {"uid": self.uid}, "status": status}
-        answer = await self.kubelet.client.patch(
+        response = await self.kubelet.client.patch(
             api.PODS, self.name, self.namespace, patch, "merge", subresource="status"
         )
         self._written = status
         # The next status must build on these conditions, even if the informer has not delivered them yet.
-        self.pod = {**self.pod, "status": answer.get("status") or status}
+        self.pod = {**self.pod, "status": response.get("status") or status}
 
 
-def _fresh(container: Object) -> ContainerState:
+def _initial_state(container: Object) -> ContainerState:
     return ContainerState(str(container["name"]), str(container["image"]))

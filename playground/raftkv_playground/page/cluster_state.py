@@ -19,7 +19,7 @@ CLUSTERS = Resource("raftkv.dev", "v1alpha1", "raftkvclusters", "RaftKVCluster")
 CLUSTER_LABEL = "raftkv.dev/cluster"
 CLIENT_PORT = 2379
 METRICS_PORT = 2381
-ANSWER_SECONDS = 0.5
+REQUEST_TIMEOUT_SECONDS = 0.5
 _GAUGES = {
     "adr_ring_size_bytes": "ring_size_bytes",
     "adr_ring_used_bytes": "ring_used_bytes",
@@ -53,7 +53,7 @@ class Cluster:
     address: str
     members: list[Member]
 
-    def shown(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Returns the state as a JSON-serializable dict for the dashboard."""
         return asdict(self)
 
@@ -70,11 +70,11 @@ def _member(pod: Mapping[str, Any]) -> Member:
     )
 
 
-async def _ask(session: aiohttp.ClientSession, member: Member, address: str) -> None:
+async def _scrape(session: aiohttp.ClientSession, member: Member, address: str) -> None:
     """Scrapes the member's metrics into ``member``. Leaves it unchanged if the member does not respond."""
     try:
-        async with session.get(f"http://{host_port(address, METRICS_PORT)}/metrics") as answer:
-            text = await answer.text()
+        async with session.get(f"http://{host_port(address, METRICS_PORT)}/metrics") as response:
+            text = await response.text()
     except (aiohttp.ClientError, TimeoutError):
         return
     for family in text_string_to_metric_families(text):
@@ -85,24 +85,24 @@ async def _ask(session: aiohttp.ClientSession, member: Member, address: str) -> 
                 member.role = sample.labels["role"]
 
 
-async def look(client: ApiClient, session: aiohttp.ClientSession) -> Cluster | None:
+async def observe(client: ApiClient, session: aiohttp.ClientSession) -> Cluster | None:
     """Returns the state of the oldest RaftKVCluster, or None if there is no cluster. Raises ApiError."""
     clusters, _ = await client.list(CLUSTERS)
     if not clusters:
         return None
-    first = min(clusters, key=lambda one: (one["metadata"]["creationTimestamp"], one["metadata"]["name"]))
+    first = min(clusters, key=lambda item: (item["metadata"]["creationTimestamp"], item["metadata"]["name"]))
     namespace, name = first["metadata"]["namespace"], first["metadata"]["name"]
     pods, _ = await client.list(api.PODS, namespace)
     pods = sorted(
         (p for p in pods if labels_of(p).get(CLUSTER_LABEL) == name), key=lambda p: str(p["metadata"]["name"])
     )
     members = [_member(pod) for pod in pods]
-    asked = (
-        _ask(session, member, str(status_of(pod)["podIP"]))
+    scrapes = (
+        _scrape(session, member, str(status_of(pod)["podIP"]))
         for member, pod in zip(members, pods, strict=True)
         if member.process and status_of(pod).get("podIP")
     )
-    await asyncio.gather(*asked)
+    await asyncio.gather(*scrapes)
     services, _ = await client.list(api.SERVICES, namespace)
     address = next((s["spec"].get("clusterIP", "") for s in services if s["metadata"]["name"] == name), "")
     message = str(status_of(first).get("message") or "")

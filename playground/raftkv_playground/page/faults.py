@@ -11,7 +11,7 @@ from pathlib import Path
 from raftkv_playground.page.cluster_state import Member
 
 VARIABLE = "PLAYGROUND_DISK_STALL"
-_STALLING = Path(__file__).parent / "stalling"
+_STALL_HOOK = Path(__file__).parent / "stalling"
 
 
 class Disks:
@@ -21,25 +21,25 @@ class Disks:
     """
 
     def __init__(self, state: Path) -> None:
-        self._sign = state / "disks-stalled"
-        self._sign.unlink(missing_ok=True)
+        self._flag_file = state / "disks-stalled"
+        self._flag_file.unlink(missing_ok=True)
 
     @property
     def stalled(self) -> bool:
         """True while the disks are stalled."""
-        return self._sign.exists()
+        return self._flag_file.exists()
 
     def stall(self, *, on: bool) -> None:
         """Starts or stops the disk stall."""
         if on:
-            self._sign.touch()
+            self._flag_file.touch()
         else:
-            self._sign.unlink(missing_ok=True)
+            self._flag_file.unlink(missing_ok=True)
 
     def variables(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Returns the environment variables that the kubelet needs to enable disk stalls in its pods."""
-        paths = [str(_STALLING), *filter(None, [environment.get("PYTHONPATH")])]
-        return {VARIABLE: str(self._sign), "PYTHONPATH": os.pathsep.join(paths)}
+        paths = [str(_STALL_HOOK), *filter(None, [environment.get("PYTHONPATH")])]
+        return {VARIABLE: str(self._flag_file), "PYTHONPATH": os.pathsep.join(paths)}
 
 
 def kill(members: Iterable[Member]) -> None:

@@ -19,11 +19,11 @@ import aiohttp
 
 PREFIX = b"/playground/"
 WRITERS = 8
-KEYS_EACH = 50
+KEYS_PER_WRITER = 50
 PAUSE_SECONDS = 0.03
 CHECK_SECONDS = 1.0
-ANSWER_SECONDS = 3.0
-REMEMBERED = 2000
+REQUEST_TIMEOUT_SECONDS = 3.0
+LATENCY_SAMPLES = 2000
 """Number of most recent writes whose latency is retained."""
 
 
@@ -45,7 +45,7 @@ class Load:
     _address: str = ""
     _latest: dict[bytes, int] = field(default_factory=dict)
     _missing: set[tuple[bytes, int]] = field(default_factory=set)
-    _latencies: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=REMEMBERED))
+    _latencies: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=LATENCY_SAMPLES))
     _tasks: list[asyncio.Task[None]] = field(default_factory=list)
     _names: itertools.count[int] = field(default_factory=itertools.count)
     _run: str = field(default_factory=lambda: f"{time.time():.0f}")
@@ -64,10 +64,10 @@ class Load:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._tasks.clear()
 
-    def shown(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Returns the statistics for the dashboard. Latencies are in milliseconds and cover the last second."""
         since = time.monotonic() - 1
-        latest = sorted(took for at, took in self._latencies if at >= since)
+        latest = sorted(latency for at, latency in self._latencies if at >= since)
         return {
             "acknowledged": self.acknowledged,
             "lost": self.lost,
@@ -77,12 +77,12 @@ class Load:
             "p99": latest[len(latest) * 99 // 100] * 1000 if latest else None,
         }
 
-    async def _ask(self, call: str, body: dict[str, Any]) -> dict[str, Any] | None:
+    async def _call(self, call: str, body: dict[str, Any]) -> dict[str, Any] | None:
         """Calls a KV method over the JSON gateway. Returns the response, or None after an error or a timeout."""
         try:
-            async with self._session.post(f"http://{self._address}/v3/kv/{call}", json=body) as answer:
-                found: dict[str, Any] = await answer.json()
-                return found if answer.status == 200 else None
+            async with self._session.post(f"http://{self._address}/v3/kv/{call}", json=body) as response:
+                found: dict[str, Any] = await response.json()
+                return found if response.status == 200 else None
         except (aiohttp.ClientError, TimeoutError, ValueError):
             return None
 
@@ -90,11 +90,11 @@ class Load:
         return PREFIX + f"{self._run}/{next(self._names)}".encode()
 
     async def _write(self) -> None:
-        keys = [self._new_key() for _ in range(KEYS_EACH)]
+        keys = [self._new_key() for _ in range(KEYS_PER_WRITER)]
         for number in itertools.count(1):
-            at = number % KEYS_EACH
+            at = number % KEYS_PER_WRITER
             begin = time.monotonic()
-            if await self._ask("put", {"key": _text(keys[at]), "value": _text(b"%d" % number)}) is None:
+            if await self._call("put", {"key": _text(keys[at]), "value": _text(b"%d" % number)}) is None:
                 self._latest.pop(keys[at], None)
                 keys[at] = self._new_key()
             else:
@@ -107,7 +107,7 @@ class Load:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             before = dict(self._latest)
-            found = await self._ask("range", {"key": _text(PREFIX), "range_end": _text(PREFIX[:-1] + b"0")})
+            found = await self._call("range", {"key": _text(PREFIX), "range_end": _text(PREFIX[:-1] + b"0")})
             if found is None:
                 continue
             values = {base64.b64decode(kv["key"]): int(base64.b64decode(kv["value"])) for kv in found.get("kvs", ())}

@@ -17,14 +17,14 @@ import aiohttp
 from aiohttp import web
 
 from raftkv_playground.client import ApiClient, ApiError
-from raftkv_playground.page.cluster_state import ANSWER_SECONDS as METRICS_SECONDS
-from raftkv_playground.page.cluster_state import Cluster, look
+from raftkv_playground.page.cluster_state import REQUEST_TIMEOUT_SECONDS as METRICS_SECONDS
+from raftkv_playground.page.cluster_state import Cluster, observe
 from raftkv_playground.page.faults import Disks, kill
-from raftkv_playground.page.load import ANSWER_SECONDS, Load
+from raftkv_playground.page.load import REQUEST_TIMEOUT_SECONDS, Load
 
 HOST = "127.0.0.1"
-LOOK_SECONDS = 0.5
-MOST_VIEWERS = 16
+POLL_SECONDS = 0.5
+MAX_VIEWERS = 16
 _HTML = Path(__file__).parent / "index.html"
 
 
@@ -38,7 +38,7 @@ class Page:
         self._viewers = 0
         self._cluster: Cluster | None = None
         self._problem = ""
-        self._looking: asyncio.Task[None] | None = None
+        self._poll_task: asyncio.Task[None] | None = None
         self._load: Load | None = None
         self._stack = contextlib.AsyncExitStack()
         self._port = 0
@@ -46,7 +46,9 @@ class Page:
     async def start(self, port: int) -> str:
         """Starts the server and returns its URL. Raises OSError if the port is in use."""
         app = web.Application(middlewares=[self._guard])
-        app.add_routes([web.get("/", self._page), web.get("/live", self._live), web.post("/do/{what}", self._do)])
+        app.add_routes(
+            [web.get("/", self._page), web.get("/live", self._live), web.post("/do/{what}", self._run_action)]
+        )
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
         self._stack.push_async_callback(runner.cleanup)
@@ -57,7 +59,7 @@ class Page:
 
     async def stop(self) -> None:
         """Stops the load generator and the server."""
-        await self._rest()
+        await self._go_idle()
         await self._stack.aclose()
 
     @web.middleware
@@ -68,8 +70,8 @@ class Page:
             raise web.HTTPForbidden(text="open the page itself\n")
         if request.method == "POST" and request.headers.get("X-Playground") != self._secret:
             raise web.HTTPForbidden(text="reload the page\n")
-        answer: web.StreamResponse = await handler(request)
-        return answer
+        response: web.StreamResponse = await handler(request)
+        return response
 
     async def _page(self, _: web.Request) -> web.Response:
         text = _HTML.read_text().replace("{{secret}}", self._secret)
@@ -78,52 +80,52 @@ class Page:
 
     async def _live(self, request: web.Request) -> web.StreamResponse:
         """Streams the state as server-sent events until the browser disconnects."""
-        if self._viewers >= MOST_VIEWERS:
-            raise web.HTTPServiceUnavailable(text=f"{MOST_VIEWERS} pages are open already\n")
-        answer = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
-        await answer.prepare(request)
+        if self._viewers >= MAX_VIEWERS:
+            raise web.HTTPServiceUnavailable(text=f"{MAX_VIEWERS} pages are open already\n")
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
+        await response.prepare(request)
         self._viewers += 1
-        if self._looking is None:
-            self._looking = asyncio.create_task(self._look())
+        if self._poll_task is None:
+            self._poll_task = asyncio.create_task(self._poll())
         try:
             while True:
-                await answer.write(f"data: {json.dumps(self._state())}\n\n".encode())
-                await asyncio.sleep(LOOK_SECONDS)
+                await response.write(f"data: {json.dumps(self._state())}\n\n".encode())
+                await asyncio.sleep(POLL_SECONDS)
         except ConnectionError:
-            return answer
+            return response
         finally:
             self._viewers -= 1
             if not self._viewers:
-                await self._rest()
+                await self._go_idle()
 
     def _state(self) -> dict[str, Any]:
         return {
-            "cluster": self._cluster.shown() if self._cluster else None,
-            "writes": self._load.shown() if self._load else None,
+            "cluster": self._cluster.to_json() if self._cluster else None,
+            "writes": self._load.to_json() if self._load else None,
             "stalled": self._disks.stalled,
             "problem": self._problem,
         }
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         timeout = aiohttp.ClientTimeout(total=METRICS_SECONDS)
         async with (
             ApiClient.from_kubeconfig(self._kubeconfig) as client,
-            aiohttp.ClientSession(timeout=timeout) as asking,
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=ANSWER_SECONDS)) as writing,
+            aiohttp.ClientSession(timeout=timeout) as metrics_session,
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_SECONDS)) as load_session,
         ):
             try:
                 while True:
-                    await self._look_once(client, asking, writing)
-                    await asyncio.sleep(LOOK_SECONDS)
+                    await self._poll_once(client, metrics_session, load_session)
+                    await asyncio.sleep(POLL_SECONDS)
             finally:
                 if self._load is not None:
                     await self._load.stop()
 
-    async def _look_once(
-        self, client: ApiClient, asking: aiohttp.ClientSession, writing: aiohttp.ClientSession
+    async def _poll_once(
+        self, client: ApiClient, metrics_session: aiohttp.ClientSession, load_session: aiohttp.ClientSession
     ) -> None:
         try:
-            self._cluster = await look(client, asking)
+            self._cluster = await observe(client, metrics_session)
             self._problem = "" if self._cluster else "no RaftKVCluster yet: kubectl apply one"
         except ApiError as error:
             self._problem = str(error)
@@ -134,28 +136,28 @@ class Page:
             if self._load is not None:
                 await self._load.stop()
             self._load = Load(cluster.uid)
-        self._load.start(writing, cluster.address)
+        self._load.start(load_session, cluster.address)
 
-    async def _rest(self) -> None:
+    async def _go_idle(self) -> None:
         """Stops polling and load generation and clears any disk stall. Called when no viewer remains."""
         self._disks.stall(on=False)
         # Clear the task before awaiting it, so that a viewer who connects meanwhile starts a new one. Also drop the
         # observed state, because its PIDs may be reused by other processes.
-        looking, self._looking, self._cluster = self._looking, None, None
-        if looking is not None:
-            looking.cancel()
-            await asyncio.gather(looking, return_exceptions=True)
+        poll_task, self._poll_task, self._cluster = self._poll_task, None, None
+        if poll_task is not None:
+            poll_task.cancel()
+            await asyncio.gather(poll_task, return_exceptions=True)
 
-    async def _do(self, request: web.Request) -> web.Response:
+    async def _run_action(self, request: web.Request) -> web.Response:
         if not self._viewers:  # Without a viewer, nothing would clear a disk stall.
             raise web.HTTPConflict(text="nobody looks at the page\n")
-        what, members = request.match_info["what"], self._cluster.members if self._cluster else []
-        if what == "kill":
+        action, members = request.match_info["what"], self._cluster.members if self._cluster else []
+        if action == "kill":
             kill(member for member in members if member.pod == request.query.get("pod"))
-        elif what == "kill-all":
+        elif action == "kill-all":
             kill(members)
-        elif what in ("stall", "release"):
-            self._disks.stall(on=what == "stall")
+        elif action in ("stall", "release"):
+            self._disks.stall(on=action == "stall")
         else:
             raise web.HTTPNotFound
         return web.Response(status=204)

@@ -131,7 +131,7 @@ def test_history_is_bounded_and_says_so() -> None:
             store.watch(("", "x"), start)
         watcher = store.watch(("", "x"), start + 3)
         assert watcher.queue.qsize() == 5
-        store.born(("", "y"))
+        store.register_resource(("", "y"))
         with pytest.raises(Gone):
             store.watch(("", "y"), start + 4)
 

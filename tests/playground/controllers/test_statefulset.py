@@ -271,7 +271,7 @@ def test_minimum_ready_seconds_delay_the_next() -> None:
     world.pods["web-0"]["status"] = {"phase": "Running", "conditions": [condition]}
     assert world.step() == []
     result = world.plan()
-    assert result.again_seconds is not None and 3000 < result.again_seconds <= 3600
+    assert result.requeue_seconds is not None and 3000 < result.requeue_seconds <= 3600
     assert result.status["availableReplicas"] == 0
 
 

@@ -80,16 +80,16 @@ class Playground:
         """The process of a pod's first container."""
         return int(self.get("pod", pod)["status"]["containerStatuses"][0]["containerID"].removeprefix("process://"))
 
-    def marked(self) -> list[int]:
+    def marked_pids(self) -> list[int]:
         """All processes of this playground: those that have its marker (the API server has it, too)."""
-        from raftkv_playground.janitor import MARKER, marked
+        from raftkv_playground.janitor import MARKER, marked_pids
 
         assert self.state is not None
         pid = int((self.state / "pids" / "apiserver").read_text())
         variables = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
         marker = next(v for v in variables if v.startswith(f"{MARKER}=".encode())).decode().partition("=")[2]
         self.marker = marker
-        return marked(marker)
+        return marked_pids(marker)
 
     def stop(self) -> None:
         if self.process.poll() is None:

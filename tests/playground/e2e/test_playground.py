@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_playground.janitor import marked
+from raftkv_playground.janitor import marked_pids
 from raftkv_playground.objects import owner_reference
 
 from tests.playground.e2e.harness import Playground, eventually, fetch
@@ -253,14 +253,14 @@ def test_nothing_is_left_when_the_supervisor_is_killed(fresh: Playground) -> Non
     play = fresh
     play.apply(a_pod("p", an_app("--child")))
     play.kubectl("wait", "pod/p", "--for=condition=Ready", "--timeout=60s")
-    assert len(play.marked()) >= 5, "API server, controllers, kubelet, the pod and its child"
+    assert len(play.marked_pids()) >= 5, "API server, controllers, kubelet, the pod and its child"
     address, state = play.get("pod", "p")["status"]["podIP"], play.state
     assert state is not None
     memory = (state / "nodes/node-1/rootfs/mnt/pmem0").resolve()
     assert memory.is_dir()
     play.process.kill()
     play.process.wait()
-    eventually("no process is left", lambda: not marked(play.marker))
+    eventually("no process is left", lambda: not marked_pids(play.marker))
     with pytest.raises(urllib.error.URLError):
         fetch(f"http://{address}:8080/")
     eventually("no file is left", lambda: not state.exists() and not memory.exists())

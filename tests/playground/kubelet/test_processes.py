@@ -17,7 +17,7 @@ import pytest
 from aiohttp import web
 from raftkv_playground.addresses import host_port
 from raftkv_playground.kubelet.images import Image
-from raftkv_playground.kubelet.logs import LogFile, LogKeeper, LogOptions, read
+from raftkv_playground.kubelet.logs import LogFile, LogManager, LogOptions, read
 from raftkv_playground.kubelet.plan import ProcessPlan
 from raftkv_playground.kubelet.probes import Target, check
 from raftkv_playground.kubelet.process import Exit, Process
@@ -203,14 +203,14 @@ def test_logs_are_followed_to_the_end(tmp_path: Path) -> None:
 
 
 def test_log_keeper_keeps_the_previous_start(tmp_path: Path) -> None:
-    keeper = LogKeeper(tmp_path)
+    keeper = LogManager(tmp_path)
     for number in range(4):
         keeper.begin("c", number).path.write_text(str(number))
     assert [path.name for path in sorted((tmp_path / "c").iterdir())] == ["2.log", "3.log"]
     current, previous = keeper.find("c"), keeper.find("c", previous=True)
     assert current is not None and previous is not None
     assert (current.path.read_text(), previous.path.read_text()) == ("3", "2")
-    again = LogKeeper(tmp_path)
+    again = LogManager(tmp_path)
     again.recover("c")
     found = again.find("c")
     assert found is not None and found.path == current.path

@@ -25,7 +25,7 @@ _MACROS = {"all", "exists", "exists_one", "filter", "map"}
 _TOKEN = re.compile(r"""(?P<string>"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')|(?P<name>[A-Za-z_]\w*)|(?P<other>[=!<>]=|\S)""")
 
 
-def _least_bytes(schema: Object) -> int:
+def _min_bytes(schema: Object) -> int:
     """Returns the minimum size in bytes of a JSON value that matches the schema."""
     match schema.get("type"):
         case "boolean":
@@ -33,24 +33,24 @@ def _least_bytes(schema: Object) -> int:
         case "object":
             properties = schema.get("properties") or {}
             needed = [k for k in schema.get("required") or [] if k in properties and "default" not in properties[k]]
-            return 2 + sum(len(k) + 4 + _least_bytes(properties[k]) for k in needed)
+            return 2 + sum(len(k) + 4 + _min_bytes(properties[k]) for k in needed)
         case "string" | "array":
             return 2
     return 1
 
 
-def most_items(schema: Object) -> int:
+def max_items(schema: Object) -> int:
     """Returns the maximum number of entries that a list or map with this schema can have."""
     if schema.get("type") == "array":
         bound, item = schema.get("maxItems"), schema.get("items") or {}
-        return int(bound) if bound is not None else (REQUEST_LIMIT_BYTES - 2) // (_least_bytes(item) + 1)
+        return int(bound) if bound is not None else (REQUEST_LIMIT_BYTES - 2) // (_min_bytes(item) + 1)
     bound, value = schema.get("maxProperties"), schema.get("additionalProperties")
     if bound is not None:
         return int(bound)
-    return (REQUEST_LIMIT_BYTES - 2) // (_least_bytes(value if isinstance(value, dict) else {}) + 4)
+    return (REQUEST_LIMIT_BYTES - 2) // (_min_bytes(value if isinstance(value, dict) else {}) + 4)
 
 
-def _most_bytes(schema: Object) -> int:
+def _max_bytes(schema: Object) -> int:
     if "maxLength" in schema:
         return int(schema["maxLength"])
     if schema.get("enum"):
@@ -93,7 +93,7 @@ def estimate(rule: str, schema: Object) -> float:
             node = (node.get("properties") or {}).get(tokens[n + 1][1]) or {}
             n += 2
         if n + 1 < len(tokens) and tokens[n][1] == "." and tokens[n + 1][1] in _MACROS and _called(tokens, n + 1):
-            times *= most_items(node) if node.get("type") in {"array", "object"} else 1
+            times *= max_items(node) if node.get("type") in {"array", "object"} else 1
             total += times
             # A real API server assumes that map keys are short.
             item = node.get("items") if node.get("type") == "array" else {}
@@ -102,7 +102,7 @@ def estimate(rule: str, schema: Object) -> float:
                 n += 4
             continue
         if node.get("type") == "string":
-            total += times * _string_cost(tokens, n, _most_bytes(node), set(scopes))
+            total += times * _string_cost(tokens, n, _max_bytes(node), set(scopes))
     return total
 
 

@@ -21,8 +21,8 @@ def _is_quantity(text: str) -> bool:
     return True
 
 
-def _compare(one: float, other: float) -> int:
-    return (one > other) - (one < other)
+def _compare(left: float, right: float) -> int:
+    return (left > right) - (left < right)
 
 
 FUNCTIONS: Final[dict[str, Callable[..., Any]]] = {

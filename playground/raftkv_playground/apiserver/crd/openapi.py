@@ -138,10 +138,10 @@ def _object(value: Object, schema: Object, path: str, name: str, old: Object) ->
             below = join(path, key) if key in properties else f"{path}.{key}"
             errors += validate(value[key], node, below, join(name, key), old.get(key, ABSENT))
     count = len(value)
-    if (most := schema.get("maxProperties")) is not None and count > most:
-        errors.append(too_many(path, count, most))
-    if (least := schema.get("minProperties")) is not None and count < least:
-        errors.append(invalid_value(path, count, f"{name} in body should have at least {least} properties"))
+    if (maximum := schema.get("maxProperties")) is not None and count > maximum:
+        errors.append(too_many(path, count, maximum))
+    if (minimum := schema.get("minProperties")) is not None and count < minimum:
+        errors.append(invalid_value(path, count, f"{name} in body should have at least {minimum} properties"))
     return errors
 
 
@@ -151,19 +151,19 @@ def _array(value: list[Any], schema: Object, path: str, name: str) -> list[Field
     if isinstance(items, dict):
         for n, item in enumerate(value):
             errors += validate(item, items, f"{path}[{n}]", f"{name}[{n}]")
-    if (most := schema.get("maxItems")) is not None and len(value) > most:
-        errors.append(too_many(path, len(value), most))
-    if (least := schema.get("minItems")) is not None and len(value) < least:
-        errors.append(invalid_value(path, len(value), f"{name} in body should have at least {least} items"))
+    if (maximum := schema.get("maxItems")) is not None and len(value) > maximum:
+        errors.append(too_many(path, len(value), maximum))
+    if (minimum := schema.get("minItems")) is not None and len(value) < minimum:
+        errors.append(invalid_value(path, len(value), f"{name} in body should have at least {minimum} items"))
     return errors
 
 
 def _string(value: str, schema: Object, path: str, name: str) -> list[FieldError]:
     errors = []
-    if (most := schema.get("maxLength")) is not None and len(value) > most:
-        errors.append(too_long(path, most))
-    if (least := schema.get("minLength")) is not None and len(value) < least:
-        errors.append(invalid_value(path, value, f"{name} in body should be at least {least} chars long"))
+    if (maximum := schema.get("maxLength")) is not None and len(value) > maximum:
+        errors.append(too_long(path, maximum))
+    if (minimum := schema.get("minLength")) is not None and len(value) < minimum:
+        errors.append(invalid_value(path, value, f"{name} in body should be at least {minimum} chars long"))
     if (pattern := schema.get("pattern")) and not _pattern(pattern).search(value):
         errors.append(invalid_value(path, value, f"{name} in body should match '{pattern}'"))
     if (form := schema.get("format")) and not _has_format(value, form):
@@ -228,25 +228,27 @@ def _combined(value: Any, schema: Object, path: str, name: str) -> list[FieldErr
     for node in schema.get("allOf") or []:
         errors += validate(value, node, path, name)
     if (nodes := schema.get("anyOf")) and all(validate(value, n, path, name) for n in nodes):
-        errors.append(invalid_value(path, _shown(value), f"{name} in body must validate at least one schema (anyOf)"))
+        errors.append(
+            invalid_value(path, _format_value(value), f"{name} in body must validate at least one schema (anyOf)")
+        )
     if nodes := schema.get("oneOf"):
-        fitting = sum(not validate(value, n, path, name) for n in nodes)
-        if fitting != 1:
-            found = "none" if not fitting else str(fitting)
+        matching = sum(not validate(value, n, path, name) for n in nodes)
+        if matching != 1:
+            found = "none" if not matching else str(matching)
             errors.append(
                 invalid_value(
                     path,
-                    _shown(value),
+                    _format_value(value),
                     f"{name} in body must validate one and only one schema (oneOf). Found "
                     + ("none valid" if found == "none" else f"{found} valid alternatives"),
                 )
             )
     if (node := schema.get("not")) and not validate(value, node, path, name):
-        errors.append(invalid_value(path, _shown(value), f"{name} in body must not validate the schema (not)"))
+        errors.append(invalid_value(path, _format_value(value), f"{name} in body must not validate the schema (not)"))
     return errors
 
 
-def _shown(value: Any) -> Any:
+def _format_value(value: Any) -> Any:
     return value if not isinstance(value, dict | list) else json_type(value)
 
 

@@ -103,17 +103,17 @@ def compile_rules(schema: Object, path: str, errors: list[FieldError], runs: int
         rule = _compile(spec, schema, at, errors)
         if rule is not None:
             node.rules.append(rule)
-            if complaint := cost.check(spec["rule"], schema, runs, at):
-                errors.append(complaint)
+            if error_text := cost.check(spec["rule"], schema, runs, at):
+                errors.append(error_text)
     for key, child in (schema.get("properties") or {}).items():
         below = compile_rules(child, f"{path}.properties[{key}]", errors, runs)
         if not below.empty:
             node.fields[key] = below
     if isinstance(extra := schema.get("additionalProperties"), dict):
-        below = compile_rules(extra, f"{path}.additionalProperties", errors, runs * cost.most_items(schema))
+        below = compile_rules(extra, f"{path}.additionalProperties", errors, runs * cost.max_items(schema))
         node.extra = None if below.empty else below
     if isinstance(items := schema.get("items"), dict):
-        below = compile_rules(items, f"{path}.items", errors, runs * cost.most_items(schema))
+        below = compile_rules(items, f"{path}.items", errors, runs * cost.max_items(schema))
         node.items = None if below.empty else below
         unkeyed = schema.get("x-kubernetes-list-type", "atomic") != "map"
         if node.items and unkeyed and _has_transition(node.items):
@@ -151,18 +151,18 @@ def _compile(spec: Object, schema: Object, at: str, errors: list[FieldError]) ->
         errors.append(FieldError("FieldValueRequired", f"{at}.rule", "Required value: rule is not specified"))
         return None
 
-    def complain(detail: str) -> None:
+    def add_error(detail: str) -> None:
         errors.append(FieldError("FieldValueInvalid", f"{at}.rule", f"Invalid value: {_shown(spec)}: {detail}"))
 
     try:
         program = cel.compile(text)
     except ValueError as error:
-        complain("compilation failed: " + str(error).split(": ", 1)[-1])
+        add_error("compilation failed: " + str(error).split(": ", 1)[-1])
         return None
     if unknown := sorted(n for n in program.functions() if n[0].isalpha() and n not in _FUNCTIONS):
         name = unknown[0]
         column = text.find(name) + 1
-        complain(
+        add_error(
             f"compilation failed: ERROR: <input>:1:{column}: undeclared reference to '{name}' (in container '')\n | "
             + text.replace("\n", "\n | ")
             + "\n | "
@@ -173,7 +173,7 @@ def _compile(spec: Object, schema: Object, at: str, errors: list[FieldError]) ->
     if (found := _undefined_field(text, schema)) is not None:
         column, name = found
         source = text.replace("\n", "\n | ")
-        complain(
+        add_error(
             f"compilation failed: ERROR: <input>:1:{column}: undefined field '{name}'\n | {source}\n | "
             + "." * (column - 1)
             + "^"
@@ -286,12 +286,12 @@ def check(value: Any, old: Any, node: RuleNode, path: str, *, exists_old: bool) 
     elif isinstance(value, list) and node.items is not None:
         keys = node.schema.get("x-kubernetes-list-map-keys") or []
         for n, item in enumerate(value):
-            match = _partner(item, old, keys) if exists_old and keys else None
+            match = _matching_old_item(item, old, keys) if exists_old and keys else None
             errors += check(item, match, node.items, f"{path}[{n}]", exists_old=match is not None)
     return errors
 
 
-def _partner(item: Any, old: Any, keys: list[str]) -> Any:
+def _matching_old_item(item: Any, old: Any, keys: list[str]) -> Any:
     for candidate in old if isinstance(old, list) else []:
         if all(candidate.get(k) == item.get(k) for k in keys):
             return candidate

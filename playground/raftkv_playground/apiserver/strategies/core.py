@@ -366,7 +366,7 @@ class ServiceAccountStrategy(Strategy):
     returns_deleted = True
 
 
-class DeletedShownStrategy(Strategy):
+class ReturnDeletedStrategy(Strategy):
     returns_deleted = True
 
 

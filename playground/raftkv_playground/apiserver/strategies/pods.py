@@ -330,7 +330,7 @@ def _immutable_spec(new: Object, old: Object) -> list[FieldError]:
             forbidden_field("spec.schedulingGates", "only deletion is allowed, but found new scheduling gate")
         )
     if before:
-        errors += _narrowed(new, old)
+        errors += _validate_scheduling_update(new, old)
     if masked != kept:
         errors.append(
             forbidden_field(
@@ -344,7 +344,7 @@ def _immutable_spec(new: Object, old: Object) -> list[FieldError]:
     return errors
 
 
-def _narrowed(new: Object, old: Object) -> list[FieldError]:
+def _validate_scheduling_update(new: Object, old: Object) -> list[FieldError]:
     chosen, before = new.get("nodeSelector") or {}, old.get("nodeSelector") or {}
     if any(chosen.get(k) != v for k, v in before.items()):
         return [invalid_value("spec.nodeSelector", chosen, "additions allowed, but no deletions or mutations")]

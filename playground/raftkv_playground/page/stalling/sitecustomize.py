@@ -9,18 +9,18 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-_LOOK_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 
 
-def _held_up(flush: Callable[[Any], None], sign: str) -> Callable[[Any], None]:
+def _stallable(flush: Callable[[Any], None], flag_file: str) -> Callable[[Any], None]:
     def wait_and_flush(descriptor: Any) -> None:
-        while os.path.exists(sign):  # noqa: PTH110  # Importing pathlib would add 5 ms to every pod process start.
-            time.sleep(_LOOK_SECONDS)
+        while os.path.exists(flag_file):  # noqa: PTH110  # Importing pathlib would add 5 ms to every pod process start.
+            time.sleep(_POLL_SECONDS)
         flush(descriptor)
 
     return wait_and_flush
 
 
-if _sign := os.environ.get("PLAYGROUND_DISK_STALL"):
-    os.fsync = _held_up(os.fsync, _sign)  # type: ignore[assignment]
-    os.fdatasync = _held_up(os.fdatasync, _sign)  # type: ignore[assignment]
+if _flag_file := os.environ.get("PLAYGROUND_DISK_STALL"):
+    os.fsync = _stallable(os.fsync, _flag_file)  # type: ignore[assignment]
+    os.fdatasync = _stallable(os.fdatasync, _flag_file)  # type: ignore[assignment]
