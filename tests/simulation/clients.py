@@ -16,7 +16,7 @@ from typing import Any
 from raftkv_node.api import errors as answers
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.consensus.writes import NOBODY
+from raftkv_node.server.consensus.writes import NO_CALL
 from raftkv_node.store import commands
 from raftkv_node.store import errors as etcd
 
@@ -196,7 +196,7 @@ class ClientWorld(World):
         self.floor = max(self.floor, revision)
 
     def failed(self, node: MemberNode, call_id: int, code: int, text: str) -> None:
-        if call_id == NOBODY:
+        if call_id == NO_CALL:
             return
         call = self.calls.pop(call_id)
         call.operation.returned, call.operation.error = self.moment(), text.removeprefix("etcdserver: ")

@@ -463,7 +463,7 @@ class Member:
         self._publish(now)
         self._log_alarm_changes()
         self._level_note.write()
-        self.quota.look()
+        self.quota.check()
         if self.leader_id:
             self.alarms.tick(now, self.feature_level, self.raft.is_leader, self.peers.connected)
         self.snapshot_sender.tick(now)
@@ -608,7 +608,7 @@ class Member:
 
     def _handle_ready(self, ready: Ready, now: float) -> None:
         """Handles the parts of a `Ready` other than log writes and ordinary messages."""
-        self.prefetcher.look(ready.entries)
+        self.prefetcher.examine(ready.entries)
         if ready.soft_state is not None:
             self._leader_may_have_changed(ready.soft_state, now)
         if ready.configuration is not None:
@@ -663,7 +663,7 @@ class Member:
         before it serves clients, or soon after.
         """
         if self.raft.is_leader and self.raft.term == term:
-            self.levels.look(monotonic())
+            self.levels.check(monotonic())
 
     def feature_level_error(self, what: str, level: int) -> EtcdError:
         """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
