@@ -51,7 +51,7 @@ def run_plan(
     value_bytes: int = VALUE_BYTES,
     rate: float | None = None,
     seed: int = 7,
-    look_seconds: float = 1.0,
+    interval_seconds: float = 1.0,
     connections: int | None = None,
     key_bytes: int = KEY_BYTES,
 ) -> Result:
@@ -69,7 +69,7 @@ def run_plan(
         call_timeout_seconds=60.0,
         seed=seed,
     )
-    outcome = run(target, plan, size, Shape(PREFIX, key_bytes, value_bytes), look_seconds=look_seconds)
+    outcome = run(target, plan, size, Shape(PREFIX, key_bytes, value_bytes), interval_seconds=interval_seconds)
     if outcome.interrupted:
         raise KeyboardInterrupt
     if outcome.errors or outcome.snapshot.failure:

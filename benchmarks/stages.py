@@ -274,7 +274,7 @@ def run_through_stall(cluster: Cluster, wanted: Wanted, disk: SlowDisk) -> Stall
     rate = session.puts(100, 20_000, seed=13).per_second / 2
     calls = int(rate * _LOOP_SECONDS / wanted.scale)
     session.settle()  # or what is left of the puts before would be part of what the stall is held against
-    before = session.load(workloads.put(), 1000, calls, seed=47, rate=rate, look_seconds=0.1)
+    before = session.load(workloads.put(), 1000, calls, seed=47, rate=rate, interval_seconds=0.1)
     elections = cluster.leader_changes()
     ends: list[float] = []
 
@@ -286,7 +286,7 @@ def run_through_stall(cluster: Cluster, wanted: Wanted, disk: SlowDisk) -> Stall
 
     stalling = threading.Thread(target=trouble)
     stalling.start()
-    during = session.load(workloads.put(), 1000, calls, seed=53, rate=rate, look_seconds=0.1)
+    during = session.load(workloads.put(), 1000, calls, seed=53, rate=rate, interval_seconds=0.1)
     stalling.join()
     return Stalled(rate, before, during, cluster.leader_changes() - elections, ends[0])
 

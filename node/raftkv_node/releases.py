@@ -18,7 +18,7 @@ FEATURE_LEVEL: Final = max(FIRST_RELEASE)
 """The highest feature level that this release supports."""
 
 
-class Runs(NamedTuple):
+class ReleaseInfo(NamedTuple):
     """The release information that a member reports. The defaults describe 0.1.0, which reports none."""
 
     release: str = FIRST_RELEASE[0]
@@ -38,7 +38,7 @@ def series(version: str) -> tuple[int, int] | None:
     return None if found is None else (int(found[1]), int(found[2]))
 
 
-def able_releases(level: int) -> str:
+def releases_supporting(level: int) -> str:
     """Returns a phrase for messages that names the releases that support a feature level."""
     first = FIRST_RELEASE.get(level)
     return f"a release of feature level {level}" if first is None else f"release {first} or later"

@@ -7,7 +7,7 @@ import socket
 import pytest
 from raftkv_node.follow import continuity, source_shutdown
 from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.replicator import Follower
+from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.source import Rate, Source
 from raftkv_node.follow.target import FOLLOWING, LOADING, Overtaken, Target
 from raftkv_node.pb import rpc_pb2
@@ -93,7 +93,7 @@ def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
 
 def new_follower(etcd, replica, buffer):
     source, target = (Remote(Access("cluster", (urls(one),))) for one in (etcd, replica))
-    return Follower(Source(source, Rate(0)), Target(target), buffer, 1 << 20, Progress())
+    return Replicator(Source(source, Rate(0)), Target(target), buffer, 1 << 20, Progress())
 
 
 def test_a_half_sent_revision_is_compared_once_it_is_complete(etcd, tmp_path):
@@ -119,7 +119,7 @@ def test_a_half_sent_revision_is_compared_once_it_is_complete(etcd, tmp_path):
         assert_same(source, target)
         with pytest.raises(continuity.Diverged):
             resume(steps, b"another history")
-        assert steps.look().phase == LOADING, "the mixture can be neither read nor promoted"
+        assert steps.fetch_state().phase == LOADING, "the mixture can be neither read nor promoted"
 
 
 def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path):
@@ -128,10 +128,10 @@ def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path)
         ahead, behind = (new_follower(etcd, replica, tmp_path) for _ in range(2))
         snapshot = ahead.source.snapshot(tmp_path / "snapshot.db")
         first, *others = snapshot.records()
-        ahead.target.source = ahead.source.where()[0]
+        ahead.target.source = ahead.source.cluster_id_and_revision()[0]
         ahead.target.step(LOADING)
         ahead.target.step(LOADING, [first])
-        behind.target.look()
+        behind.target.fetch_state()
         ahead.target.step(LOADING, others)
         with pytest.raises(Overtaken):
             continuity.check_snapshot_continues(snapshot, behind.target, tmp_path / "keys")
@@ -152,7 +152,7 @@ def test_a_hash_that_times_out_keeps_the_connection_of_the_watch(monkeypatch):
 def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypatch):
     member, url = etcd.members[0], urls(etcd)
     endpoint = source_shutdown.Endpoint(url, Access("source", (url,)))
-    wait_until("answer", lambda: endpoint.doubt() == "it answers")
+    wait_until("answer", lambda: endpoint.open_reason() == "it answers")
 
     def connecting_raises(error):
         def create_connection(*_, **__):
@@ -162,15 +162,15 @@ def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypat
 
     # A Service without ready pods refuses new connections, and established ones continue.
     connecting_raises(ExceptionGroup("", [ConnectionRefusedError()]))
-    assert endpoint.doubt()
+    assert endpoint.open_reason()
     monkeypatch.undo()
     member.kill()
-    wait_until("closed endpoint", lambda: not endpoint.doubt())
-    assert "never saw it stop" in source_shutdown.Endpoint(url, Access("source", (url,))).doubt()
+    wait_until("closed endpoint", lambda: not endpoint.open_reason())
+    assert "never saw it stop" in source_shutdown.Endpoint(url, Access("source", (url,))).open_reason()
     connecting_raises(socket.gaierror(socket.EAI_NONAME, "Name or service not known"))
-    assert "does not resolve" in endpoint.doubt()
+    assert "does not resolve" in endpoint.open_reason()
     connecting_raises(ExceptionGroup("", [ConnectionRefusedError(), TimeoutError("timed out")]))
-    assert "cannot be reached" in endpoint.doubt()
+    assert "cannot be reached" in endpoint.open_reason()
 
 
 def test_a_restart_of_the_source_starts_the_wait_again(monkeypatch):
@@ -181,8 +181,8 @@ def test_a_restart_of_the_source_starts_the_wait_again(monkeypatch):
         sleep = staticmethod(lambda seconds: now.__setitem__(0, now[0] + seconds))
 
     monkeypatch.setattr(source_shutdown, "time", Clock)
-    waiting = source_shutdown.Closure(Access("source", ()), source_shutdown.CLOSED_SECONDS, lines.append)
-    monkeypatch.setattr(waiting, "doubts", lambda: ["etcd (it answers)"] if 300 <= now[0] <= 310 else [])
+    waiting = source_shutdown.ShutdownMonitor(Access("source", ()), source_shutdown.CLOSED_SECONDS, lines.append)
+    monkeypatch.setattr(waiting, "open_reasons", lambda: ["etcd (it answers)"] if 300 <= now[0] <= 310 else [])
     waiting.wait()
     assert now[0] == 310 + source_shutdown.CLOSED_SECONDS
     assert all("--source-is-closed" in line for line in lines)

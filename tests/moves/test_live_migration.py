@@ -13,7 +13,7 @@ import grpc
 import pytest
 from raftkv_node.follow import cutover
 from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.replicator import Follower
+from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.source import Rate, Source
 from raftkv_node.follow.target import Target
 from raftkv_node.pb import rpc_pb2
@@ -177,10 +177,10 @@ def _compacted(client: Client, revision: int) -> bool:
     return False
 
 
-def follower_of(etcd: Cluster, target: Target, buffer: Path) -> Follower:
+def follower_of(etcd: Cluster, target: Target, buffer: Path) -> Replicator:
     """One in this process."""
     remote = Remote(Access("source", Access.urls(urls(etcd))))
-    return Follower(Source(remote, Rate(0)), target, buffer, 1 << 20, Progress())
+    return Replicator(Source(remote, Rate(0)), target, buffer, 1 << 20, Progress())
 
 
 @pytest.mark.parametrize(("moment", "fence_seconds"), [("compare_keys", 60.0), ("lift_fence", 0.0)])

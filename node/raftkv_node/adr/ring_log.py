@@ -26,7 +26,7 @@ from raftkv_node.adr.manifest import State
 from raftkv_node.adr.open_state import OpenState
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, StoredEntry, record_bytes
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
-from raftkv_node.util.threads import be_nice
+from raftkv_node.util.threads import lower_priority
 
 #: Kept small, because the drain holds the GIL while it copies a chunk, which blocks the event loop's thread.
 DRAIN_CHUNK_BYTES = 256 << 10
@@ -139,7 +139,7 @@ class RingLog(Log):
     # --- draining ---
 
     def _drain_loop(self) -> None:
-        be_nice()
+        lower_priority()
         while not self._closing:
             self._wake.wait(self._options.drain_interval_seconds)
             self._wake.clear()

@@ -1,6 +1,6 @@
 """Builds a backend directly from the records of a backup, rather than by applying a log.
 
-Memory use is bounded by `HELD_BYTES` plus one record, regardless of the backup's size. Unlike in a running member
+Memory use is bounded by `BUFFER_BYTES` plus one record, regardless of the backup's size. Unlike in a running member
 (D13), transactions are not synced individually. The directory must not be used before `finish` has returned, which
 syncs all of it. An interrupted build leaves a directory that must be discarded.
 
@@ -33,59 +33,59 @@ from raftkv_node.store.backend.database import (
 from raftkv_node.store.encoding import LEASE, LEASE_ID, MASK64, main_of
 from raftkv_node.store.errors import StoreCorrupt
 
-HELD_BYTES = 16 << 20
+BUFFER_BYTES = 16 << 20
 """Amount of buffered records at which a transaction is written."""
 RECORD_COST_BYTES = 100
 """Python's memory overhead per record. Counting it also bounds the memory used by many small records."""
-LEASES_AT_ONCE = 10_000
+LEASE_BATCH_SIZE = 10_000
 
 
 class BackendBuilder:
     """Creates a new backend directory (docs/formats/backend.md) from records in revision order."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Creates the directory, which must not exist.
 
         This and the other methods raise `OSError` or `lmdb.Error` if the disk cannot be written.
         """
         self.records = 0
-        self._folder = folder
-        self._held: list[tuple[bytes, bytes]] = []
-        self._held_bytes = 0
+        self._folder = directory
+        self._buffer: list[tuple[bytes, bytes]] = []
+        self._buffer_bytes = 0
         self._last = b""
         self._content, self._lengths = hashlib.sha256(), hashlib.sha256()
         """Contents and lengths are hashed separately, so the digest does not depend on transaction boundaries."""
-        folder.mkdir(mode=0o700)
+        directory.mkdir(mode=0o700)
         self._env = lmdb.open(
-            str(folder), map_size=UNLIMITED_QUOTA_BYTES, max_dbs=8, mode=0o600, readahead=False, sync=False
+            str(directory), map_size=UNLIMITED_QUOTA_BYTES, max_dbs=8, mode=0o600, readahead=False, sync=False
         )
         names = (b"revisions", b"meta", b"members", b"leases", b"accounts")
         self._revisions, self._meta, _, self._leases, self._accounts = [self._env.open_db(name) for name in names]
 
     def add(self, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Adds (record ID, stored record) pairs. Raises `StoreCorrupt` if the IDs are not in ascending order."""
-        held, size = self._held, self._held_bytes
+        buffer, size = self._buffer, self._buffer_bytes
         for item in records:
-            held.append(item)
+            buffer.append(item)
             size += len(item[1]) + RECORD_COST_BYTES
-            if size >= HELD_BYTES:
+            if size >= BUFFER_BYTES:
                 self._write()
                 size = 0
-        self._held_bytes = size
+        self._buffer_bytes = size
 
     def _write(self) -> None:
-        held = self._held
-        if not held:
+        buffer = self._buffer
+        if not buffer:
             return
         with self._env.begin(write=True) as txn:
-            _, added = txn.cursor(self._revisions).putmulti(held, append=True)
-        if added != len(held):
+            _, added = txn.cursor(self._revisions).putmulti(buffer, append=True)
+        if added != len(buffer):
             raise StoreCorrupt(f"records are out of order after revision {main_of(self._last) if self._last else 0}")
-        self._last = held[-1][0]
-        self.records += len(held)
-        self._content.update(b"".join([part for item in held for part in item]))
-        self._lengths.update(array("Q", [len(data) for _, data in held]).tobytes())
-        held.clear()
+        self._last = buffer[-1][0]
+        self.records += len(buffer)
+        self._content.update(b"".join([part for item in buffer for part in item]))
+        self._lengths.update(array("Q", [len(data) for _, data in buffer]).tobytes())
+        buffer.clear()
 
     def finish(
         self,
@@ -114,7 +114,7 @@ class BackendBuilder:
         with self._env.begin(write=True) as txn:
             for key, value in sorted(accounts.items()):
                 txn.put(key, value, db=self._accounts)
-                self._note(key, value)
+                self._hash_item(key, value)
             revisions, applied = REVISIONS.pack(revision, compact_revision), APPLIED.pack(index, term)
             for key, value in (
                 (VERSION_KEY, VERSION.pack(FORMAT_VERSION)),
@@ -123,22 +123,22 @@ class BackendBuilder:
                 (SNAPSHOT_KEY, applied),
             ):
                 txn.put(key, value, db=self._meta)
-                self._note(key, value)
+                self._hash_item(key, value)
         self._env.sync(True)
         self.close()
         Files().sync_folder(self._folder)
 
     def _write_leases(self, leases: Iterable[tuple[int, int, int]]) -> None:
         rest = iter(leases)
-        while some := list(islice(rest, LEASES_AT_ONCE)):
-            items = [(LEASE_ID.pack(lease & MASK64), LEASE.pack(ttl, left, 0)) for lease, ttl, left in some]
+        while batch := list(islice(rest, LEASE_BATCH_SIZE)):
+            items = [(LEASE_ID.pack(lease & MASK64), LEASE.pack(ttl, left, 0)) for lease, ttl, left in batch]
             with self._env.begin(write=True) as txn:
                 txn.cursor(self._leases).putmulti(items)
         with self._env.begin() as txn:
             for key, value in txn.cursor(self._leases):
-                self._note(key, value)
+                self._hash_item(key, value)
 
-    def _note(self, key: bytes, value: bytes) -> None:
+    def _hash_item(self, key: bytes, value: bytes) -> None:
         self._content.update(key + value)
         self._lengths.update(array("Q", (len(key), len(value))).tobytes())
 

@@ -9,8 +9,8 @@ from raftkv_node.backup.listing import list_main
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.save import save_main, status_main
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.util.suggestions import nearest
-from raftkv_node.util.usage import table, tell
+from raftkv_node.util.suggestions import did_you_mean
+from raftkv_node.util.usage import print_error, table
 
 COMMANDS: Mapping[str, tuple[Callable[[Sequence[str]], int], str]] = {
     "save": (save_main, "save a snapshot of a running cluster"),
@@ -32,6 +32,6 @@ def main(arguments: Sequence[str]) -> int:
         rows = [(command, what) for command, (_, what) in COMMANDS.items()]
         print(f"usage: raftkv snapshot COMMAND [ARGUMENT ...]\n\n{table(rows, max(map(len, COMMANDS)))}")
         return 0
-    near = nearest(name, COMMANDS) or "; see raftkv snapshot --help"
-    tell(f"raftkv snapshot: {name!r} is not a command of raftkv snapshot{near}")
+    near = did_you_mean(name, COMMANDS) or "; see raftkv snapshot --help"
+    print_error(f"raftkv snapshot: {name!r} is not a command of raftkv snapshot{near}")
     return EXIT_USAGE

@@ -5,14 +5,14 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 
-from .save import PART, answer
+from .save import PART, run_command
 from .storage import is_remote, remove
 from .stored import mark_incomplete
 
 
 def delete_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot delete ARGUMENTS`` and returns the exit code."""
-    return answer(delete_parser(), arguments, _delete)
+    return run_command(delete_parser(), arguments, _delete)
 
 
 def delete_parser() -> argparse.ArgumentParser:
@@ -26,8 +26,8 @@ def delete_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _delete(chosen: argparse.Namespace) -> None:
-    for place in chosen.files:
+def _delete(args: argparse.Namespace) -> None:
+    for place in args.files:
         path, mark, options = place.partition("?") if is_remote(place) else (place, "", "")
         # Require the suffix, so that a mistyped command cannot delete a directory, a key file or a binary.
         if not path.endswith(".db"):

@@ -81,16 +81,16 @@ class SnapshotFile:
     def __init__(self, path: Path, *, has_digest: bool | None = None) -> None:
         self.path = path
         size = path.stat().st_size
-        there = size % _ALIGN_BYTES == DIGEST_BYTES
-        self.has_digest = there if has_digest is None else has_digest
+        size_has_digest = size % _ALIGN_BYTES == DIGEST_BYTES
+        self.has_digest = size_has_digest if has_digest is None else has_digest
         try:
-            self._pages = BoltReader(path, size - DIGEST_BYTES if there and self.has_digest else None)
+            self._pages = BoltReader(path, size - DIGEST_BYTES if size_has_digest and self.has_digest else None)
             if self.has_digest:
-                self._check_digest(size, there)
+                self._check_digest(size, size_has_digest)
             if not {_KEY, _META} <= set(self._pages.buckets()):
                 raise self._error(Kind.FOREIGN, "it is a Bolt file without etcd's buckets")
         except BoltError as error:
-            raise self._told(error) from error
+            raise self._converted(error) from error
         meta = dict(self._items(_META))
         self._check_storage(meta.get(_STORAGE_VERSION, b""))
         self.term = self._number(meta.get(_TERM))
@@ -156,7 +156,7 @@ class SnapshotFile:
                 yield from batch
                 start = batch[-1][0] + b"\0"
         except BoltError as error:
-            raise self._told(error) from error
+            raise self._converted(error) from error
 
     def _newest(self) -> int:
         """Returns the highest main revision of any record, or 0 if there is none. Uses binary search."""
@@ -166,7 +166,7 @@ class SnapshotFile:
             try:
                 found = self._pages.read(_KEY, _REVISION.pack(middle, b"_", 0), 1)
             except BoltError as error:
-                raise self._told(error) from error
+                raise self._converted(error) from error
             if found:
                 low = self._revision(found[0][0])[0]
             else:
@@ -196,8 +196,8 @@ class SnapshotFile:
         if found and (int(found[1]), int(found[2])) > _NEWEST_STORAGE:
             raise self._error(Kind.NEWER, f"it has the storage version of etcd {version.decode('latin-1')}")
 
-    def _check_digest(self, size: int, there: bool) -> None:
-        if not there:
+    def _check_digest(self, size: int, size_has_digest: bool) -> None:
+        if not size_has_digest:
             raise self._error(Kind.TRUNCATED, "its digest is missing")
         hashed = hashlib.sha256()
         with self.path.open("rb") as file:
@@ -208,7 +208,7 @@ class SnapshotFile:
             if file.read(DIGEST_BYTES) != hashed.digest():
                 raise self._error(Kind.CHANGED, "its SHA-256 digest does not match")
 
-    def _told(self, error: BoltError) -> SnapshotFileError:
+    def _converted(self, error: BoltError) -> SnapshotFileError:
         kind, text = error.args
         kinds = {"newer": Kind.NEWER, "truncated": Kind.TRUNCATED, "foreign": Kind.FOREIGN}
         return self._error(kinds.get(kind, Kind.CHANGED), text)

@@ -6,13 +6,13 @@ import argparse
 from collections.abc import Sequence
 from pathlib import Path
 
-from .save import answer
+from .save import run_command
 from .stored import MAX_RESULT_FILES, matching, write_result
 
 
 def list_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot list ARGUMENTS`` and returns the exit code."""
-    return answer(list_parser(), arguments, _list)
+    return run_command(list_parser(), arguments, _list)
 
 
 def list_parser() -> argparse.ArgumentParser:
@@ -28,8 +28,8 @@ def list_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _list(chosen: argparse.Namespace) -> None:
-    names = matching(chosen.folder, chosen.match)
-    write_result(chosen.result_file, {"files": names[:MAX_RESULT_FILES]})
+def _list(args: argparse.Namespace) -> None:
+    names = matching(args.folder, args.match)
+    write_result(args.result_file, {"files": names[:MAX_RESULT_FILES]})
     for name in names:
         print(name)

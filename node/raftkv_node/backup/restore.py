@@ -55,7 +55,7 @@ from raftkv_node.store.backend import install
 
 INDEX, TERM = 1, 1
 """The log entry that the backup's state is assigned to, in every restored cluster."""
-_MADE_HERE = frozenset(
+_RESTORE_FILES = frozenset(
     name + end
     for name in (RESTORING, install.BACKEND, SEGMENT_DIRECTORY, MANIFEST_FILE, LEVEL_FILE, identities.FILE_NAME)
     for end in ("", ".tmp")
@@ -96,27 +96,27 @@ class NewMember:
     bump_revision: int = 0
 
 
-def restore(source: Source, wanted: NewMember) -> Identity:
+def restore(source: Source, member: NewMember) -> Identity:
     """Creates the member's data directory from `source`, and returns the member's identity.
 
     Raises `ConfigError` or `NotEmpty` without changing anything. After any other error (`StoreCorrupt`, `OSError`,
     `lmdb.Error`, `LogError`), only `restoring/` is left in the directory. That prevents a member that is started there
     anyway from bootstrapping an empty cluster.
     """
-    check_founders(wanted.name, wanted.peer_urls, wanted.initial_cluster)
+    check_founders(member.name, member.peer_urls, member.initial_cluster)
 
-    def founder(digest: bytes) -> Identity:
-        derived = initial_cluster_of(wanted.initial_cluster, f"{wanted.token} {digest.hex()}", FEATURE_LEVEL)
+    def derive_identity(digest: bytes) -> Identity:
+        derived = initial_cluster_of(member.initial_cluster, f"{member.token} {digest.hex()}", FEATURE_LEVEL)
         return Identity(
             disk_uuid=os.urandom(16),
-            name=wanted.name,
+            name=member.name,
             cluster_id=derived.cluster_id,
-            member_id=derived.ids[wanted.name],
-            peer_url=wanted.peer_urls[0].url,
+            member_id=derived.ids[member.name],
+            peer_url=member.peer_urls[0].url,
             founding=derived.configuration.encode(),
         )
 
-    return _make(source, wanted.data_dir, wanted.bump_revision, founder)
+    return _create_data_dir(source, member.data_dir, member.bump_revision, derive_identity)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,46 +138,48 @@ class IssuedMember:
     """The operator's description of the backup from which the member is restored."""
 
 
-def restore_issued(source: Source, wanted: IssuedMember) -> Identity:
+def restore_issued(source: Source, member: IssuedMember) -> Identity:
     """Creates the data directory of an operator-managed cluster's first member, and returns its identity.
 
     Only this member is restored. All others join it with empty disks. Raises `ForeignDirectory` if `formatted` is set
     and the disk does not have the requested UUID.
     """
-    issued, folder = wanted.request.identity, wanted.data_dir
-    if wanted.formatted and not any(_waits(path, issued.disk_uuid) for path in (folder, folder / RESTORING)):
+    issued, directory = member.request.identity, member.data_dir
+    if member.formatted and not any(_awaits_ids(path, issued.disk_uuid) for path in (directory, directory / RESTORING)):
         raise ForeignDirectory(
-            f"{folder} is not the disk {issued.disk_uuid.hex()}, for which the member's IDs were issued"
+            f"{directory} is not the disk {issued.disk_uuid.hex()}, for which the member's IDs were issued"
         )
-    settings = wished_settings(wanted.request.settings, b"")
+    settings = wished_settings(member.request.settings, b"")
     settings.feature_level = FEATURE_LEVEL
-    identity = replace(from_proto(issued, bootstrap_configuration(issued, settings).encode()), origin=wanted.origin)
-    place = wanted.namespace, wanted.cluster_name
-    return _make(source, wanted.data_dir, wanted.bump_revision, lambda _digest: identity, place, issued.disk_uuid)
+    identity = replace(from_proto(issued, bootstrap_configuration(issued, settings).encode()), origin=member.origin)
+    place = member.namespace, member.cluster_name
+    return _create_data_dir(
+        source, member.data_dir, member.bump_revision, lambda _digest: identity, place, issued.disk_uuid
+    )
 
 
-def is_there(wanted: IssuedMember) -> bool:
+def is_restored(member: IssuedMember) -> bool:
     """Returns whether this member was already restored, in which case the backup is no longer needed.
 
     Raises `ForeignDirectory` if it was restored from a different `origin`.
     """
     try:
-        found = Identity.decode((wanted.data_dir / identities.FILE_NAME).read_bytes())
+        found = Identity.decode((member.data_dir / identities.FILE_NAME).read_bytes())
     except FileNotFoundError:
         return False
-    issued = wanted.request.identity
+    issued = member.request.identity
     ids = issued.cluster_id, issued.member_id, issued.disk_uuid
     if (found.cluster_id, found.member_id, found.disk_uuid) != ids:
         return False
-    if found.origin != wanted.origin:
+    if found.origin != member.origin:
         before = found.origin or "a different backup"
         raise ForeignDirectory(
-            f"the new cluster was already restored from {before}, and cannot be restored again from {wanted.origin}"
+            f"the new cluster was already restored from {before}, and cannot be restored again from {member.origin}"
         )
     return True
 
 
-def _make(
+def _create_data_dir(
     source: Source,
     data_dir: Path,
     bump_revision: int,
@@ -190,10 +192,10 @@ def _make(
     `identify` derives the identity from the digest of the restored data. If `disk_uuid` is set, the directory may
     already be initialized with that UUID and be waiting for its IDs.
     """
-    with _claimed(data_dir, disk_uuid) as work:
+    with _locked_work_dir(data_dir, disk_uuid) as work:
         digest = build(source, work / install.BACKEND, bump_revision)
         identity = replace(identify(digest), begun=True)
-        _begin_log(data_dir, identity, place)
+        _create_log(data_dir, identity, place)
         files = Files()
         write_feature_level(files, data_dir, FEATURE_LEVEL)
         files.rename(work / install.BACKEND, data_dir / install.BACKEND)
@@ -203,61 +205,67 @@ def _make(
 
 
 @contextmanager
-def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
+def _locked_work_dir(directory: Path, disk_uuid: bytes) -> Iterator[Path]:
     """Creates, locks and yields the `restoring/` directory. The lock allows only one restore at a time.
 
     On success, `restoring/` is removed. On failure, the partly restored files are deleted.
     """
-    _check_empty(folder, disk_uuid)
-    work = folder / RESTORING
+    _check_empty(directory, disk_uuid)
+    work = directory / RESTORING
     work.mkdir(mode=0o700, parents=True, exist_ok=True)
-    held = lock(work, "directory")
+    lock_fd = lock(work, "directory")
     try:
-        _check_empty(folder, disk_uuid)  # another restore may have finished in the meantime
+        _check_empty(directory, disk_uuid)  # another restore may have finished in the meantime
         try:
-            unfinished_restore.save_identity(folder)
-            unfinished_restore.clear(folder)
-            for path in (work, folder, folder.parent):
+            unfinished_restore.save_identity(directory)
+            unfinished_restore.clear(directory)
+            for path in (work, directory, directory.parent):
                 Files().sync_folder(path)
             yield work
         except BaseException:
-            if not (folder / identities.FILE_NAME).exists():
-                unfinished_restore.clear(folder)
-                unfinished_restore.undo(folder)
+            if not (directory / identities.FILE_NAME).exists():
+                unfinished_restore.clear(directory)
+                unfinished_restore.undo(directory)
             raise
         (work / identities.FILE_NAME).unlink(missing_ok=True)
         work.rmdir()
     finally:
-        os.close(held)
+        os.close(lock_fd)
 
 
-def _check_empty(folder: Path, disk_uuid: bytes) -> None:
-    names = {path.name for path in folder.iterdir()} - {unfinished_restore.LOST_AND_FOUND} if folder.exists() else set()
-    is_left = RESTORING in names and identities.FILE_NAME not in names and names <= _MADE_HERE
-    if names and not (is_left or (names <= {identities.FILE_NAME, RESTORING} and _waits(folder, disk_uuid))):
+def _check_empty(directory: Path, disk_uuid: bytes) -> None:
+    names = (
+        {path.name for path in directory.iterdir()} - {unfinished_restore.LOST_AND_FOUND}
+        if directory.exists()
+        else set()
+    )
+    is_unfinished_restore = RESTORING in names and identities.FILE_NAME not in names and names <= _RESTORE_FILES
+    if names and not (
+        is_unfinished_restore or (names <= {identities.FILE_NAME, RESTORING} and _awaits_ids(directory, disk_uuid))
+    ):
         shown = ", ".join(sorted(names)[:3])
         raise NotEmpty(
-            f"the data directory {folder} is not empty (it contains {shown}); nothing was changed. Use an empty "
+            f"the data directory {directory} is not empty (it contains {shown}); nothing was changed. Use an empty "
             "--data-dir"
         )
 
 
-def _waits(folder: Path, disk_uuid: bytes) -> bool:
+def _awaits_ids(directory: Path, disk_uuid: bytes) -> bool:
     """Returns whether a member has initialized the directory with this disk UUID and is still waiting for its IDs."""
     try:
-        found = Identity.decode((folder / identities.FILE_NAME).read_bytes())
+        found = Identity.decode((directory / identities.FILE_NAME).read_bytes())
     except (FileNotFoundError, IdentityError):
         return False
     return found.disk_uuid == disk_uuid and not (found.issued or found.retired)
 
 
-def build(source: Source, folder: Path, bump_revision: int = 0) -> bytes:
-    """Builds a backend from `source` in `folder`, and returns its digest.
+def build(source: Source, directory: Path, bump_revision: int = 0) -> bytes:
+    """Builds a backend from `source` in `directory`, and returns its digest.
 
     Leases are reset to their full TTL, because no client could renew them since the backup.
     """
     revision = source.revision + bump_revision
-    builder = BackendBuilder(folder)
+    builder = BackendBuilder(directory)
     try:
         builder.add(source.records())
         builder.finish(
@@ -273,7 +281,7 @@ def build(source: Source, folder: Path, bump_revision: int = 0) -> bytes:
         builder.close()
 
 
-def _begin_log(data_dir: Path, identity: Identity, place: tuple[str, str]) -> None:
+def _create_log(data_dir: Path, identity: Identity, place: tuple[str, str]) -> None:
     """Creates the member's log with its start position and configuration, and closes it cleanly.
 
     Any durability level is accepted here. The required level is checked when the member starts.

@@ -20,7 +20,7 @@ from raftkv_node.backup.archive.archiver import is_archive
 from raftkv_node.backup.archive.replay import Point, parse_time, restored
 from raftkv_node.backup.errors import Kind, SnapshotFileError
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.backup.restore import IssuedMember, NewMember, Source, is_there, restore, restore_issued
+from raftkv_node.backup.restore import IssuedMember, NewMember, Source, is_restored, restore, restore_issued
 from raftkv_node.backup.save import warn_if_incomplete
 from raftkv_node.backup.storage import NotStored, StorageError, downloaded, is_remote, open_storage
 from raftkv_node.backup.stored import describe, write_result
@@ -31,11 +31,11 @@ from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.store import StoreCorrupt, StoreError
 from raftkv_node.util.usage import add_json
 
-_OF_THE_NODE = {flag.name: flag for flag in FLAGS}
-_FROM_NODE = ("name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
+_NODE_FLAGS = {flag.name: flag for flag in FLAGS}
+_SHARED_FLAG_NAMES = ("name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
 _SWITCHES = ("--skip-hash-check", "--mark-compacted", "--json")
 _SKIP_HASH_CHECK = "accept a file whose SHA-256 is missing or wrong, such as a db file copied from a data directory"
-_DATA_FOLDER = (
+_ETCD_DATA_DIR = (
     "{} is part of an etcd data directory, whose newest writes may be only in the WAL. Start etcd on "
     "that directory and run `etcdctl snapshot save`"
 )
@@ -43,7 +43,7 @@ _DATA_FOLDER = (
 
 def restore_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot restore ARGUMENTS`` and returns the exit code."""
-    return _answer(restore_parser(), arguments, _restore)
+    return _run_command(restore_parser(), arguments, _restore)
 
 
 def restore_parser() -> argparse.ArgumentParser:
@@ -53,9 +53,9 @@ def restore_parser() -> argparse.ArgumentParser:
         description="Creates the data directory of one member of a new cluster from an etcd or RaftKV snapshot. "
         "Run it for each member with the same file, and then start raftkv node with the same flags.",
     )
-    _add_place(parser)
-    for name in _FROM_NODE:
-        flag = _OF_THE_NODE[name]
+    _add_source_arguments(parser)
+    for name in _SHARED_FLAG_NAMES:
+        flag = _NODE_FLAGS[name]
         parser.add_argument(f"--{name}", default=flag.default or "", help=flag.help)
     parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
     parser.add_argument(
@@ -100,7 +100,7 @@ def restore_parser() -> argparse.ArgumentParser:
 
 def verify_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot verify ARGUMENTS`` and returns the exit code."""
-    return _answer(verify_parser(), arguments, _verify)
+    return _run_command(verify_parser(), arguments, _verify)
 
 
 def verify_parser() -> argparse.ArgumentParser:
@@ -110,7 +110,7 @@ def verify_parser() -> argparse.ArgumentParser:
         description="Restores a snapshot or archive into a temporary database in TMPDIR, and reports its contents. "
         "For exit codes, see docs/reference/exit-codes.md.",
     )
-    _add_place(parser)
+    _add_source_arguments(parser)
     parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
     parser.add_argument(
         "--result-file",
@@ -129,7 +129,7 @@ def _time(text: str) -> int:
         raise argparse.ArgumentTypeError(f"{text!r} is not a time such as 2026-12-22T10:00:00Z") from None
 
 
-def _add_place(parser: argparse.ArgumentParser) -> None:
+def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the arguments that select the snapshot or archive, and the point in an archive to restore."""
     parser.add_argument(
         "file", metavar="PLACE", help="a snapshot file or an archive, as a local path or s3://BUCKET/PATH"
@@ -147,21 +147,21 @@ def _add_place(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Callable[[Any], None]) -> int:
+def _run_command(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Callable[[Any], None]) -> int:
     """Parses the arguments, calls `run`, and returns the exit code. Expected errors are printed as one line."""
     try:
-        chosen = parser.parse_args(list(_bare(arguments)))
+        args = parser.parse_args(list(_normalize_switches(arguments)))
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     try:
-        run(chosen)
+        run(args)
         return 0
     except (SnapshotFileError, LogError, IdentityError, StorageError) as error:
         text, code = str(error), error.exit_code
     except ConfigError as error:
         text, code = str(error), EXIT_USAGE
     except StoreCorrupt as error:
-        text, code = f"{chosen.file} is complete, but its data cannot be restored: {error}", Kind.CHANGED.value
+        text, code = f"{args.file} is complete, but its data cannot be restored: {error}", Kind.CHANGED.value
     except BrokenPipeError:
         raise  # the reader of standard output has exited
     except OSError as error:
@@ -172,7 +172,7 @@ def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Call
     return code
 
 
-def _bare(arguments: Sequence[str]) -> Iterator[str]:
+def _normalize_switches(arguments: Sequence[str]) -> Iterator[str]:
     """Rewrites Go-style boolean flags, such as ``--mark-compacted=true``, into the form that argparse accepts."""
     for argument in arguments:
         name, _, value = argument.partition("=")
@@ -182,7 +182,7 @@ def _bare(arguments: Sequence[str]) -> Iterator[str]:
             yield name
 
 
-def _opened(path: Path, skip_hash_check: bool) -> SnapshotFile:
+def _open_snapshot(path: Path, skip_hash_check: bool) -> SnapshotFile:
     """Opens a snapshot file. Raises `ConfigError` if `path` is a directory.
 
     The `db` file in an etcd data directory is rejected too, unless `skip_hash_check` is set, because its newest writes
@@ -190,10 +190,10 @@ def _opened(path: Path, skip_hash_check: bool) -> SnapshotFile:
     """
     if path.is_dir():
         if any((path / db).exists() for db in ("member/snap/db", "snap/db", "db")):
-            raise ConfigError(_DATA_FOLDER.format(path))
+            raise ConfigError(_ETCD_DATA_DIR.format(path))
         raise ConfigError(f"{path} is a directory, not a snapshot file or an archive")
     if not skip_hash_check and path.name == "db" and path.absolute().parent.with_name("wal").is_dir():
-        raise ConfigError(_DATA_FOLDER.format(path))
+        raise ConfigError(_ETCD_DATA_DIR.format(path))
     return SnapshotFile(path, has_digest=not skip_hash_check)
 
 
@@ -202,9 +202,9 @@ def _is_archive(place: str) -> bool:
 
 
 @contextmanager
-def _source(chosen: argparse.Namespace) -> Iterator[Source]:
+def _source(args: argparse.Namespace) -> Iterator[Source]:
     """Yields the snapshot or the archived state that the arguments select. Temporary files are deleted on exit."""
-    place, point = chosen.file, Point(chosen.to_revision, chosen.to_time)
+    place, point = args.file, Point(args.to_revision, args.to_time)
     if _is_archive(place):
         storage = open_storage(place)
         found = catalogue.read(storage)
@@ -217,87 +217,87 @@ def _source(chosen: argparse.Namespace) -> Iterator[Source]:
     if point != Point():
         raise ConfigError(f"{place} is not an archive, which --to-revision and --to-time require")
     with downloaded(place) as path:
-        opened = _opened(path, chosen.skip_hash_check)
+        opened = _open_snapshot(path, args.skip_hash_check)
         warn_if_incomplete(place)
         yield opened
 
 
-def _restore(chosen: argparse.Namespace) -> None:
-    if chosen.bump_revision < 0 or bool(chosen.bump_revision) != chosen.mark_compacted:
+def _restore(args: argparse.Namespace) -> None:
+    if args.bump_revision < 0 or bool(args.bump_revision) != args.mark_compacted:
         raise ConfigError(
             "--bump-revision and --mark-compacted must be set together, and --bump-revision must be positive"
         )
-    if chosen.served_revision and not chosen.bump_revision:
+    if args.served_revision and not args.bump_revision:
         raise ConfigError("--served-revision requires --bump-revision")
-    wanted = _issued_member(chosen) if chosen.bootstrap else _new_member(chosen)
-    if isinstance(wanted, IssuedMember) and is_there(wanted):
-        print(f"{wanted.data_dir}: member {wanted.request.identity.member_id:x} is already restored")
+    member = _issued_member(args) if args.bootstrap else _new_member(args)
+    if isinstance(member, IssuedMember) and is_restored(member):
+        print(f"{member.data_dir}: member {member.request.identity.member_id:x} is already restored")
         return
-    with _source(chosen) as source:
-        missed = max(0, chosen.served_revision - source.revision)
-        wanted = replace(wanted, bump_revision=wanted.bump_revision + missed)
-        identity = restore(source, wanted) if isinstance(wanted, NewMember) else restore_issued(source, wanted)
-        revision = source.revision + wanted.bump_revision
+    with _source(args) as source:
+        missed = max(0, args.served_revision - source.revision)
+        member = replace(member, bump_revision=member.bump_revision + missed)
+        identity = restore(source, member) if isinstance(member, NewMember) else restore_issued(source, member)
+        revision = source.revision + member.bump_revision
     print(
-        f"{wanted.data_dir}: member {identity.member_id:x} of the new cluster {identity.cluster_id:x}, at revision "
+        f"{member.data_dir}: member {identity.member_id:x} of the new cluster {identity.cluster_id:x}, at revision "
         f"{revision}"
     )
 
 
-def _new_member(chosen: argparse.Namespace) -> NewMember:
+def _new_member(args: argparse.Namespace) -> NewMember:
     given = {}
-    for name in _FROM_NODE:
-        flag = _OF_THE_NODE[name]
+    for name in _SHARED_FLAG_NAMES:
+        flag = _NODE_FLAGS[name]
         try:
-            given[flag.field] = flag.parse(getattr(chosen, flag.field))
+            given[flag.field] = flag.parse(getattr(args, flag.field))
         except ValueError as error:
             raise ConfigError(f"--{name}: {error}") from None
     name, urls = given["name"], given["initial_advertise_peer_urls"]
     if not name or not urls:
         raise ConfigError("--name and --initial-advertise-peer-urls must not be empty")
     return NewMember(
-        data_dir=given["data_dir"] if chosen.data_dir else Path(f"{name}.raftkv"),
+        data_dir=given["data_dir"] if args.data_dir else Path(f"{name}.raftkv"),
         name=name,
         peer_urls=urls,
         initial_cluster=given["initial_cluster"] or ((name, tuple(url.url for url in urls)),),
         token=given["initial_cluster_token"],
-        bump_revision=chosen.bump_revision,
+        bump_revision=args.bump_revision,
     )
 
 
-def _issued_member(chosen: argparse.Namespace) -> IssuedMember:
+def _issued_member(args: argparse.Namespace) -> IssuedMember:
     try:
-        request = json_format.Parse(chosen.bootstrap, admin_pb2.BootstrapRequest())
+        request = json_format.Parse(args.bootstrap, admin_pb2.BootstrapRequest())
     except json_format.ParseError as error:
         raise ConfigError(f"--bootstrap: {error}") from None
     issued = request.identity
-    if not (chosen.data_dir and issued.cluster_id and issued.member_id and len(issued.disk_uuid) == 16):
+    if not (args.data_dir and issued.cluster_id and issued.member_id and len(issued.disk_uuid) == 16):
         raise ConfigError(
             "--bootstrap requires --data-dir, and must contain cluster_id, member_id and a disk_uuid of 16 bytes"
         )
     return IssuedMember(
-        Path(chosen.data_dir),
+        Path(args.data_dir),
         request,
-        chosen.namespace,
-        chosen.cluster_name,
-        bump_revision=chosen.bump_revision,
-        formatted=chosen.formatted,
-        origin=chosen.origin,
+        args.namespace,
+        args.cluster_name,
+        bump_revision=args.bump_revision,
+        formatted=args.formatted,
+        origin=args.origin,
     )
 
 
-def _verify(chosen: argparse.Namespace) -> None:
+def _verify(args: argparse.Namespace) -> None:
     stored = {}
-    if chosen.result_file is not None and not _is_archive(chosen.file):
+    if args.result_file is not None and not _is_archive(args.file):
         try:
-            stored = describe(chosen.file)
+            stored = describe(args.file)
         except NotStored:
-            write_result(chosen.result_file, {"missing": True})
+            write_result(args.result_file, {"missing": True})
             raise
-    with _source(chosen) as source:
+    with _source(args) as source:
         found = asdict(verify(source))
-    write_result(chosen.result_file, stored | found)
-    if chosen.json:
+    write_result(args.result_file, stored | found)
+    if args.json:
         print(json.dumps(found))
         return
     for name, value in found.items():

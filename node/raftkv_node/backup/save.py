@@ -25,7 +25,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote import flags
 from raftkv_node.remote.client import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
 from raftkv_node.remote.credentials import Credentials, Metadata
-from raftkv_node.remote.fence import MEMBER, fences, lift_fence, raise_fence
+from raftkv_node.remote.fence import FENCE_MEMBER_ID, fences, lift_fence, raise_fence
 from raftkv_node.store import StoreCorrupt, StoreError
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.usage import add_json
@@ -45,7 +45,7 @@ Saved = dict[str, Any]
 
 def save_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot save ARGUMENTS`` and returns the exit code."""
-    return answer(save_parser(), arguments, _save)
+    return run_command(save_parser(), arguments, _save)
 
 
 def save_parser() -> argparse.ArgumentParser:
@@ -82,7 +82,7 @@ def save_parser() -> argparse.ArgumentParser:
 
 def status_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot status ARGUMENTS`` and returns the exit code."""
-    return answer(status_parser(), arguments, _status)
+    return run_command(status_parser(), arguments, _status)
 
 
 def status_parser() -> argparse.ArgumentParser:
@@ -97,19 +97,19 @@ def status_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) -> int:
+def run_command(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) -> int:
     """Parses the arguments, calls `run`, and returns the exit code. Expected errors are printed as one line."""
     try:
-        chosen = parser.parse_args(arguments)
+        args = parser.parse_args(arguments)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     try:
-        run(chosen)
+        run(args)
         return 0
     except (SnapshotFileError, StorageError) as error:
         text, code = str(error), error.exit_code
     except grpc.RpcError as error:
-        text, code = _told(error), EXIT_REFUSED
+        text, code = _error_text(error), EXIT_REFUSED
     except RemoteError as error:
         text, code = str(error), EXIT_REFUSED
     except ValueError as error:
@@ -126,33 +126,33 @@ def answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) 
     return code
 
 
-def _told(error: grpc.RpcError) -> str:
+def _error_text(error: grpc.RpcError) -> str:
     return str(error.details() or error.code().name)
 
 
-def _save(chosen: argparse.Namespace) -> None:
-    endpoints = flags.split_endpoints(chosen.endpoints)
+def _save(args: argparse.Namespace) -> None:
+    endpoints = flags.split_endpoints(args.endpoints)
     if not endpoints:
         raise ValueError("--endpoints is empty")
-    if chosen.unless_exists:
-        _refuse_existing(chosen)
-    login = _login(chosen)
+    if args.unless_exists:
+        _fail_if_existing(args)
+    login = _login(args)
     if current_thread() is main_thread():
-        signal.signal(signal.SIGTERM, _end)
-    with _without_writes(chosen, endpoints, login) if chosen.stop_writes else nullcontext(0) as last:
-        found = _save_to(chosen, endpoints, login, last)
-    write_result(chosen.result_file, found)
-    print(f"{chosen.file}: {found['bytes']} bytes, at revision {found['revision']}")
+        signal.signal(signal.SIGTERM, _exit_on_signal)
+    with _writes_fenced(args, endpoints, login) if args.stop_writes else nullcontext(0) as last:
+        found = _save_to(args, endpoints, login, last)
+    write_result(args.result_file, found)
+    print(f"{args.file}: {found['bytes']} bytes, at revision {found['revision']}")
 
 
-def _refuse_existing(chosen: argparse.Namespace) -> None:
-    names = matching(split_file(chosen.file)[0], chosen.unless_exists)
+def _fail_if_existing(args: argparse.Namespace) -> None:
+    names = matching(split_file(args.file)[0], args.unless_exists)
     if names:
-        write_result(chosen.result_file, {"files": names[:MAX_RESULT_FILES]})
+        write_result(args.result_file, {"files": names[:MAX_RESULT_FILES]})
         raise RemoteError(f"{names[0]} already exists and matches --unless-exists: nothing was saved")
 
 
-def _end(number: int, _frame: object) -> NoReturn:
+def _exit_on_signal(number: int, _frame: object) -> NoReturn:
     """Handles SIGTERM by raising `SystemExit`, so that a partly saved file is deleted.
 
     A handler is also required because PID 1 of a container ignores signals that it does not handle.
@@ -161,41 +161,41 @@ def _end(number: int, _frame: object) -> NoReturn:
 
 
 @contextmanager
-def _without_writes(chosen: argparse.Namespace, endpoints: list[str], login: tuple[str, str]) -> Iterator[int]:
+def _writes_fenced(args: argparse.Namespace, endpoints: list[str], login: tuple[str, str]) -> Iterator[int]:
     """Fences the cluster against writes, and yields its final revision. On success, the fence stays active.
 
     On failure, the fence is lifted unless it was already active before. In that case an earlier snapshot may already be
     in use.
     """
-    urls = tuple(_url(endpoint, chosen) for endpoint in endpoints)
-    remote = Remote(Access("the cluster", urls, chosen.cacert, chosen.cert, chosen.key, *login, chosen.token_file))
+    urls = tuple(_url(endpoint, args) for endpoint in endpoints)
+    remote = Remote(Access("the cluster", urls, args.cacert, args.cert, args.key, *login, args.token_file))
     try:
-        refused_before = MEMBER in fences(remote)
+        already_fenced = FENCE_MEMBER_ID in fences(remote)
         try:
             raise_fence(remote)
             yield remote.read_header().revision
         except BaseException:
-            if not refused_before:
+            if not already_fenced:
                 lift_fence(remote)
             raise
     finally:
         remote.close()
 
 
-def _save_to(chosen: argparse.Namespace, endpoints: list[str], login: tuple[str, str], last: int) -> Saved:
+def _save_to(args: argparse.Namespace, endpoints: list[str], login: tuple[str, str], last: int) -> Saved:
     """Saves a snapshot to a local file or to S3, and returns the result.
 
     Raises `RemoteError` if the snapshot's revision is lower than `last`.
     """
-    if is_remote(chosen.file):
-        with TemporaryDirectory(prefix="raftkv-save-") as own:
-            path = Path(own) / "snapshot.db"
-            check_file(chosen.file)
-            found = _save_here(path, endpoints, login, chosen, last)
-            with _marked(chosen.file, found["quorum"]):
-                upload(path, chosen.file)
+    if is_remote(args.file):
+        with TemporaryDirectory(prefix="raftkv-save-") as temporary:
+            path = Path(temporary) / "snapshot.db"
+            check_file(args.file)
+            found = _save_locally(path, endpoints, login, args, last)
+            with _marked(args.file, found["quorum"]):
+                upload(path, args.file)
             return found
-    return _save_here(Path(chosen.file), endpoints, login, chosen, last)
+    return _save_locally(Path(args.file), endpoints, login, args, last)
 
 
 @contextmanager
@@ -209,21 +209,21 @@ def _marked(place: str, quorum: bool) -> Iterator[None]:
             mark_incomplete(place, False)
 
 
-def _save_here(
-    path: Path, endpoints: list[str], login: tuple[str, str], chosen: argparse.Namespace, last: int
+def _save_locally(
+    path: Path, endpoints: list[str], login: tuple[str, str], args: argparse.Namespace, last: int
 ) -> Saved:
     """Saves a snapshot to a local file, which gets its final name only after the checks. Returns the result."""
     part = path.with_name(path.name + PART)
     make_folder(path.parent)
     try:
-        endpoint, quorum = _fetch_first(endpoints, part, login, chosen)
+        endpoint, quorum = _fetch_first(endpoints, part, login, args)
         found = SnapshotFile(part, has_digest=True)
         if found.revision < last:  # the snapshot came from a member that is cut off from the others
             raise RemoteError(
                 f"the cluster is at revision {last}, but {endpoint} is only at {found.revision}; list another "
                 "member first in --endpoints"
             )
-        contents = asdict(verify(found)) if chosen.verify else {"revision": found.revision}
+        contents = asdict(verify(found)) if args.verify else {"revision": found.revision}
         with _marked(str(path), quorum):
             part.replace(path)
             _sync(path.parent)
@@ -233,51 +233,51 @@ def _save_here(
 
 
 def _fetch_first(
-    endpoints: list[str], part: Path, login: tuple[str, str], chosen: argparse.Namespace
+    endpoints: list[str], part: Path, login: tuple[str, str], args: argparse.Namespace
 ) -> tuple[str, bool]:
     """Saves a snapshot of the first member that has a quorum, or else of the survivor that has applied the most.
 
     Returns the member's endpoint, and whether it had a quorum."""
-    alone: dict[str, int] = {}
+    without_quorum: dict[str, int] = {}
     failure = grpc.RpcError()
     for endpoint in endpoints:
         try:
-            with connect(_url(endpoint, chosen), chosen.cacert, chosen.cert, chosen.key) as channel:
-                return endpoint, fetch(channel, part, *login, False, chosen.token_file)
-        except AloneError as error:
-            alone[endpoint] = error.applied_index
+            with connect(_url(endpoint, args), args.cacert, args.cert, args.key) as channel:
+                return endpoint, fetch(channel, part, *login, False, args.token_file)
+        except NoQuorumError as error:
+            without_quorum[endpoint] = error.applied_index
         except grpc.RpcError as error:
             failure = error
-            if alone or endpoint != endpoints[-1]:
-                print(f"{endpoint}: {_told(error)}", file=sys.stderr)
-    for endpoint in sorted(alone, key=lambda endpoint: -alone[endpoint]):
+            if without_quorum or endpoint != endpoints[-1]:
+                print(f"{endpoint}: {_error_text(error)}", file=sys.stderr)
+    for endpoint in sorted(without_quorum, key=lambda endpoint: -without_quorum[endpoint]):
         try:
-            with connect(_url(endpoint, chosen), chosen.cacert, chosen.cert, chosen.key) as channel:
-                return endpoint, fetch(channel, part, *login, True, chosen.token_file)
+            with connect(_url(endpoint, args), args.cacert, args.cert, args.key) as channel:
+                return endpoint, fetch(channel, part, *login, True, args.token_file)
         except grpc.RpcError as error:
             failure = error
-            print(f"{endpoint}: {_told(error)}", file=sys.stderr)
+            print(f"{endpoint}: {_error_text(error)}", file=sys.stderr)
     raise failure
 
 
-def _login(chosen: argparse.Namespace) -> tuple[str, str]:
-    user, colon, password = chosen.user.partition(":")
-    if chosen.password_file is not None:
-        password = read_password(chosen.password_file)
+def _login(args: argparse.Namespace) -> tuple[str, str]:
+    user, colon, password = args.user.partition(":")
+    if args.password_file is not None:
+        password = read_password(args.password_file)
     elif user and not colon:
         password = getpass.getpass(f"Password for {user}: ")
     return user, password
 
 
-def _url(endpoint: str, chosen: argparse.Namespace) -> str:
+def _url(endpoint: str, args: argparse.Namespace) -> str:
     scheme = endpoint.rpartition("://")[0]
     if scheme not in ("", "http", "https"):
         raise ValueError(f"--endpoints: {endpoint} is neither HOST:PORT nor a URL")
-    secure = any((chosen.cacert, chosen.cert, chosen.key))
+    secure = any((args.cacert, args.cert, args.key))
     return endpoint if scheme else f"{'https' if secure else 'http'}://{endpoint}"
 
 
-class AloneError(Exception):
+class NoQuorumError(Exception):
     """A member has no quorum, so its data may lack newer writes."""
 
     def __init__(self, applied_index: int = 0) -> None:
@@ -290,12 +290,12 @@ def fetch(
     path: Path,
     user: str = "",
     password: str = "",
-    alone: bool = True,
+    without_quorum: bool = True,
     token_file: Path | None = None,
 ) -> bool:
     """Downloads a member's snapshot to `path`, syncs the file, and returns whether the member had a quorum.
 
-    If `alone` is false, a member without a quorum raises `AloneError`. After `grpc.RpcError` or `OSError`, the file is
+    If `without_quorum` is false, a member without a quorum raises `NoQuorumError`. After `grpc.RpcError` or `OSError`, the file is
     incomplete.
     """
     maintenance, credentials = stub("Maintenance", channel), Credentials(token_file, user, password)
@@ -314,8 +314,8 @@ def fetch(
     )
     quorum = bool(status.leader) and not _lost_quorum(channel, credentials)
     if not quorum:
-        if not alone:
-            raise AloneError(status.raftAppliedIndex)
+        if not without_quorum:
+            raise NoQuorumError(status.raftAppliedIndex)
         print(
             "warning: the member has no quorum, so newer writes may be missing; list another member first in "
             "--endpoints",
@@ -334,26 +334,26 @@ def _lost_quorum(channel: grpc.Channel, credentials: Credentials) -> bool:
     except grpc.RpcError as error:
         # A learner rejects the call, and so does a 0.2.0 member for the admin token. Neither proves a lost quorum.
         failed = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
-        return failed and "learner" not in _told(error)
+        return failed and "learner" not in _error_text(error)
     return False
 
 
-def _sync(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
 
 
-def _status(chosen: argparse.Namespace) -> None:
-    with downloaded(chosen.file) as path:
-        told = _contents(path)
-    warn_if_incomplete(chosen.file)
-    if chosen.json:
-        print(json.dumps(told))
+def _status(args: argparse.Namespace) -> None:
+    with downloaded(args.file) as path:
+        summary = _contents(path)
+    warn_if_incomplete(args.file)
+    if args.json:
+        print(json.dumps(summary))
         return
-    for name, value in told.items():
+    for name, value in summary.items():
         print(f"{name.replace('_', ' ')}: {value}")
 
 

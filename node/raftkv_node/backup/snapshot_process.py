@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from raftkv_node.backup.etcd_file import write_snapshot
-from raftkv_node.util.threads import be_nice
+from raftkv_node.util.threads import lower_priority
 
 _PR_SET_PDEATHSIG = 1
 
@@ -21,7 +21,7 @@ def main() -> int:
     """Writes the snapshot file and returns the exit code. On failure, prints the reason as one line on standard
     error."""
     backend, path = map(Path, sys.argv[1:])
-    be_nice()
+    lower_priority()
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     try:

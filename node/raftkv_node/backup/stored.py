@@ -20,8 +20,8 @@ MAX_RESULT_FILES: Final = 20
 
 def mark_incomplete(place: str, incomplete: bool) -> None:
     """Creates or deletes the marker of the snapshot at `place`."""
-    folder, name = split_file(place)
-    storage = open_storage(folder)
+    directory, name = split_file(place)
+    storage = open_storage(directory)
     if incomplete:
         storage.put_bytes(name + INCOMPLETE, f"{name}: {INCOMPLETE_WARNING}\n".encode())
     elif storage.find(name + INCOMPLETE) is not None:
@@ -30,24 +30,24 @@ def mark_incomplete(place: str, incomplete: bool) -> None:
 
 def is_incomplete(place: str) -> bool:
     """Returns whether the snapshot at `place` has a marker. Raises `StorageError`."""
-    folder, name = split_file(place)
-    return open_storage(folder).find(name + INCOMPLETE) is not None
+    directory, name = split_file(place)
+    return open_storage(directory).find(name + INCOMPLETE) is not None
 
 
 def describe(place: str) -> dict[str, Any]:
     """Returns `bytes`, `quorum` and `saved_at` of a stored snapshot. Raises `NotStored` if it does not exist."""
-    folder, name = split_file(place)
-    found = open_storage(folder).find(name)
+    directory, name = split_file(place)
+    found = open_storage(directory).find(name)
     if found is None:
         raise NotStored(f"{place} does not exist")
     saved_at = datetime.fromtimestamp(found.changed, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     return {"bytes": found.size_bytes, "quorum": not is_incomplete(place), "saved_at": saved_at}
 
 
-def matching(folder: str, pattern: str) -> list[str]:
-    """Returns the sorted names of the files directly in `folder` that match a shell pattern."""
+def matching(directory: str, pattern: str) -> list[str]:
+    """Returns the sorted names of the files directly in `directory` that match a shell pattern."""
     literal = "".join(takewhile(lambda character: character not in "*?[", pattern))
-    listed = open_storage(folder).list(literal)
+    listed = open_storage(directory).list(literal)
     return [file.name for file in listed if "/" not in file.name and fnmatchcase(file.name, pattern)]
 
 

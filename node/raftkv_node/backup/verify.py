@@ -44,10 +44,10 @@ def verify(source: Source, scratch: Path | None = None, hash_at: tuple[int, int]
     `hash_at` is a revision and a compact revision. If it is set, the hash is that of a member that has compacted that
     far.
     """
-    with TemporaryDirectory(prefix="raftkv-verify-", dir=scratch) as own:
-        folder = Path(own) / "backend"
-        build(source, folder)
-        store = Store.open(folder, quota_backend_bytes=-1, start_thread=False)
+    with TemporaryDirectory(prefix="raftkv-verify-", dir=scratch) as temporary:
+        directory = Path(temporary) / "backend"
+        build(source, directory)
+        store = Store.open(directory, quota_backend_bytes=-1, start_thread=False)
         try:
             hashed = hash_records(store.mvcc, b"", *hash_at) if hash_at else store.start_hash().run()
             found = rpc_pb2.HashKVResponse.FromString(hashed)

@@ -16,7 +16,7 @@ from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.remote.target import Target, TargetError, parse_endpoints
 
 from ..config import EXIT_USAGE
-from .options import common, node_count, ratio, seconds, whole
+from .options import bounded_integer, common, node_count, ratio, seconds
 from .templates import Shape
 
 EXIT_ERRORS = 1
@@ -54,11 +54,11 @@ def make_parser() -> argparse.ArgumentParser:
     put = add("put", "puts")
     put.add_argument("--new-keys", type=float, default=0.0, help="fraction of puts that create a new key (0 to 1)")
     txn = add("txn", "transactions: puts, or compare-and-swap on the revision last seen")
-    txn.add_argument("--txn-ops", type=whole(1, 128), default=1, help="puts in each transaction (default 1)")
+    txn.add_argument("--txn-ops", type=bounded_integer(1, 128), default=1, help="puts in each transaction (default 1)")
     txn.add_argument("--cas", action="store_true", help="compare-and-swap")
     read = add("range", "reads")
     reads(read)
-    read.add_argument("--limit", type=whole(0), default=1, help="keys per response; 0 means all (default 1)")
+    read.add_argument("--limit", type=bounded_integer(0), default=1, help="keys per response; 0 means all (default 1)")
     read.add_argument("--stream", action="store_true", help="use RangeStream (etcd 3.7 or later) instead of Range")
     mixed = add("mixed", "puts and reads")
     reads(mixed)
@@ -70,18 +70,27 @@ def make_parser() -> argparse.ArgumentParser:
         command = add(name, text, 100 if name == "watch" else 1)
         command.add_argument(
             "--watchers",
-            type=whole(1),
+            type=bounded_integer(1),
             default=watchers,
             help="number of watchers; each receives every put (default 100)",
         )
-        command.add_argument("--streams", type=whole(1), default=10, help="number of watch streams (default 10)")
+        command.add_argument(
+            "--streams", type=bounded_integer(1), default=10, help="number of watch streams (default 10)"
+        )
     kubernetes = add("kubernetes", "kube-apiserver's requests: paginated lists, watches, compare-and-swap, gets")
     kubernetes.add_argument("--mix", type=ratio(3), default=(1, 80, 19), help="lists:updates:gets (default 1:80:19)")
-    kubernetes.add_argument("--page", type=whole(1), default=500, help="keys in a page of a list (default 500)")
     kubernetes.add_argument(
-        "--watchers", type=whole(0), default=10, help="number of watchers; each receives every update (default 10)"
+        "--page", type=bounded_integer(1), default=500, help="keys in a page of a list (default 500)"
     )
-    kubernetes.add_argument("--streams", type=whole(1), default=10, help="number of watch streams (default 10)")
+    kubernetes.add_argument(
+        "--watchers",
+        type=bounded_integer(0),
+        default=10,
+        help="number of watchers; each receives every update (default 10)",
+    )
+    kubernetes.add_argument(
+        "--streams", type=bounded_integer(1), default=10, help="number of watch streams (default 10)"
+    )
     kubernetes.add_argument("--no-fill", action="store_true", help="do not create the objects first")
     beats = kubernetes.add_argument_group("simulated Kubernetes nodes, instead of --mix")
     beats.add_argument(
@@ -96,7 +105,7 @@ def make_parser() -> argparse.ArgumentParser:
     )
     beats.add_argument(
         "--api-servers",
-        type=whole(1, 100),
+        type=bounded_integer(1, 100),
         default=3,
         help="number of API servers that watch and list the nodes' objects (default 3)",
     )
@@ -104,27 +113,27 @@ def make_parser() -> argparse.ArgumentParser:
     add("lease-grant", f"grant leases with a TTL of {workloads.LONG_LEASE_SECONDS} seconds")
     keep = add("lease-keepalive", "renew leases, with one keep-alive stream per client")
     keep.add_argument(
-        "--leases", type=whole(1), default=10_000, help="number of leases to grant in advance (default 10000)"
+        "--leases", type=bounded_integer(1), default=10_000, help="number of leases to grant in advance (default 10000)"
     )
     return parser
 
 
-def _plan(chosen: argparse.Namespace) -> LoadPlan:
-    serializable = getattr(chosen, "consistency", "l").startswith("s")
-    match chosen.load:
+def _plan(args: argparse.Namespace) -> LoadPlan:
+    serializable = getattr(args, "consistency", "l").startswith("s")
+    match args.load:
         case "put":
             return workloads.put()
         case "txn":
-            return workloads.cas() if chosen.cas else workloads.txn(chosen.txn_ops)
+            return workloads.cas() if args.cas else workloads.txn(args.txn_ops)
         case "range":
-            return workloads.read(serializable=serializable, limit=chosen.limit, stream=chosen.stream)
+            return workloads.read(serializable=serializable, limit=args.limit, stream=args.stream)
         case "mixed":
-            return workloads.mixed(*chosen.ratio, serializable=serializable)
+            return workloads.mixed(*args.ratio, serializable=serializable)
         case "watch" | "watch-latency":
-            return workloads.put(Watchers(chosen.watchers, chosen.streams))
+            return workloads.put(Watchers(args.watchers, args.streams))
         case "kubernetes":
-            watchers = Watchers(chosen.watchers, chosen.streams)
-            return workloads.kubernetes(chosen.mix, chosen.page, watchers)
+            watchers = Watchers(args.watchers, args.streams)
+            return workloads.kubernetes(args.mix, args.page, watchers)
         case "lease-grant":
             return workloads.grants()
         case "lease-keepalive":
@@ -133,83 +142,83 @@ def _plan(chosen: argparse.Namespace) -> LoadPlan:
             return workloads.lease()
 
 
-def _check(parser: argparse.ArgumentParser, chosen: argparse.Namespace, shape: Shape) -> None:
+def _check(parser: argparse.ArgumentParser, args: argparse.Namespace, shape: Shape) -> None:
     """Exits with a usage error if options are out of range or conflict with each other."""
-    if getattr(chosen, "nodes", None) is not None:
-        usual = parser.parse_args([chosen.load])
+    if getattr(args, "nodes", None) is not None:
+        usual = parser.parse_args([args.load])
         for name in _NOT_WITH_NODES:
-            if getattr(chosen, name, None) != getattr(usual, name, None):
+            if getattr(args, name, None) != getattr(usual, name, None):
                 parser.error(
                     f"argument --{name.replace('_', '-')}: not allowed with --nodes, which defines its own objects "
                     "and calls"
                 )
-    if chosen.rate is not None and not 0 < chosen.rate < 1e9:
+    if args.rate is not None and not 0 < args.rate < 1e9:
         parser.error("argument --rate: must be above 0")
-    if not 0 <= getattr(chosen, "new_keys", 0.0) <= 1:
+    if not 0 <= getattr(args, "new_keys", 0.0) <= 1:
         parser.error("argument --new-keys: must be between 0 and 1")
-    if chosen.password is not None and chosen.user is None:
+    if args.password is not None and args.user is None:
         parser.error("argument --password: requires --user")
-    if (chosen.cert is None) != (chosen.key is None):
+    if (args.cert is None) != (args.key is None):
         parser.error("--cert and --key must be set together")
     if shape.key_bytes <= len(shape.prefix):
         parser.error(
             f"argument --key-size: {shape.key_bytes} bytes leave no room after the prefix; "
             "make keys longer or --key-prefix shorter"
         )
-    if shape.digits < 16 and chosen.key_space_size > 16**shape.digits:
+    if shape.digits < 16 and args.key_space_size > 16**shape.digits:
         parser.error(
             f"argument --key-space-size: a key size of {shape.key_bytes} bytes with a {len(shape.prefix)}-byte "
             f"prefix allows at most {16**shape.digits} keys"
         )
-    if chosen.load == "txn" and chosen.cas and chosen.txn_ops != 1:
+    if args.load == "txn" and args.cas and args.txn_ops != 1:
         parser.error("argument --cas: not allowed with --txn-ops")
-    if getattr(chosen, "txn_ops", 1) > chosen.key_space_size:
+    if getattr(args, "txn_ops", 1) > args.key_space_size:
         parser.error("argument --txn-ops: a transaction puts each key once; --key-space-size is too small")
-    watches = getattr(chosen, "watchers", 0) > 0
+    watches = getattr(args, "watchers", 0) > 0
     if watches and shape.value_bytes < _STAMP_BYTES:
         parser.error(f"argument --val-size: watched values need at least {_STAMP_BYTES} bytes for a timestamp")
 
 
-def _target(parser: argparse.ArgumentParser, chosen: argparse.Namespace) -> Target:
+def _target(parser: argparse.ArgumentParser, args: argparse.Namespace) -> Target:
     try:
-        endpoints, secure = parse_endpoints(chosen.endpoints)
+        endpoints, secure = parse_endpoints(args.endpoints)
     except ValueError as error:
         parser.error(f"argument --endpoints: {error}")
-    given = chosen.cacert is not None or chosen.cert is not None
-    if given and not secure and "http://" in chosen.endpoints:
+    given = args.cacert is not None or args.cert is not None
+    if given and not secure and "http://" in args.endpoints:
         parser.error("--cacert and --cert require https endpoints")
-    return Target(endpoints, secure or given, chosen.cacert, chosen.cert, chosen.key, chosen.dial_timeout)
+    return Target(endpoints, secure or given, args.cacert, args.cert, args.key, args.dial_timeout)
 
 
-def _log_in(target: Target, chosen: argparse.Namespace) -> Target:
+def _log_in(target: Target, args: argparse.Namespace) -> Target:
     """Returns the target authenticated as ``--user``, if that is set. The password is read as in etcdctl."""
-    if chosen.user is None:
+    if args.user is None:
         return target
-    name, separator, password = chosen.user.partition(":")
-    if chosen.password is not None:
-        name, password = chosen.user, chosen.password
+    name, separator, password = args.user.partition(":")
+    if args.password is not None:
+        name, password = args.user, args.password
     elif not separator:
         password = getpass("Password: ")
     return target.logged_in(name, password)
 
 
-def _size(chosen: argparse.Namespace) -> Size:
-    clients = chosen.clients or chosen.default_clients
-    total = chosen.total
-    if total is None and chosen.duration is None:
+def _size(args: argparse.Namespace) -> Size:
+    clients = args.clients or args.default_clients
+    total = args.total
+    if total is None and args.duration is None:
         total = 10_000
     return Size(
         clients=clients,
-        connections=min(clients, chosen.conns or max(1, (clients + 19) // 20)),
+        connections=min(clients, args.conns or max(1, (clients + 19) // 20)),
         total=total,
-        duration_seconds=chosen.duration,
-        rate=chosen.rate,
-        key_space=getattr(chosen, "leases", chosen.key_space_size),
-        sequential=chosen.sequential_keys,
-        ordered=chosen.ordered_keys,
-        new_keys=getattr(chosen, "new_keys", 0.0),
-        call_timeout_seconds=chosen.timeout,
-        seed=chosen.seed,
+        duration_seconds=args.duration,
+        rate=args.rate,
+        key_space=getattr(args, "leases", args.key_space_size),
+        sequential=args.sequential_keys,
+        ordered=args.ordered_keys,
+        new_keys=getattr(args, "new_keys", 0.0),
+        call_timeout_seconds=args.timeout,
+        seed=args.seed,
     )
 
 
@@ -217,14 +226,14 @@ def main(arguments: Sequence[str]) -> int:
     """Runs a workload, prints its results and returns the exit code."""
     parser = make_parser()
     try:
-        chosen = parser.parse_args(arguments)
-        shape = Shape(chosen.key_prefix.encode(), chosen.key_size, chosen.val_size)
-        _check(parser, chosen, shape)
-        target = _target(parser, chosen)
+        args = parser.parse_args(arguments)
+        shape = Shape(args.key_prefix.encode(), args.key_size, args.val_size)
+        _check(parser, args, shape)
+        target = _target(parser, args)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     try:
-        return _run(target, chosen, shape)
+        return _run(target, args, shape)
     except (TargetError, ValueError) as error:
         print(f"raftkv bench: {error}", file=sys.stderr)
         return EXIT_ERRORS
@@ -232,59 +241,59 @@ def main(arguments: Sequence[str]) -> int:
         return EXIT_INTERRUPTED
 
 
-def _run(target: Target, chosen: argparse.Namespace, shape: Shape) -> int:
-    plan, size = _plan(chosen), _size(chosen)
-    target = _log_in(target, chosen)
-    if chosen.target_leader:
+def _run(target: Target, args: argparse.Namespace, shape: Shape) -> int:
+    plan, size = _plan(args), _size(args)
+    target = _log_in(target, args)
+    if args.target_leader:
         target = target.leader_only()
     terminal = sys.stderr.isatty()
-    progress = Progress(size, in_place=terminal) if chosen.progress or (chosen.progress is None and terminal) else None
-    if getattr(chosen, "nodes", None) is not None:
-        return _run_nodes(target, chosen, progress)
-    if plan.needs_keys and not chosen.no_fill and (put := fill(target, size, shape)):
+    progress = Progress(size, in_place=terminal) if args.progress or (args.progress is None and terminal) else None
+    if getattr(args, "nodes", None) is not None:
+        return _run_nodes(target, args, progress)
+    if plan.needs_keys and not args.no_fill and (put := fill(target, size, shape)):
         print(f"created {put:,} keys for the workload to read", file=sys.stderr)
     if plan.first_lease:
         grant(target, plan, size, shape)
-    outcome = run(target, plan, size, shape, watching=progress, look_seconds=chosen.interval)
+    outcome = run(target, plan, size, shape, on_interval=progress, interval_seconds=args.interval)
     if progress is not None:
         progress.end()
-    if chosen.json:
+    if args.json:
         print(json.dumps(report.as_json(outcome)))
     else:
-        print(report.as_text(outcome, precise=chosen.precise))
+        print(report.as_text(outcome, precise=args.precise))
     if outcome.interrupted:
         return EXIT_INTERRUPTED
     return EXIT_ERRORS if outcome.errors or outcome.snapshot.failure else 0
 
 
-def _run_nodes(target: Target, chosen: argparse.Namespace, progress: Progress | None) -> int:
-    beats = nodes.Heartbeats(chosen.nodes, chosen.api_servers, chosen.page, chosen.key_prefix.encode())
-    clients = chosen.clients or _CALLS_OF_API_SERVERS
+def _run_nodes(target: Target, args: argparse.Namespace, progress: Progress | None) -> int:
+    beats = nodes.Heartbeats(args.nodes, args.api_servers, args.page, args.key_prefix.encode())
+    clients = args.clients or _CALLS_OF_API_SERVERS
     size = Size(
         clients=clients,
-        connections=min(clients, chosen.conns or _CONNECTIONS_EACH * chosen.api_servers),
+        connections=min(clients, args.conns or _CONNECTIONS_EACH * args.api_servers),
         total=None,
-        duration_seconds=chosen.duration or _TRIAL_SECONDS,
-        call_timeout_seconds=min(chosen.timeout, nodes.CALL_SECONDS),
-        seed=chosen.seed,
+        duration_seconds=args.duration or _TRIAL_SECONDS,
+        call_timeout_seconds=min(args.timeout, nodes.CALL_SECONDS),
+        seed=args.seed,
     )
-    watch: dict[str, Any] = {"watching": progress, "look_seconds": chosen.interval}
-    if chosen.nodes:
-        heard = nodes.hear(target, beats, size, compactor=nodes.Compactor(target, beats.prefix), **watch)
+    watch: dict[str, Any] = {"watching": progress, "look_seconds": args.interval}
+    if args.nodes:
+        result = nodes.run_heartbeats(target, beats, size, compactor=nodes.Compactor(target, beats.prefix), **watch)
     else:
-        found = find(target, beats, size, chosen.p999, **watch)
+        found = find(target, beats, size, args.p999, **watch)
         if found is None:
-            raise TargetError(f"p99.9 of renewals is above {chosen.p999 * 1e3:g} ms even with a few nodes")
-        heard = found
+            raise TargetError(f"p99.9 of renewals is above {args.p999 * 1e3:g} ms even with a few nodes")
+        result = found
     if progress is not None:
         progress.end()
-    if chosen.json:
-        print(json.dumps(heard.as_json()))
+    if args.json:
+        print(json.dumps(result.as_json()))
     else:
-        print(heard.as_text())
-        if not chosen.nodes:
-            limit = f"{chosen.p999 * 1e3:g} ms"
-            print(f"\nThis cluster sustains {heard.heartbeats.nodes:,} nodes with p99.9 of renewals within {limit}.")
-    if heard.outcome.interrupted:
+        print(result.as_text())
+        if not args.nodes:
+            limit = f"{args.p999 * 1e3:g} ms"
+            print(f"\nThis cluster sustains {result.heartbeats.nodes:,} nodes with p99.9 of renewals within {limit}.")
+    if result.outcome.interrupted:
         return EXIT_INTERRUPTED
-    return EXIT_ERRORS if heard.missed or heard.outcome.errors or heard.outcome.snapshot.failure else 0
+    return EXIT_ERRORS if result.missed or result.outcome.errors or result.outcome.snapshot.failure else 0

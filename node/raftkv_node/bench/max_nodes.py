@@ -5,25 +5,25 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
-from raftkv_node.bench.nodes import Compactor, Heard, Heartbeats, hear
-from raftkv_node.bench.runner import Size, Watching
+from raftkv_node.bench.nodes import Compactor, HeartbeatResult, Heartbeats, run_heartbeats
+from raftkv_node.bench.runner import IntervalCallback, Size
 from raftkv_node.remote.target import Target, TargetError
 
-MOST_NODES = 5_000_000
+MAX_NODES = 5_000_000
 _FIRST_GUESS = 20_000
-_FEWEST = 100
-_CLOSE_ENOUGH = 1.1
-_TRIES = 2
+_MIN_NODES = 100
+_PRECISION = 1.1
+_ATTEMPTS = 2
 
 
-def most(carries: Callable[[int], bool], guess: int, limit: int) -> int:
-    """Returns the largest count for which `carries` is true, to within 10%, or 0 if even 100 fails.
+def search_maximum(sustains: Callable[[int], bool], guess: int, limit: int) -> int:
+    """Returns the largest count for which `sustains` is true, to within 10%, or 0 if even 100 fails.
 
     The search doubles or halves `guess` until one count passes and another fails, and then bisects between them.
     """
     low, high, at = 0, limit + 1, min(guess, limit)
     while True:
-        if carries(at):
+        if sustains(at):
             low = at
         else:
             high = at
@@ -32,12 +32,12 @@ def most(carries: Callable[[int], bool], guess: int, limit: int) -> int:
                 return low
             at = min(2 * low, limit)
         elif low == 0:
-            if high <= _FEWEST:
+            if high <= _MIN_NODES:
                 return 0
-            at = max(high // 2, _FEWEST)
+            at = max(high // 2, _MIN_NODES)
         else:
             at = _rounded((low * high) ** 0.5)
-            if high <= low * _CLOSE_ENOUGH or at in (low, high):
+            if high <= low * _PRECISION or at in (low, high):
                 return low
 
 
@@ -53,33 +53,35 @@ def find(
     size: Size,
     p999_seconds: float,
     *,
-    watching: Watching | None = None,
-    look_seconds: float = 1.0,
-) -> Heard | None:
+    on_interval: IntervalCallback | None = None,
+    interval_seconds: float = 1.0,
+) -> HeartbeatResult | None:
     """Returns the result of the passing trial with the most nodes, or None if no trial passed.
 
     A failed trial is retried once, because other activity on the machine can easily distort the 99.9th percentile.
     """
     compactor = Compactor(target, heartbeats.prefix)
-    carried: dict[int, Heard] = {}
+    sustained: dict[int, HeartbeatResult] = {}
 
-    def carries(nodes: int) -> bool:
-        for _ in range(_TRIES):
+    def sustains(nodes: int) -> bool:
+        for _ in range(_ATTEMPTS):
             beats = Heartbeats(nodes, heartbeats.api_servers, heartbeats.page, heartbeats.prefix)
             try:
-                heard = hear(target, beats, size, compactor=compactor, watching=watching, look_seconds=look_seconds)
+                result = run_heartbeats(
+                    target, beats, size, compactor=compactor, on_interval=on_interval, interval_seconds=interval_seconds
+                )
             except TargetError as error:
-                if not carried:
+                if not sustained:
                     raise
                 print(f"{nodes:,} nodes: {error}: too many", file=sys.stderr)  # for example, a full database
                 return False
-            if heard.outcome.interrupted:
+            if result.outcome.interrupted:
                 raise KeyboardInterrupt
-            passed = heard.within(p999_seconds)
-            print(f"{nodes:,} nodes: {heard.in_short()}{'' if passed else ': too many'}", file=sys.stderr)
+            passed = result.within(p999_seconds)
+            print(f"{nodes:,} nodes: {result.summary()}{'' if passed else ': too many'}", file=sys.stderr)
             if passed:
-                carried[nodes] = heard
+                sustained[nodes] = result
                 return True
         return False
 
-    return carried.get(most(carries, _FIRST_GUESS, MOST_NODES))
+    return sustained.get(search_maximum(sustains, _FIRST_GUESS, MAX_NODES))

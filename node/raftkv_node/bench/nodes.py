@@ -13,8 +13,8 @@ import time
 from dataclasses import dataclass, replace
 from typing import Any
 
-from raftkv_node.bench.runner import Interval, Outcome, Size, Watching, grow, run
-from raftkv_node.bench.workloads import Beat, LoadPlan, Operation, Watchers, cas_operation, list_operations
+from raftkv_node.bench.runner import Interval, IntervalCallback, Outcome, Size, grow, run
+from raftkv_node.bench.workloads import LoadPlan, Operation, Schedule, Watchers, cas_operation, list_operations
 from raftkv_node.remote.target import Target, TargetError
 
 from .._engine import Histogram, LoadSnapshot
@@ -64,13 +64,13 @@ class Heartbeats:
         """Returns the workload's operations, their schedules and its watches."""
         leases, statuses = self.leases, self.statuses
         update = cas_operation(stamped=True, weight=0)
-        renewals = Beat(RENEW_SECONDS, RENEW_JITTER_SECONDS, self.nodes, LOST_SECONDS)
+        renewals = Schedule(RENEW_SECONDS, RENEW_JITTER_SECONDS, self.nodes, LOST_SECONDS)
         first, following = (replace(operation, shape=leases) for operation in list_operations(self.page, 0))
         operations: list[Operation] = [
-            replace(first, beat=Beat(LIST_SECONDS / self.api_servers, 0.0, 1)),
+            replace(first, beat=Schedule(LIST_SECONDS / self.api_servers, 0.0, 1)),
             following,
             replace(update, label="renewal", shape=leases, beat=renewals),
-            replace(update, label="status", shape=statuses, beat=Beat(STATUS_SECONDS, 0.0, self.nodes), memory=1),
+            replace(update, label="status", shape=statuses, beat=Schedule(STATUS_SECONDS, 0.0, self.nodes), memory=1),
         ]
         ranges = ((leases.prefix, leases.end), (statuses.prefix, statuses.end))
         watchers = Watchers(self.api_servers, self.api_servers, ranges, like_api_servers=True)
@@ -85,22 +85,22 @@ class Compactor:
         self._key = key
         self._seen = target.revision(key)
         self._at = time.monotonic()
-        self._may = True
+        self._enabled = True
 
-    def look(self) -> None:
+    def compact_if_due(self) -> None:
         """Compacts the history if a compaction is due. An error disables further compactions."""
-        if not self._may or time.monotonic() - self._at < COMPACT_SECONDS:
+        if not self._enabled or time.monotonic() - self._at < COMPACT_SECONDS:
             return
         try:
             before, self._seen, self._at = self._seen, self._target.revision(self._key), time.monotonic()
             self._target.compact(before)
         except TargetError as error:
-            self._may = False
+            self._enabled = False
             print(f"compaction failed and is now disabled: {error}", file=sys.stderr)
 
 
 @dataclass(frozen=True)
-class Heard:
+class HeartbeatResult:
     """The result of one run of the node heartbeat workload."""
 
     heartbeats: Heartbeats
@@ -137,7 +137,7 @@ class Heard:
         followed = snapshot.events.count >= snapshot.events_expected
         return complete and followed and self.renewals.percentile(99.9) <= p999_seconds * 1e9
 
-    def in_short(self) -> str:
+    def summary(self) -> str:
         """Returns a one-line summary of the measurements that decide whether the trial passed."""
         parts = [f"p99.9 of renewals {self.renewals.percentile(99.9) / 1e6:.1f} ms"]
         if self.missed:
@@ -172,7 +172,7 @@ class Heard:
         if snapshot.events.count < snapshot.events_expected:
             missing = snapshot.events_expected - snapshot.events.count
             lines.append(f"API servers fell behind: {missing:,} of {snapshot.events_expected:,} events did not arrive.")
-        return "\n".join([*lines, *report.trouble(self.outcome)])
+        return "\n".join([*lines, *report.problem_lines(self.outcome)])
 
 
 _HEAD = f"  {'':<10}{'per second':>12}{'p50':>10}{'p99':>10}{'p99.9':>10}{'slowest':>10}"
@@ -184,25 +184,32 @@ def _line(name: str, measured: Histogram, seconds: float) -> str:
     return f"  {name:<10}{rate:>12,.1f}" + "".join(f"{latency:>7.2f} ms" for latency in times)
 
 
-def hear(
+def run_heartbeats(
     target: Target,
     heartbeats: Heartbeats,
     size: Size,
     *,
     compactor: Compactor,
-    watching: Watching | None = None,
-    look_seconds: float = 1.0,
-) -> Heard:
+    on_interval: IntervalCallback | None = None,
+    interval_seconds: float = 1.0,
+) -> HeartbeatResult:
     """Creates any missing Lease and Node objects, then runs the heartbeat workload for the duration in `size`."""
     size = replace(size, key_space=heartbeats.nodes, total=None, rate=None)
     for shape in (heartbeats.leases, heartbeats.statuses):
         if put := grow(target, size, shape):
             print(f"created {put:,} objects under {shape.prefix.decode(errors='replace')}...", file=sys.stderr)
 
-    def look(snapshot: LoadSnapshot, interval: Interval) -> None:
-        compactor.look()
-        if watching is not None:
-            watching(snapshot, interval)
+    def compact_if_due(snapshot: LoadSnapshot, interval: Interval) -> None:
+        compactor.compact_if_due()
+        if on_interval is not None:
+            on_interval(snapshot, interval)
 
-    outcome = run(target, heartbeats.plan(), size, heartbeats.leases, watching=look, look_seconds=look_seconds)
-    return Heard(heartbeats, outcome)
+    outcome = run(
+        target,
+        heartbeats.plan(),
+        size,
+        heartbeats.leases,
+        on_interval=compact_if_due,
+        interval_seconds=interval_seconds,
+    )
+    return HeartbeatResult(heartbeats, outcome)

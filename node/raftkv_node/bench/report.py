@@ -44,7 +44,7 @@ def summary(histogram: Histogram, seconds: float) -> dict[str, float]:
 def as_json(outcome: Outcome) -> dict[str, Any]:
     """Returns all measurements as a JSON-serializable dictionary, with latencies in seconds."""
     snapshot = outcome.snapshot
-    whole = outcome.all_latencies()
+    combined = outcome.all_latencies()
     operations = {}
     for operation, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
         operations[operation.label] = {
@@ -70,7 +70,7 @@ def as_json(outcome: Outcome) -> dict[str, Any]:
             {"operation": _label(outcome, at), "code": code_name(code), "message": message, "count": count}
             for at, code, message, count in snapshot.errors
         ],
-        **_figures(whole, snapshot.elapsed_seconds),
+        **_figures(combined, snapshot.elapsed_seconds),
         "operations": operations,
         "events": {
             **_figures(snapshot.events, snapshot.events_elapsed_seconds),
@@ -121,7 +121,7 @@ def as_text(outcome: Outcome, *, precise: bool) -> str:
         title = "Events, from the intended time of the write to their arrival"
         lines += ["", *_section(title, snapshot.events, snapshot.events_elapsed_seconds, digits, "Events")]
         lines += ["", f"Events: {snapshot.events.count:,} of {snapshot.events_expected:,} expected"]
-    lines += trouble(outcome)
+    lines += problem_lines(outcome)
     return "\n".join(lines)
 
 
@@ -161,7 +161,7 @@ def _bars(histogram: Histogram, digits: str) -> list[str]:
     ]
 
 
-def trouble(outcome: Outcome) -> list[str]:
+def problem_lines(outcome: Outcome) -> list[str]:
     """Returns the report lines for a run's errors and for caveats about its results."""
     return [*_error_lines(outcome), *_notes(outcome)]
 

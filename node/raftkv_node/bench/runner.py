@@ -14,7 +14,7 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan
 from raftkv_node.remote.target import Target, TargetError
 
-_LOOK_SECONDS = 1.0
+_INTERVAL_SECONDS = 1.0
 _FILL_CLIENTS = 200
 
 
@@ -75,15 +75,15 @@ class Outcome:
         return sum(count for _, _, _, count in self.snapshot.errors)
 
 
-Watching = Callable[[LoadSnapshot, Interval], None]
+IntervalCallback = Callable[[LoadSnapshot, Interval], None]
 
 
 def merged(parts: list[Histogram]) -> Histogram:
     """Returns a new histogram that combines the given histograms."""
-    whole = Histogram()
+    combined = Histogram()
     for part in parts:
-        whole.merge(part)
-    return whole
+        combined.merge(part)
+    return combined
 
 
 def build(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> Load:
@@ -116,9 +116,9 @@ def build(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> Load:
         shapes = {
             operation.memory: operation.shape for operation in plan.operations if operation.shape is not None
         } or {0: shape}
-        for memory, of in shapes.items():
-            found = target.revisions(of.prefix, of.end)
-            numbered = ((of.number(key, ordered=size.ordered), revision) for key, revision in found)
+        for memory, memory_shape in shapes.items():
+            found = target.revisions(memory_shape.prefix, memory_shape.end)
+            numbered = ((memory_shape.number(key, ordered=size.ordered), revision) for key, revision in found)
             load.remember([(n, revision) for n, revision in numbered if n is not None and n < size.key_space], memory)
     if plan.first_lease:
         load.remember([(number, plan.first_lease + number) for number in range(size.key_space)])
@@ -131,17 +131,17 @@ def run(
     size: Size,
     shape: Shape,
     *,
-    watching: Watching | None = None,
-    look_seconds: float = _LOOK_SECONDS,
+    on_interval: IntervalCallback | None = None,
+    interval_seconds: float = _INTERVAL_SECONDS,
 ) -> Outcome:
-    """Runs a workload until it finishes or Ctrl-C is pressed. Calls ``watching`` with each interval's statistics."""
+    """Runs a workload until it finishes or Ctrl-C is pressed. Calls ``on_interval`` with each interval's statistics."""
     load = build(target, plan, size, shape)
     intervals: list[Interval] = []
     interrupted = False
     cpu, began = time.process_time(), time.monotonic()
     load.start()
     try:
-        _watch(load, look_seconds, intervals, watching)
+        _watch(load, interval_seconds, intervals, on_interval)
     except KeyboardInterrupt:
         interrupted = True
         load.stop()
@@ -158,10 +158,12 @@ def run(
     )
 
 
-def _watch(load: Load, look_seconds: float, intervals: list[Interval], watching: Watching | None) -> None:
+def _watch(
+    load: Load, interval_seconds: float, intervals: list[Interval], on_interval: IntervalCallback | None
+) -> None:
     began = before = time.monotonic()
     errors_before = 0
-    while not load.wait(look_seconds):
+    while not load.wait(interval_seconds):
         snapshot = load.snapshot(take_lately=True)
         now = time.monotonic()
         errors = sum(count for _, _, _, count in snapshot.errors)
@@ -177,8 +179,8 @@ def _watch(load: Load, look_seconds: float, intervals: list[Interval], watching:
         )
         before, errors_before = now, errors
         intervals.append(interval)
-        if watching is not None:
-            watching(snapshot, interval)
+        if on_interval is not None:
+            on_interval(snapshot, interval)
 
 
 def fill(target: Target, size: Size, shape: Shape) -> int:
@@ -194,16 +196,16 @@ def grow(target: Target, size: Size, shape: Shape) -> int:
 
     If there are more keys than the key space holds, all are deleted first, because lists would also read the surplus.
     """
-    there = target.count(shape.prefix, shape.end)
-    if there > size.key_space:
+    existing = target.count(shape.prefix, shape.end)
+    if existing > size.key_space:
         target.delete(shape.prefix, shape.end)
-        there = 0
-    missing = size.key_space - there
+        existing = 0
+    missing = size.key_space - existing
     if not missing:
         return 0
-    if there == 0:
+    if existing == 0:
         return fill(target, size, shape)
-    _prepare(target, workloads.put(), replace(size, key_space=there, total=missing, new_keys=1.0), shape)
+    _prepare(target, workloads.put(), replace(size, key_space=existing, total=missing, new_keys=1.0), shape)
     return missing
 
 

@@ -71,7 +71,7 @@ def _after(prefix: bytes) -> bytes:
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\x00"
 
 
-class Filling:
+class Placeholders:
     """Supplies the placeholders for building a message. The placeholder `changed` gets other bytes, to locate it."""
 
     def __init__(self, shape: Shape, changed: tuple[str, int] | None = None) -> None:
@@ -123,13 +123,13 @@ class Template:
     patches: list[tuple[str, int, int]]
 
 
-def template(shape: Shape, make: Callable[[Filling], Message]) -> Template:
+def template(shape: Shape, make: Callable[[Placeholders], Message]) -> Template:
     """Returns the template of the message that ``make`` builds, with a patch for each placeholder that it uses."""
-    plain = Filling(shape)
+    plain = Placeholders(shape)
     body = make(plain).SerializeToString()
     patches = []
     for (kind, argument), length in plain.used.items():
-        other = make(Filling(shape, (kind, argument))).SerializeToString()
+        other = make(Placeholders(shape, (kind, argument))).SerializeToString()
         assert len(other) == len(body), f"{kind}: the placeholder changes the message's length"
         differing = [at for at in range(len(body)) if body[at] != other[at]]
         shown = length - 1 if kind.endswith("_number") else length

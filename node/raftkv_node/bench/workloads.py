@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from raftkv_node._engine import Load
-from raftkv_node.bench.templates import Filling, Message, Shape, template
+from raftkv_node.bench.templates import Message, Placeholders, Shape, template
 from raftkv_node.pb import rpc_pb2
 
 _KEPT_KEYS = 1_000
@@ -40,7 +40,7 @@ WATCH_VALUE = (11, 2, 5)
 
 
 @dataclass(frozen=True)
-class Beat:
+class Schedule:
     """A schedule that repeats a call every ``seconds`` for each of the first ``keys`` keys, like a heartbeat."""
 
     seconds: float
@@ -57,7 +57,7 @@ class Operation:
 
     label: str
     method: str
-    make: Callable[[Filling], Message]
+    make: Callable[[Placeholders], Message]
     weight: int = 1
     verdict: tuple[int, ...] | None = None
     captures: tuple[tuple[str, str, tuple[int, ...]], ...] = ()
@@ -70,7 +70,7 @@ class Operation:
     """Whether each client sends these requests on one stream and receives one response message per request."""
     shape: Shape | None = None
     """The key and value layout of this operation, for workloads that use more than one layout."""
-    beat: Beat | None = None
+    beat: Schedule | None = None
     """The operation's periodic schedule. If unset, the operation is chosen at random by `weight`."""
     memory: int = 0
     """Selects the table of last-seen revisions per key. Operations with the same number share a table."""
@@ -105,7 +105,7 @@ class LoadPlan:
 def put_operation(*, stamped: bool = False, weight: int = 1) -> Operation:
     """Returns an operation that sends one put per call."""
 
-    def make(fill: Filling) -> Message:
+    def make(fill: Placeholders) -> Message:
         return rpc_pb2.PutRequest(key=fill.key(), value=fill.value(stamped=stamped))
 
     return Operation("put", PUT, make, weight, creates=True, writes=True)
@@ -117,7 +117,7 @@ def read_operation(*, serializable: bool, limit: int = 1, weight: int = 1, strea
     With ``stream``, the operation uses RangeStream, and each call lasts until its last response message.
     """
 
-    def make(fill: Filling) -> Message:
+    def make(fill: Placeholders) -> Message:
         if limit == 1:
             return rpc_pb2.RangeRequest(key=fill.key(), serializable=serializable)
         first = fill.key() if limit else fill.shape.prefix
@@ -140,7 +140,7 @@ def put(watchers: Watchers | None = None) -> LoadPlan:
 def txn(operations: int) -> LoadPlan:
     """Returns a workload of transactions that each put ``operations`` consecutively numbered keys."""
 
-    def make(fill: Filling) -> Message:
+    def make(fill: Placeholders) -> Message:
         puts = [rpc_pb2.PutRequest(key=fill.key(n), value=fill.value()) for n in range(operations)]
         return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
 
@@ -153,7 +153,7 @@ def cas_operation(*, stamped: bool = False, weight: int = 1) -> Operation:
     On a conflict the transaction reads the key instead, as kube-apiserver does.
     """
 
-    def make(fill: Filling) -> Message:
+    def make(fill: Placeholders) -> Message:
         compare = rpc_pb2.Compare(
             key=fill.key(),
             target=rpc_pb2.Compare.MOD,
@@ -194,13 +194,13 @@ def mixed(puts: int, reads: int, *, serializable: bool) -> LoadPlan:
 def lease() -> LoadPlan:
     """Returns a workload that grants a lease, renews it once and revokes it."""
 
-    def grant(fill: Filling) -> Message:
+    def grant(fill: Placeholders) -> Message:
         return rpc_pb2.LeaseGrantRequest(TTL=60)
 
-    def keep_alive(fill: Filling) -> Message:
+    def keep_alive(fill: Placeholders) -> Message:
         return rpc_pb2.LeaseKeepAliveRequest(ID=fill.client_number())
 
-    def revoke(fill: Filling) -> Message:
+    def revoke(fill: Placeholders) -> Message:
         return rpc_pb2.LeaseRevokeRequest(ID=fill.client_number())
 
     remember = (("always", "client_number", LEASE_ID),)
@@ -224,7 +224,7 @@ def grants() -> LoadPlan:
 def chosen_leases(first: int) -> LoadPlan:
     """Returns a workload that grants leases with consecutive IDs from ``first``, to prepare for `keep_alives`."""
 
-    def grant(fill: Filling) -> Message:
+    def grant(fill: Placeholders) -> Message:
         return rpc_pb2.LeaseGrantRequest(TTL=LONG_LEASE_SECONDS, ID=fill.key_number())
 
     return LoadPlan([Operation("grant", GRANT, grant)], first_lease=first)
@@ -233,7 +233,7 @@ def chosen_leases(first: int) -> LoadPlan:
 def keep_alives(first: int = 0) -> LoadPlan:
     """Returns a workload that renews existing leases. Each client uses its own keep-alive stream."""
 
-    def keep_alive(fill: Filling) -> Message:
+    def keep_alive(fill: Placeholders) -> Message:
         return rpc_pb2.LeaseKeepAliveRequest(ID=fill.key_number())
 
     operation = Operation("keepalive", KEEP_ALIVE, keep_alive, verdict=LEASE_TTL, missed="had expired", on_stream=True)
@@ -246,10 +246,10 @@ def list_operations(page: int, weight: int = 1) -> tuple[Operation, Operation]:
     They must be the first two operations of a workload, because `follow` refers to the second by its index.
     """
 
-    def first_page(fill: Filling) -> Message:
+    def first_page(fill: Placeholders) -> Message:
         return rpc_pb2.RangeRequest(key=fill.shape.prefix, range_end=fill.shape.end, limit=page)
 
-    def next_page(fill: Filling) -> Message:
+    def next_page(fill: Placeholders) -> Message:
         after = fill.client_key() + b"\x00"
         revision = fill.client_number()
         return rpc_pb2.RangeRequest(key=after, range_end=fill.shape.end, limit=page, revision=revision)

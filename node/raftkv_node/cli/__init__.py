@@ -20,8 +20,8 @@ from typing import TextIO
 from raftkv_node import version_line
 from raftkv_node.cli.summaries import ON_KUBERNETES, SUMMARIES
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.util.suggestions import nearest
-from raftkv_node.util.usage import add_json, forget, one_sentence, table, tell
+from raftkv_node.util.suggestions import did_you_mean
+from raftkv_node.util.usage import add_json, print_error, redirect_to_devnull, short_usage_errors, table
 
 Command = Callable[[Sequence[str]], int]
 GROUP = "raftkv.commands"
@@ -73,13 +73,13 @@ def _adr(arguments: Sequence[str]) -> int:
     from raftkv_node.adr.probe_command import probe
 
     try:
-        chosen = adr_parser().parse_args(arguments)
+        args = adr_parser().parse_args(arguments)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
-    if chosen.command == "probe":
-        return probe(chosen.folder, as_json=chosen.json)
+    if args.command == "probe":
+        return probe(args.folder, as_json=args.json)
     runs = {"inspect": tools.inspect, "verify": tools.verify, "drain": tools.drain}
-    return runs[chosen.command](chosen.data_dir, chosen.adr_path, drain_dir=chosen.adr_drain_dir, as_json=chosen.json)
+    return runs[args.command](args.data_dir, args.adr_path, drain_dir=args.adr_drain_dir, as_json=args.json)
 
 
 def _bench(arguments: Sequence[str]) -> int:
@@ -150,21 +150,21 @@ def _program() -> str:
 
 
 def _usage() -> str:
-    there = {*OWN_COMMANDS, *_installed()}
-    width = max(map(len, there))
+    available = {*OWN_COMMANDS, *_installed()}
+    width = max(map(len, available))
     if _program() != "raftkv":
-        rows = [(name, text) for name, text in ON_KUBERNETES.items() if name in there]
+        rows = [(name, text) for name, text in ON_KUBERNETES.items() if name in available]
         return (
             f"usage: kubectl raftkv COMMAND [ARGUMENT ...]\n\nClusters on Kubernetes:\n{table(rows, width)}\n\n"
             "Run kubectl raftkv COMMAND --help for details. The commands listed by raftkv --help are also accepted."
         )
     parts = ["usage: raftkv COMMAND [ARGUMENT ...]"]
     for title, summaries in SUMMARIES.items():
-        if rows := [(name, text) for name, text in summaries.items() if name in there]:
+        if rows := [(name, text) for name, text in summaries.items() if name in available]:
             parts.append(f"{title}:\n{table(rows, width)}")
-        there -= summaries.keys()
-    if there:
-        parts.append(f"From other packages:\n{table([(name, '') for name in sorted(there)], width)}")
+        available -= summaries.keys()
+    if available:
+        parts.append(f"From other packages:\n{table([(name, '') for name in sorted(available)], width)}")
     parts.append("Run raftkv COMMAND --help for details, or raftkv --version to print the release.")
     return "\n\n".join(parts)
 
@@ -186,7 +186,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not closed:
             raise
         for stream in closed:
-            forget(stream)
+            redirect_to_devnull(stream)
         return EXIT_PIPE
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
@@ -209,18 +209,18 @@ def _run(words: list[str]) -> int:
         print(_usage())
         return 0 if words else EXIT_USAGE
     name, rest = words[0], words[1:]
-    if name == "--version" or (_is_ours(name) and _asks_for_version(rest)):
+    if name == "--version" or (_is_raftkv_command(name) and _asks_for_version(rest)):
         name = "version"
     command = OWN_COMMANDS.get(name)
     if command is None and (point := _installed().get(name)) is not None:
         command = point.load()
     if command is None:
         return _unknown(name)
-    with one_sentence(rest):
+    with short_usage_errors(rest):
         return command(rest)
 
 
-def _is_ours(name: str) -> bool:
+def _is_raftkv_command(name: str) -> bool:
     return any(name in summaries for summaries in SUMMARIES.values())
 
 
@@ -230,11 +230,11 @@ def _asks_for_version(words: Sequence[str]) -> bool:
 
 
 def _unknown(name: str) -> int:
-    if _is_ours(name):
-        tell(f"{_program()}: {name!r} is not part of this installation; use the full raftkv image or package")
+    if _is_raftkv_command(name):
+        print_error(f"{_program()}: {name!r} is not part of this installation; use the full raftkv image or package")
         return EXIT_USAGE
     is_flag = name.startswith("-")
     known = ("--help", "--version") if is_flag else {*OWN_COMMANDS, *_installed()}
-    near = nearest(name, known) or f"; see {_program()} --help"
-    tell(f"{_program()}: {name!r} is not a {'flag' if is_flag else 'command'}{near}")
+    suggestion = did_you_mean(name, known) or f"; see {_program()} --help"
+    print_error(f"{_program()}: {name!r} is not a {'flag' if is_flag else 'command'}{suggestion}")
     return EXIT_USAGE

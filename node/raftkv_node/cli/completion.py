@@ -99,16 +99,18 @@ def make_parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv completion SHELL`` and returns the exit code."""
     try:
-        chosen = make_parser().parse_args(arguments)
+        args = make_parser().parse_args(arguments)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
-    print(script(chosen.shell), end="")
+    print(script(args.shell), end="")
     return 0
 
 
 def script(shell: str) -> str:
     """Returns the completion script for bash or zsh."""
-    cases = "\n".join(f"    '{path}') REPLY='{' '.join(words)}' ;;" for path, words in sorted(following().items()))
+    cases = "\n".join(
+        f"    '{path}') REPLY='{' '.join(words)}' ;;" for path, words in sorted(completion_table().items())
+    )
     return _WORDS.format(cases=cases) + (_BASH if shell == "bash" else _ZSH)
 
 
@@ -117,25 +119,27 @@ def for_kubectl() -> int:
 
     kubectl runs this command when the user presses Tab after ``kubectl raftkv``.
     """
-    *words, begun = sys.argv[1:] or [""]
-    print(*offered(words, begun), _FILES if words[-1:] == ["--kubeconfig"] else _NO_FILES, sep="\n")
+    *words, partial_word = sys.argv[1:] or [""]
+    print(*completions(words, partial_word), _FILES if words[-1:] == ["--kubeconfig"] else _NO_FILES, sep="\n")
     return 0
 
 
-def offered(words: Sequence[str], begun: str) -> list[str]:
-    """Returns the completions of the partial word `begun` after ``kubectl raftkv`` and `words`.
+def completions(words: Sequence[str], partial_word: str) -> list[str]:
+    """Returns the completions of the partial word `partial_word` after ``kubectl raftkv`` and `words`.
 
     The lookup is the same as in the shell scripts.
     """
     if words:
-        found, at = following(words[0]), f" {words[0]}"
+        found, at = completion_table(words[0]), f" {words[0]}"
         for word in words[1:]:
             at = f"{at} {word}" if f"{at} {word}" in found and not word.startswith("-") else at
         choices = found.get(f"{at} {words[-1]}") if words[-1].startswith("-") else None
         after = choices or found.get(at, [])
     else:
         after = [*(name for name in ON_KUBERNETES if name in _names()), "--help", "--version"]
-    return [choice for choice in after if choice.startswith(begun) and (begun or not choice.startswith("-"))]
+    return [
+        choice for choice in after if choice.startswith(partial_word) and (partial_word or not choice.startswith("-"))
+    ]
 
 
 def _names() -> list[str]:
@@ -145,7 +149,7 @@ def _names() -> list[str]:
     return sorted({*OWN_COMMANDS, *installed})
 
 
-def following(command: str | None = None) -> dict[str, list[str]]:
+def completion_table(command: str | None = None) -> dict[str, list[str]]:
     """Returns a map from each command path to the words that may follow it.
 
     A path is a sequence of words, each preceded by a space. A command is followed by its subcommands and flags, and a
@@ -158,19 +162,19 @@ def following(command: str | None = None) -> dict[str, list[str]]:
         " help": names,
         " node": [*(f"--{flag.name}" for flag in FLAGS), *(f"--{action}" for action in ACTIONS)],
     }
-    for path, maker in PARSERS.items():
+    for path, factory in PARSERS.items():
         if path.partition(" ")[0] not in wanted:
             continue
         above, _, name = f" {path}".rpartition(" ")
         if above:
             found.setdefault(above, []).append(name)
         with contextlib.suppress(ImportError):  # the command's package is not installed
-            for inner, words in _of(f" {path}", resolve_name(maker)()):
+            for inner, words in _parser_words(f" {path}", resolve_name(factory)()):
                 found.setdefault(inner, []).extend(words)
     return found
 
 
-def _of(path: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, list[str]]]:
+def _parser_words(path: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, list[str]]]:
     inner = subcommands(parser)
     yield path, [*inner, *flags(parser), "--version"]
     for action in parser._actions:
@@ -178,4 +182,4 @@ def _of(path: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, list[
             for place in [f"{path} {flag}" for flag in action.option_strings] or [path]:
                 yield place, [str(choice) for choice in action.choices]
     for name, subparser in inner.items():
-        yield from _of(f"{path} {name}", subparser)
+        yield from _parser_words(f"{path} {name}", subparser)

@@ -21,7 +21,7 @@ from raftkv_node.util.units import format_bytes
 from raftkv_node.util.usage import add_json
 
 EXIT_REFUSED: Final = 1
-SECONDS: Final = 600.0
+CONTENTS_TIMEOUT_SECONDS: Final = 600.0
 """Timeout of the Contents RPC. Scanning a large store takes minutes."""
 _ORDERS: Final = {
     "size": lambda usage: usage.bytes + usage.old_bytes,
@@ -31,7 +31,7 @@ _ORDERS: Final = {
 }
 
 
-def _whole(text: str) -> int:
+def _positive_integer(text: str) -> int:
     value = int(text.replace(",", "").replace("_", ""))
     if not 1 <= value < 1 << 31:
         raise ValueError
@@ -40,88 +40,90 @@ def _whole(text: str) -> int:
 
 def parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv contents``."""
-    found = argparse.ArgumentParser(
+    command = argparse.ArgumentParser(
         prog="raftkv contents",
         description="Reports the space used by each key prefix, the writes of each user, and the watched prefixes. "
         "It reads the whole store. Watches are counted only on the members in --endpoints.",
     )
-    flags.add_endpoints(found)
-    found.add_argument("--depth", type=_whole, default=2, metavar="N", help="path segments in a prefix (default 2)")
-    found.add_argument("--top", type=_whole, default=15, metavar="N", help="rows in each table (default 15)")
-    found.add_argument("--by", choices=_ORDERS, default="size", help="sort order of prefixes (default size)")
-    found.add_argument(
+    flags.add_endpoints(command)
+    command.add_argument(
+        "--depth", type=_positive_integer, default=2, metavar="N", help="path segments in a prefix (default 2)"
+    )
+    command.add_argument(
+        "--top", type=_positive_integer, default=15, metavar="N", help="rows in each table (default 15)"
+    )
+    command.add_argument("--by", choices=_ORDERS, default="size", help="sort order of prefixes (default size)")
+    command.add_argument(
         "--latest",
-        type=_whole,
+        type=_positive_integer,
         default=100_000,
         metavar="N",
         help="count writes in the last N revisions (default 100,000)",
     )
-    flags.add_root_user(found)
-    flags.add_admin_token(found, "--admin-token-file")
-    flags.add_tls(found)
-    add_json(found)
-    return found
+    flags.add_root_user(command)
+    flags.add_admin_token(command, "--admin-token-file")
+    flags.add_tls(command)
+    add_json(command)
+    return command
 
 
 def main(arguments: Sequence[str]) -> int:
     """Queries the members, prints the report, and returns the exit code."""
     try:
-        chosen = parser().parse_args(arguments)
+        args = parser().parse_args(arguments)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     try:
-        answers, names = _ask_all(chosen)
+        responses, names = _query_members(args)
     except (RemoteError, OSError) as error:
         print(f"raftkv contents: {error}", file=sys.stderr)
         return EXIT_REFUSED
-    if chosen.json:
-        print(json.dumps({url: json_format.MessageToDict(answer) for url, answer in answers.items()}, indent=2))
+    if args.json:
+        print(json.dumps({url: json_format.MessageToDict(response) for url, response in responses.items()}, indent=2))
     else:
-        print(_told(chosen, list(answers.values()), names))
+        print(_report(args, list(responses.values()), names))
     return 0
 
 
-def _ask_all(chosen: argparse.Namespace) -> tuple[dict[str, admin_pb2.ContentsResponse], dict[int, str]]:
+def _query_members(args: argparse.Namespace) -> tuple[dict[str, admin_pb2.ContentsResponse], dict[int, str]]:
     """Returns each endpoint's Contents response by URL, and the members' names by ID."""
-    password = read_password(chosen.password_file) if chosen.password_file else ""
-    answers: dict[str, admin_pb2.ContentsResponse] = {}
+    password = read_password(args.password_file) if args.password_file else ""
+    responses: dict[str, admin_pb2.ContentsResponse] = {}
     names: dict[int, str] = {}
-    scheme = "https://" if chosen.cacert or chosen.cert else "http://"
-    for endpoint in flags.split_endpoints(chosen.endpoints):
+    scheme = "https://" if args.cacert or args.cert else "http://"
+    for endpoint in flags.split_endpoints(args.endpoints):
         url = endpoint if "://" in endpoint else scheme + endpoint
-        access = Access(
-            url, (url,), chosen.cacert, chosen.cert, chosen.key, chosen.user, password, chosen.admin_token_file
-        )
+        access = Access(url, (url,), args.cacert, args.cert, args.key, args.user, password, args.admin_token_file)
         remote = Remote(access)
         try:
             # MemberList comes first because it has a short timeout, so an unreachable endpoint fails quickly.
-            members = remote.ask(lambda channel: stub("Cluster", channel), "MemberList", rpc_pb2.MemberListRequest())
+            members = remote.call(lambda channel: stub("Cluster", channel), "MemberList", rpc_pb2.MemberListRequest())
             names |= {member.ID: member.name for member in members.members}
-            request = admin_pb2.ContentsRequest(depth=chosen.depth, latest=chosen.latest)
-            answers[url] = remote.ask(admin_pb2_grpc.AdminStub, "Contents", request, SECONDS)
+            request = admin_pb2.ContentsRequest(depth=args.depth, latest=args.latest)
+            responses[url] = remote.call(admin_pb2_grpc.AdminStub, "Contents", request, CONTENTS_TIMEOUT_SECONDS)
         finally:
             remote.close()
-    if not answers:
+    if not responses:
         raise RemoteError("--endpoints is empty")
-    return answers, names
+    return responses, names
 
 
-def _told(chosen: argparse.Namespace, answers: list[admin_pb2.ContentsResponse], names: dict[int, str]) -> str:
-    first = answers[0]
-    prefixes = sorted(first.prefixes, key=_ORDERS[chosen.by], reverse=True)[: chosen.top]
+def _report(args: argparse.Namespace, responses: list[admin_pb2.ContentsResponse], names: dict[int, str]) -> str:
+    first = responses[0]
+    prefixes = sorted(first.prefixes, key=_ORDERS[args.by], reverse=True)[: args.top]
     parts = [
-        f"At revision {first.revision:,}. WRITES are in the last {min(chosen.latest, first.revision):,} revisions.",
+        f"At revision {first.revision:,}. WRITES are in the last {min(args.latest, first.revision):,} revisions.",
         _table(
             ("PREFIX", "KEYS", "SIZE", "OLD VALUES", "THEIR SIZE", "WRITES", "WRITTEN"),
             map(_prefix_row, prefixes),
         ),
     ]
-    if len(first.prefixes) > chosen.top:
-        parts[-1] += f"\n({len(first.prefixes) - chosen.top:,} more prefixes; --top shows them)"
+    if len(first.prefixes) > args.top:
+        parts[-1] += f"\n({len(first.prefixes) - args.top:,} more prefixes; --top shows them)"
     if any(usage.old_bytes > usage.bytes for usage in prefixes):
         parts.append("To remove old values, run etcdctl compact REVISION or enable auto-compaction.")
     if first.writers:
-        writers = sorted(first.writers, key=lambda usage: usage.writes, reverse=True)[: chosen.top]
+        writers = sorted(first.writers, key=lambda usage: usage.writes, reverse=True)[: args.top]
         rows = (
             (
                 writer.user or "-",
@@ -134,13 +136,16 @@ def _told(chosen: argparse.Namespace, answers: list[admin_pb2.ContentsResponse],
         parts.append(f"Writers in the last {first.entries:,} log entries:")
         parts.append(_table(("USER", "THROUGH MEMBER", "WRITES", "SIZE"), rows))
     watching: Counter[tuple[bytes, str]] = Counter()
-    for answer in answers:
-        watching.update({(watch.prefix, watch.user): watch.watches for watch in answer.watching})
+    for response in responses:
+        watching.update({(watch.prefix, watch.user): watch.watches for watch in response.watching})
     if watching:
-        total, seen = sum(answer.watches for answer in answers), sum(answer.watches_seen for answer in answers)
+        total, seen = (
+            sum(response.watches for response in responses),
+            sum(response.watches_seen for response in responses),
+        )
         parts.append(f"Watches: {total:,}" + (f", of which {seen:,} were examined" if seen < total else ""))
         rows_of_watches = (
-            (_text(prefix), user or "-", f"{number:,}") for (prefix, user), number in watching.most_common(chosen.top)
+            (_text(prefix), user or "-", f"{number:,}") for (prefix, user), number in watching.most_common(args.top)
         )
         parts.append(_table(("PREFIX", "USER", "WATCHES"), rows_of_watches))
     return "\n\n".join(parts)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.suggestions import did_you_mean
 from raftkv_node.util.units import parse_duration
 
 METHODS: Final = (
@@ -39,10 +39,10 @@ class AuthToken:
     unknown: tuple[str, ...] = ()
     """The names of unrecognized options. As in etcd, they are accepted and have no effect."""
 
-    def complaint(self) -> str:
+    def warning(self) -> str:
         """Returns the warning about the unrecognized options, with a suggestion for each likely misspelling."""
         known = OPTIONS if self.method else ()
-        return " ".join(f"Unknown option {name}{nearest(name, known) or '.'}" for name in self.unknown)
+        return " ".join(f"Unknown option {name}{did_you_mean(name, known) or '.'}" for name in self.unknown)
 
 
 def parse_auth_token(text: str) -> AuthToken:

@@ -16,7 +16,7 @@ _FEATURE_GATES = ("InitialCorruptCheck", "CompactHashCheck")
 
 
 def auth_token(token: AuthToken, _config: NodeConfig) -> Verdict | None:
-    return (Treatment.PARTIAL, token.complaint()) if token.unknown else None
+    return (Treatment.PARTIAL, token.warning()) if token.unknown else None
 
 
 def feature_gates(gates: dict[str, bool], _config: NodeConfig) -> Verdict | None:

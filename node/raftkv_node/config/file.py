@@ -25,7 +25,7 @@ _GO_FIELDS: Final = {
 }
 """etcd's decoder also fills these undocumented fields. They hold security settings, so they must not be ignored."""
 _DURATIONS: Final = (parse_duration, values.progress_interval)
-_LARGEST_BYTES: Final = 1 << 20
+_MAX_BYTES: Final = 1 << 20
 
 
 class Entry(NamedTuple):
@@ -86,8 +86,8 @@ def _document(path: Path) -> Mapping[Any, Any]:
 
     try:
         with path.open("rb") as file:
-            text = file.read(_LARGEST_BYTES + 1)
-        if len(text) > _LARGEST_BYTES:
+            text = file.read(_MAX_BYTES + 1)
+        if len(text) > _MAX_BYTES:
             raise ValueError("the file is larger than 1 MiB")
         found = yaml.safe_load(text)
     except OSError as error:

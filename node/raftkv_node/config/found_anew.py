@@ -14,9 +14,9 @@ _TEXT = re.compile(r"from=([0-9a-f]{1,16}),cluster=([0-9a-f]{1,16}),member=([0-9
 
 @dataclass(frozen=True, slots=True)
 class FoundAnew:
-    """The parsed value of ``--found-anew``. `given_up` is the abandoned cluster's ID. The rest is the new identity."""
+    """The parsed value of ``--found-anew``. `abandoned_cluster_id` is the abandoned cluster's ID. The rest is the new identity."""
 
-    given_up: int
+    abandoned_cluster_id: int
     cluster_id: int
     member_id: int
     disk_uuid: bytes
@@ -29,7 +29,7 @@ def parse_found_anew(text: str) -> FoundAnew | None:
     found = _TEXT.fullmatch(text)
     if found is None:
         raise ValueError(f"{text!r} is not of the form from=CLUSTER,cluster=ID,member=ID,disk=UUID")
-    given_up, cluster, member = (int(number, 16) for number in found.groups()[:3])
-    if not cluster or not member or cluster == given_up:
+    abandoned_cluster_id, cluster, member = (int(number, 16) for number in found.groups()[:3])
+    if not cluster or not member or cluster == abandoned_cluster_id:
         raise ValueError("cluster and member must not be 0, and cluster must differ from the ID in from")
-    return FoundAnew(given_up, cluster, member, bytes.fromhex(found[4]))
+    return FoundAnew(abandoned_cluster_id, cluster, member, bytes.fromhex(found[4]))

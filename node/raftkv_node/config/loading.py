@@ -27,13 +27,13 @@ class Settings:
         """
         self._given = collect(arguments, os.environ if environment is None else environment)
         self.unchecked = _build(self._given)
-        self._findings = {name: self._judge(value) for name, value in self._given.values.items()}
+        self._findings = {name: self._evaluate(value) for name, value in self._given.values.items()}
 
-    def _judge(self, value: Value) -> Finding:
+    def _evaluate(self, value: Value) -> Finding:
         flag = value.flag
-        usual = flag.treatment, "" if flag.treatment is Treatment.IMPLEMENTED else flag.help
+        default_verdict = flag.treatment, "" if flag.treatment is Treatment.IMPLEMENTED else flag.help
         verdict = flag.exception(parsed(flag.parse, value.text, value.source), self.unchecked)
-        return Finding((value.source,), *(verdict or usual))
+        return Finding((value.source,), *(verdict or default_verdict))
 
     def checked(self) -> NodeConfig:
         """Returns the configuration. Raises `ConfigError` for a refused setting or an invalid combination."""

@@ -16,7 +16,7 @@ from raftkv_node.config import file, values
 from raftkv_node.config.errors import ConfigError
 from raftkv_node.config.flag import Flag, Treatment
 from raftkv_node.config.table import BY_NAME, SETTINGS
-from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.suggestions import did_you_mean
 
 ACTIONS: Final = ("check-config", "help", "version")
 """Flags that select something other than a start. They have no variable and no key in the file."""
@@ -98,7 +98,7 @@ def _command_line(arguments: Sequence[str]) -> tuple[list[Value], set[str]]:
                 actions.add(name)
             continue
         if flag is None:
-            near = nearest(f"--{name}", [f"--{option}" for option in (*BY_NAME, *ACTIONS)])
+            near = did_you_mean(f"--{name}", [f"--{option}" for option in (*BY_NAME, *ACTIONS)])
             raise ConfigError(f"--{name} is not a flag of raftkv node{near or '; see raftkv node --help'}")
         if not separator:
             if not flag.switch and not rest:
@@ -127,7 +127,7 @@ def _from_file(path: Value, replaced: Given) -> Given:
         if flag is not None:
             given.add(Value(flag, text, source))
         else:
-            reason = f"It is not a setting of raftkv node{nearest(key, file.BY_KEY) or '.'}"
+            reason = f"It is not a setting of raftkv node{did_you_mean(key, file.BY_KEY) or '.'}"
             given.unused.append(Finding((source,), Treatment.UNKNOWN, reason))
     if others := tuple(value.source for value in replaced.values.values() if value is not path):
         given.unused.append(Finding(others, Treatment.IGNORED, f"{path.text} replaces all flags and variables."))
@@ -142,7 +142,7 @@ def _unknown_variables(environment: Mapping[str, str]) -> Iterator[Finding]:
         if _SERVICE_LINK.fullmatch(name):
             links.append(name)
         else:
-            reason = f"It is not a variable of raftkv node{nearest(name, _BY_VARIABLE) or '.'}"
+            reason = f"It is not a variable of raftkv node{did_you_mean(name, _BY_VARIABLE) or '.'}"
             yield Finding((name,), Treatment.UNKNOWN, reason)
     if links:
         reason = "Kubernetes sets them for a Service; they are not variables of raftkv node."

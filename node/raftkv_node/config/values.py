@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv_node.util.key_text import key_text, text_key
-from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.suggestions import did_you_mean
 from raftkv_node.util.units import parse_duration
 
 MOST_PREFIXES = 50
@@ -176,7 +176,7 @@ def cipher_suites(text: str) -> tuple[str, ...]:
     suites = names(text)
     for suite in suites:
         if suite not in _CIPHER_SUITES:
-            raise ValueError(f"{suite!r} is not a cipher suite{nearest(suite, _CIPHER_SUITES)}")
+            raise ValueError(f"{suite!r} is not a cipher suite{did_you_mean(suite, _CIPHER_SUITES)}")
     return suites
 
 

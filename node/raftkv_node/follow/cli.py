@@ -14,7 +14,7 @@ from raftkv_node.backup.errors import SnapshotFileError
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.follow.cutover import Cutover, promote
 from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.replicator import Follower
+from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.source import Rate, Source
 from raftkv_node.follow.source_shutdown import CLOSED_SECONDS
 from raftkv_node.follow.target import Target
@@ -40,53 +40,53 @@ def _urls(text: str) -> tuple[str, ...]:
 
 def parser() -> argparse.ArgumentParser:
     """Returns the argument parser of `raftkv follow`."""
-    found = argparse.ArgumentParser(prog="raftkv follow", description=_DESCRIPTION)
-    found.add_argument("--source", type=_urls, default=(), metavar="URLS", help="endpoints of the cluster to follow")
-    found.add_argument(
+    command = argparse.ArgumentParser(prog="raftkv follow", description=_DESCRIPTION)
+    command.add_argument("--source", type=_urls, default=(), metavar="URLS", help="endpoints of the cluster to follow")
+    command.add_argument(
         "--endpoints", type=_urls, required=True, metavar="URLS", help="endpoints of the replica cluster"
     )
     for prefix, cluster in (("source-", "the source"), ("", "the replica cluster")):
-        flags.add_tls(found, prefix, cluster)
-        flags.add_root_user(found, prefix, cluster)
-    flags.add_admin_token(found, "--admin-token-file")
-    found.add_argument(
+        flags.add_tls(command, prefix, cluster)
+        flags.add_root_user(command, prefix, cluster)
+    flags.add_admin_token(command, "--admin-token-file")
+    command.add_argument(
         "--buffer",
         type=Path,
         metavar="DIR",
         help="directory for the source's snapshot and for changes that are not yet applied",
     )
-    found.add_argument(
+    command.add_argument(
         "--buffer-size",
         type=int,
         default=4096,
         metavar="MIB",
         help="maximum size of buffered changes; further changes wait at the source (default 4096)",
     )
-    found.add_argument(
+    command.add_argument(
         "--rate",
         type=int,
         default=0,
         metavar="MIB",
         help="maximum MiB per second to read from the source (default 0: no limit)",
     )
-    found.add_argument(
+    command.add_argument(
         "--cutover",
         action="store_true",
         help="block writes on the source, catch up, and open the replica cluster for writes",
     )
-    found.add_argument(
+    command.add_argument(
         "--fence-seconds",
         type=float,
         default=60.0,
         metavar="S",
         help="with --cutover: cancel the cutover if writes are blocked for longer than this (default 60)",
     )
-    found.add_argument(
+    command.add_argument(
         "--source-is-closed",
         action="store_true",
         help="with --cutover: confirm that no client can reach the source, and skip that check",
     )
-    found.add_argument(
+    command.add_argument(
         "--closed-seconds",
         type=float,
         default=CLOSED_SECONDS,
@@ -94,11 +94,11 @@ def parser() -> argparse.ArgumentParser:
         help="with --cutover: how long the stopped source must refuse connections before leases may expire "
         "(default 360)",
     )
-    found.add_argument(
+    command.add_argument(
         "--promote", action="store_true", help="open the replica cluster for writes without contacting the source"
     )
-    found.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="address for /metrics")
-    return found
+    command.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="address for /metrics")
+    return command
 
 
 def _interrupt(*_: object) -> None:
@@ -124,26 +124,26 @@ def main(arguments: Sequence[str]) -> int:
     try:
         for number in _SIGNALS:
             signal.signal(number, _interrupt_once if options.cutover else _interrupt)
-        there = Access(
+        source_access = Access(
             "the source", options.source, options.source_cacert, options.source_cert, options.source_key,
             options.source_user, options.source_password_file or "",
         )  # fmt: skip
-        here = Access(
+        replica_access = Access(
             "the cluster", options.endpoints, options.cacert, options.cert, options.key,
             options.user, options.password_file or "", options.admin_token_file,
         )  # fmt: skip
-        progress, target = Progress(options.listen), Target(Remote(here))
+        progress, target = Progress(options.listen), Target(Remote(replica_access))
         if options.promote:
             promote(target, progress, options.buffer)
             return 0
         os.umask(0o077)  # a snapshot contains all keys and all password hashes
         options.buffer.mkdir(parents=True, exist_ok=True)
-        source = Source(Remote(there), Rate(options.rate << 20))
-        follower = Follower(source, target, options.buffer, options.buffer_size << 20, progress)
+        source = Source(Remote(source_access), Rate(options.rate << 20))
+        replicator = Replicator(source, target, options.buffer, options.buffer_size << 20, progress)
         if options.cutover:
-            Cutover(follower, options.fence_seconds, options.closed_seconds).run(options.source_is_closed)
+            Cutover(replicator, options.fence_seconds, options.closed_seconds).run(options.source_is_closed)
         else:
-            follower.run(lambda: False)
+            replicator.run(lambda: False)
     except Interrupted:
         if options.promote or options.cutover:
             print("raftkv follow: interrupted; run the command again", file=sys.stderr)

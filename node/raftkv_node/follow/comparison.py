@@ -11,19 +11,19 @@ from raftkv_node.remote.client import Remote, RemoteError
 
 PAGE_KEYS: Final = 1000
 READ_SECONDS: Final = 60.0
-TIMES_COMPARED: Final = 10_000
+MAX_TTLS_COMPARED: Final = 10_000
 """Maximum number of leases for which granted TTLs are compared. With more leases, only the IDs are compared."""
 
 
-class Different(RemoteError):
+class ClustersDiffer(RemoteError):
     """The two clusters differ. The message names the difference."""
 
 
 def _read(remote: Remote, **request: Any) -> rpc_pb2.RangeResponse:
-    answer: rpc_pb2.RangeResponse = remote.ask(
+    response: rpc_pb2.RangeResponse = remote.call(
         rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(range_end=b"\0", **request), READ_SECONDS
     )
-    return answer
+    return response
 
 
 def keys_at(remote: Remote, revision: int) -> Iterator[kv_pb2.KeyValue]:
@@ -41,42 +41,47 @@ def compare_keys(source: Remote, replica: Remote, revision: int, since: int = 0)
     """Compares two clusters at `revision`, and returns the number of keys that were compared in full.
 
     The total key counts must match. Each key modified after `since` must also have the same value, revisions, version
-    and lease. Raises `Different` otherwise.
+    and lease. Raises `ClustersDiffer` otherwise.
     """
     counts = [_read(remote, key=b"\0", revision=revision, count_only=True).count for remote in (source, replica)]
     if counts[0] != counts[1]:
-        raise Different(
+        raise ClustersDiffer(
             f"at revision {revision} there are {counts[0]} keys in the source and {counts[1]} in the replica cluster"
         )
     start, compared = b"\0", 0
     while True:
         request = {"key": start, "revision": revision, "limit": PAGE_KEYS, "min_mod_revision": since and since + 1}
         pages = [_read(remote, **request) for remote in (source, replica)]
-        there, here = pages[0].kvs, pages[1].kvs
-        if there != here:
-            first = min(kv.key for side, others in ((there, here), (here, there)) for kv in side if kv not in others)
-            raise Different(
+        in_source, in_replica = pages[0].kvs, pages[1].kvs
+        if in_source != in_replica:
+            first = min(
+                kv.key
+                for side, others in ((in_source, in_replica), (in_replica, in_source))
+                for kv in side
+                if kv not in others
+            )
+            raise ClustersDiffer(
                 f"at revision {revision} the key {first!r} differs between the source and the replica cluster"
             )
-        compared += len(there)
-        if not there or not pages[0].more:
+        compared += len(in_source)
+        if not in_source or not pages[0].more:
             return compared
-        start = there[-1].key + b"\0"
+        start = in_source[-1].key + b"\0"
 
 
 def compare_leases(source: Source, replica: Source) -> int:
-    """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases. Raises `Different`."""
-    there, here = set(source.leases()), set(replica.leases())
-    if there != here:
-        raise Different(
-            f"the lease IDs differ: the source has {len(there)} leases and the replica cluster has {len(here)}"
+    """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases. Raises `ClustersDiffer`."""
+    in_source, in_replica = set(source.leases()), set(replica.leases())
+    if in_source != in_replica:
+        raise ClustersDiffer(
+            f"the lease IDs differ: the source has {len(in_source)} leases and the replica cluster has {len(in_replica)}"
         )
-    if len(there) <= TIMES_COMPARED:
-        granted = [dict(side.granted_seconds(sorted(there))) for side in (source, replica)]
+    if len(in_source) <= MAX_TTLS_COMPARED:
+        granted = [dict(side.granted_seconds(sorted(in_source))) for side in (source, replica)]
         for lease, seconds in granted[0].items():
             if granted[1].get(lease) != seconds:
-                raise Different(
+                raise ClustersDiffer(
                     f"the lease {lease:x} has a TTL of {seconds} s in the source and {granted[1].get(lease)} s in "
                     "the replica cluster"
                 )
-    return len(there)
+    return len(in_source)

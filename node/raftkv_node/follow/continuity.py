@@ -16,7 +16,7 @@ import grpc
 import lmdb
 
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.follow.comparison import READ_SECONDS, Different, compare_keys, keys_at
+from raftkv_node.follow.comparison import READ_SECONDS, ClustersDiffer, compare_keys, keys_at
 from raftkv_node.follow.target import FOLLOWING, Overtaken, Target
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Remote, RemoteError, stub
@@ -45,7 +45,7 @@ def check_same_state(source: Remote, replica: Remote, revision: int) -> None:
         return
     try:
         compare_keys(source, replica, revision)
-    except Different as error:
+    except ClustersDiffer as error:
         raise Diverged(str(error)) from error
 
 
@@ -53,15 +53,15 @@ def _hash(remote: Remote, revision: int) -> object:
     """Returns a value that is equal for equal histories. If the cluster has no hash at the revision, it equals no
     other.
 
-    The call is not retried. `Remote.ask` closes the connection after a timeout, which would end the watch, so a store
+    The call is not retried. `Remote.call` closes the connection after a timeout, which would end the watch, so a store
     that is too large to be hashed in time would never finish its proof.
     """
     call = stub("Maintenance", remote.channel()).HashKV
     try:
-        answer = call(rpc_pb2.HashKVRequest(revision=revision), timeout=READ_SECONDS, metadata=remote.metadata())
+        response = call(rpc_pb2.HashKVRequest(revision=revision), timeout=READ_SECONDS, metadata=remote.metadata())
     except grpc.RpcError:
         return object()
-    return answer.hash, max(0, answer.compact_revision)
+    return response.hash, max(0, response.compact_revision)
 
 
 def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Path) -> None:
@@ -92,7 +92,7 @@ def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Pa
             differing = txn.stat()["entries"]
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
-    if differing and not readable and target.look().position != state.position:
+    if differing and not readable and target.fetch_state().position != state.position:
         raise Overtaken(f"{target.remote.access.name} was loaded by another process during the comparison")
     if differing:
         raise Diverged(f"{differing} keys from revision {state.revision} or earlier differ")

@@ -21,17 +21,17 @@ from typing import Final
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.comparison import compare_keys, compare_leases
 from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.replicator import Follower
-from raftkv_node.follow.snapshot_loader import SNAPSHOT, take_in
+from raftkv_node.follow.replicator import Replicator
+from raftkv_node.follow.snapshot_loader import SNAPSHOT, load_snapshot
 from raftkv_node.follow.source import Source
-from raftkv_node.follow.source_shutdown import CLOSED_SECONDS, Closure
+from raftkv_node.follow.source_shutdown import CLOSED_SECONDS, ShutdownMonitor
 from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
 from raftkv_node.remote.client import Interrupted, RemoteError, Unfinished, Unreachable
 from raftkv_node.remote.fence import fences, lift_fence, raise_fence
 
-LEVEL_REVISIONS: Final = 1000
+MAX_LAG_REVISIONS: Final = 1000
 """Maximum lag at which the source is fenced. Replicating the rest blocks writes for some tens of milliseconds."""
-LOOK_SECONDS: Final = 3.0
+STATE_TIMEOUT_SECONDS: Final = 3.0
 """Timeout for checking whether the replica cluster accepts writes. It is short because the source is fenced
 meanwhile."""
 CLAIMS: Final = 1 << 24
@@ -42,15 +42,15 @@ class Cutover:
     """Runs a cutover: catches up, fences the source, compares both clusters, and opens the replica cluster for
     writes."""
 
-    def __init__(self, follower: Follower, fence_seconds: float, closed_seconds: float = CLOSED_SECONDS) -> None:
-        self._follower = follower
-        self._source = follower.source
-        self._target = follower.target
-        self._say = follower.progress.say
+    def __init__(self, replicator: Replicator, fence_seconds: float, closed_seconds: float = CLOSED_SECONDS) -> None:
+        self._replicator = replicator
+        self._source = replicator.source
+        self._target = replicator.target
+        self._log = replicator.progress.log
         self._fence_seconds = fence_seconds
         self._fences = range(0)
         """The fence IDs of all claims so far. The last one belongs to this command."""
-        self._closure = Closure(self._source.remote.access, closed_seconds, self._say)
+        self._shutdown = ShutdownMonitor(self._source.remote.access, closed_seconds, self._log)
         self._fenced = False
         """Whether a fence of this command may be in place."""
 
@@ -67,33 +67,33 @@ class Cutover:
             raise RemoteError("interrupted before the cluster took over; the source is unchanged") from None
 
     def _run(self, is_closed: bool) -> None:
-        state = self._target.look()
+        state = self._target.fetch_state()
         if state.phase == OPENED:
-            self._say("the cluster is already open for writes")
+            self._log("the cluster is already open for writes")
             return
         if state.phase != TAKING_OVER:
             self._take_over()
         self._target.source = self._target.state.source_cluster_id
         if not is_closed:
-            self._closure.doubts()
-            self._say("now stop the source, or close its client ports; until then no lease expires in this cluster")
-            self._closure.wait()
+            self._shutdown.open_reasons()
+            self._log("now stop the source, or close its client ports; until then no lease expires in this cluster")
+            self._shutdown.wait()
         self._target.step(OPENED)
-        self._say("cutover complete: all leases restart with their full TTL")
+        self._log("cutover complete: all leases restart with their full TTL")
 
     def _take_over(self) -> None:
         self._check_endpoints()
-        self._follower.run(self._is_level)
+        self._replicator.run(self._is_caught_up)
         revision = self._target.state.revision
         keys = compare_keys(self._source.remote, self._target.remote, revision)
-        self._say(f"{keys} keys match at revision {revision}")
-        self._closure.doubts()
+        self._log(f"{keys} keys match at revision {revision}")
+        self._shutdown.open_reasons()
         self._claim()
         began = time.monotonic()
         try:
             self._fenced = True
             raise_fence(self._source.remote, self._fences[-1])
-            self._say("the source now rejects writes")
+            self._log("the source now rejects writes")
             last = self._drain(began + self._fence_seconds, revision)
         except BaseException:
             self._lift_fence()
@@ -102,9 +102,9 @@ class Cutover:
 
     def _claim(self) -> None:
         """Takes the next claim number. The replica cluster then rejects a takeover for any earlier claim."""
-        here, _ = Source(self._target.remote, self._source.rate).where()
+        replica_id, _ = Source(self._target.remote, self._source.rate).cluster_id_and_revision()
         self._target.step(FOLLOWING, claims=True)
-        first = here // CLAIMS * CLAIMS
+        first = replica_id // CLAIMS * CLAIMS
         self._fences = range(first + 1, first + self._target.state.claim + 1)
 
     def _open(self, last: int, began: float) -> None:
@@ -122,7 +122,7 @@ class Cutover:
             self._lift_fence()
             raise
         paused = time.monotonic() - began
-        self._say(f"the cluster accepts writes after revision {last}; writes were blocked for {paused:.1f} s")
+        self._log(f"the cluster accepts writes after revision {last}; writes were blocked for {paused:.1f} s")
 
     def _check_endpoints(self) -> None:
         """Raises `RemoteError` if `--source` has fewer endpoints than the source has members.
@@ -136,10 +136,10 @@ class Cutover:
                 f"the source has {listed} members: --source must list the endpoints of all of them, but lists {known}"
             )
 
-    def _is_level(self) -> bool:
-        progress = self._follower.progress
+    def _is_caught_up(self) -> bool:
+        progress = self._replicator.progress
         is_known = progress.revision > 0 and progress.source_revision > 0
-        return is_known and progress.source_revision - progress.revision <= LEVEL_REVISIONS
+        return is_known and progress.source_revision - progress.revision <= MAX_LAG_REVISIONS
 
     def _lift_fence(self) -> None:
         """Lifts this command's fence and the fences of older claims.
@@ -148,13 +148,13 @@ class Cutover:
         (`promote`).
         """
         with suppress(Unreachable):
-            self._target.look(LOOK_SECONDS)
+            self._target.fetch_state(STATE_TIMEOUT_SECONDS)
         if self._target.state.phase in (TAKING_OVER, OPENED):
-            self._say("another command has opened the cluster: the source still rejects writes")
+            self._log("another command has opened the cluster: the source still rejects writes")
             return
         try:
-            standing = fences(self._source.remote)
-            for candidate in standing:
+            active = fences(self._source.remote)
+            for candidate in active:
                 if candidate in self._fences:
                     lift_fence(self._source.remote, candidate)
         except RemoteError as error:
@@ -163,10 +163,10 @@ class Cutover:
                 "disarm` on the source"
             ) from error
         self._fenced = False
-        if all(fence in self._fences for fence in standing):
-            self._say("the source accepts writes again, and the cluster follows it")
+        if all(fence in self._fences for fence in active):
+            self._log("the source accepts writes again, and the cluster follows it")
         else:
-            self._say("the source still rejects writes because of another cutover command or an alarm")
+            self._log("the source still rejects writes because of another cutover command or an alarm")
 
     def _drain(self, deadline: float, compared: int) -> int:
         """Replicates the fenced source's remaining changes, compares both clusters, and returns the final revision.
@@ -174,17 +174,17 @@ class Cutover:
         Only keys modified after the revision `compared` are compared in full. Raises `RemoteError` if the clusters
         differ or the `deadline` passes.
         """
-        _, last = self._source.where()
-        self._follower.run(lambda: time.monotonic() >= deadline or self._target.state.revision >= last)
-        self._follower.follow_leases()
-        self._follower.follow_users()
+        _, last = self._source.cluster_id_and_revision()
+        self._replicator.run(lambda: time.monotonic() >= deadline or self._target.state.revision >= last)
+        self._replicator.follow_leases()
+        self._replicator.follow_users()
         if self._target.state.revision != last:
             raise RemoteError(f"the cluster did not reach revision {last} within --fence-seconds")
         keys = compare_keys(self._source.remote, self._target.remote, last, compared)
         leases = compare_leases(self._source, Source(self._target.remote, self._source.rate))
-        if self._source.where()[1] != last or time.monotonic() >= deadline:
+        if self._source.cluster_id_and_revision()[1] != last or time.monotonic() >= deadline:
             raise RemoteError("the source accepted a write during the cutover, or the cutover exceeded --fence-seconds")
-        self._say(f"{keys} recently changed keys and {leases} leases match at revision {last}")
+        self._log(f"{keys} recently changed keys and {leases} leases match at revision {last}")
         return last
 
 
@@ -194,10 +194,10 @@ def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
     Changes that the source had not sent are lost. If a completely downloaded snapshot is only partly loaded, it is
     loaded first.
     """
-    state = target.look()
+    state = target.fetch_state()
     target.source = state.source_cluster_id
     if state.phase == OPENED:
-        progress.say("the cluster is already open for writes")
+        progress.log("the cluster is already open for writes")
         return
     if not state.source_cluster_id:
         raise RemoteError("the cluster is not a replica cluster, so it cannot be promoted")
@@ -206,8 +206,8 @@ def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
             raise RemoteError(
                 "the cluster has loaded only part of a snapshot: set --buffer to the directory that holds the snapshot"
             )
-        take_in(SnapshotFile(buffer / SNAPSHOT), target, progress, buffer)
+        load_snapshot(SnapshotFile(buffer / SNAPSHOT), target, progress, buffer)
     missing = max(0, target.state.source_revision - target.state.revision)
     target.step(OPENED)
-    progress.say(f"the cluster accepts writes after revision {target.state.revision}")
-    progress.say(f"{missing} revisions are known to be missing, plus any that the source wrote after the last contact")
+    progress.log(f"the cluster accepts writes after revision {target.state.revision}")
+    progress.log(f"{missing} revisions are known to be missing, plus any that the source wrote after the last contact")

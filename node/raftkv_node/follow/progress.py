@@ -7,7 +7,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, start_http_server
 
-TOLD_SECONDS: Final = 10.0
+LOG_INTERVAL_SECONDS: Final = 10.0
 SILENT_SECONDS: Final = 5.0
 """If the source has not reported its revision for this long, the replica cluster is assumed to lag."""
 
@@ -28,9 +28,9 @@ class Progress:
         self._lag.set_function(lambda: self.lag_seconds)
         self.source_revision = 0
         self.revision = 0
-        self.heard_at = self._level_at = time.monotonic()
+        self.reported_at = self._up_to_date_at = time.monotonic()
         """Monotonic time at which the source last reported its revision."""
-        self._tell_at = 0.0
+        self._next_log_at = 0.0
         if listen is not None:
             host, port = listen
             start_http_server(port, host, registry)
@@ -38,21 +38,21 @@ class Progress:
     @property
     def lag_seconds(self) -> float:
         """The time for which the source has had, or may have had, changes that the replica cluster lacks."""
-        seconds = time.monotonic() - self._level_at
+        seconds = time.monotonic() - self._up_to_date_at
         return 0.0 if self.revision >= self.source_revision and seconds < SILENT_SECONDS else seconds
 
     def source_at(self, revision: int) -> None:
         """Records a revision that the source has reported."""
-        self.heard_at = time.monotonic()
+        self.reported_at = time.monotonic()
         if self.revision >= self.source_revision:
-            self._level_at = time.monotonic()
+            self._up_to_date_at = time.monotonic()
         self.source_revision = max(self.source_revision, revision)
         self._source.set(self.source_revision)
 
     def reached(self, revision: int) -> None:
         """Records that the replica cluster has all changes up to `revision`."""
         if revision > self.revision and revision >= self.source_revision:
-            self._level_at = time.monotonic()
+            self._up_to_date_at = time.monotonic()
         self.revision = revision
         self._reached.set(revision)
 
@@ -60,17 +60,17 @@ class Progress:
         """Counts `records` newly loaded snapshot records, and periodically prints the progress."""
         self._records.inc(records)
         self.source_at(newest)
-        if time.monotonic() >= self._tell_at:
-            self._tell_at = time.monotonic() + TOLD_SECONDS
-            self.say(f"loading: revision {revision} of {newest}")
+        if time.monotonic() >= self._next_log_at:
+            self._next_log_at = time.monotonic() + LOG_INTERVAL_SECONDS
+            self.log(f"loading: revision {revision} of {newest}")
 
-    def tell(self) -> None:
-        """Prints the current revision and lag, at most once every `TOLD_SECONDS`."""
-        if time.monotonic() >= self._tell_at:
-            self._tell_at = time.monotonic() + TOLD_SECONDS
+    def log_lag(self) -> None:
+        """Prints the current revision and lag, at most once every `LOG_INTERVAL_SECONDS`."""
+        if time.monotonic() >= self._next_log_at:
+            self._next_log_at = time.monotonic() + LOG_INTERVAL_SECONDS
             behind = max(0, self.source_revision - self.revision)
-            self.say(f"following: revision {self.revision}, {behind} revisions and {self.lag_seconds:.1f} s behind")
+            self.log(f"following: revision {self.revision}, {behind} revisions and {self.lag_seconds:.1f} s behind")
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         """Prints a timestamped line on standard output."""
         print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)

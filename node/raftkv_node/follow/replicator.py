@@ -9,7 +9,7 @@ from typing import Final
 
 from raftkv_node.follow.continuity import Diverged, check_same_state, check_snapshot_continues
 from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.snapshot_loader import LEASES_AT_ONCE, SNAPSHOT, accounts_of, take_in, tell_leases
+from raftkv_node.follow.snapshot_loader import LEASES_PER_STEP, SNAPSHOT, accounts_of, load_snapshot, send_leases
 from raftkv_node.follow.source import Source, Watch
 from raftkv_node.follow.spool import Spool
 from raftkv_node.follow.target import (
@@ -35,16 +35,16 @@ QUIET_SECONDS: Final = 2.0
 That happens only if nothing has changed since the watch started, or if the source is unreachable.
 """
 LEASES_SECONDS: Final = 5.0
-RARELY_SECONDS: Final = 10.0
+SLOW_CHECK_SECONDS: Final = 10.0
 """Interval at which the source is checked for compactions and for changes to users and roles."""
-AGAIN_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 1.0
 
 
 class Compacted(Exception):
     """The source has compacted the next revision that the replica cluster needs."""
 
 
-class Follower:
+class Replicator:
     """Replicates the source into the replica cluster (`target`): loads a snapshot if needed, then follows a watch."""
 
     def __init__(self, source: Source, target: Target, buffer: Path, buffer_bytes: int, progress: Progress) -> None:
@@ -59,9 +59,9 @@ class Follower:
         self._leases: dict[int, int] = {}
         """Granted TTLs, by lease ID, of the leases that were already sent to the replica cluster."""
         self._next: dict[Callable[[], None], float] = {}
-        self._users_at = 0
+        self._auth_revision = 0
         """The source's auth revision at which users and roles were last synchronized."""
-        self._anew = False
+        self._needs_snapshot = False
         """Whether a new snapshot must be loaded, because the watch cannot be resumed."""
         self._proven = False
         """Whether the source has shown that it has the replica's history, and no connection has failed since."""
@@ -78,22 +78,22 @@ class Follower:
                 self._run(done)
                 return
             except Compacted:
-                self.progress.say("the source has compacted the next revision; loading a new snapshot")
-                self._anew = True
+                self.progress.log("the source has compacted the next revision; loading a new snapshot")
+                self._needs_snapshot = True
             except (Overtaken, Unreachable) as error:
-                self.progress.say(f"{error}; trying again")
+                self.progress.log(f"{error}; trying again")
                 self._proven = False
-                time.sleep(AGAIN_SECONDS)
+                time.sleep(RETRY_SECONDS)
             finally:
                 self._close()
 
     def _run(self, done: Callable[[], bool]) -> None:
-        state = self.target.look()
+        state = self.target.fetch_state()
         if state.phase in (OPENED, TAKING_OVER):  # checked first, because the source may no longer exist
             self.target.source = state.source_cluster_id
-            self.progress.say("the cluster is open for writes and no longer follows a source")
+            self.progress.log("the cluster is open for writes and no longer follows a source")
             return
-        self.target.source, newest = self.source.where()
+        self.target.source, newest = self.source.cluster_id_and_revision()
         self.source.auth_revision()  # rejects a source without AuthStatus (etcd 3.4) before any change
         if newest < state.revision and state.source_cluster_id == self.target.source:
             raise Diverged(f"the source is at revision {newest}, and the cluster at {state.revision}")
@@ -102,9 +102,9 @@ class Follower:
             self._check_login()
         if not self._proven and state.phase == FOLLOWING and main_of(state.position) > state.revision:
             self._resumed_revision = main_of(state.position)
-        if state.phase != FOLLOWING or self._anew:
+        if state.phase != FOLLOWING or self._needs_snapshot:
             self._load()
-            self._anew = False
+            self._needs_snapshot = False
         elif not self._proven:
             self._open(state.revision + 1)
             self._prove(state.revision)
@@ -132,7 +132,7 @@ class Follower:
     def _check_login(self) -> None:
         """Stops if the replica rejects the password although it has the source's users. Each retry costs a snapshot."""
         remote = self.target.remote
-        self.target.look()  # Every call repeats a refused login.
+        self.target.fetch_state()  # Every call repeats a refused login.
         if remote.login_refused:
             raise RemoteError(
                 f"{remote.access.name}: authentication failed for user {remote.access.user}. "
@@ -157,7 +157,7 @@ class Follower:
 
     def _load(self) -> None:
         """Loads a snapshot of the source. The watch for later changes is opened first, so that none is missed."""
-        _, revision = self.source.where()
+        _, revision = self.source.cluster_id_and_revision()
         self._open(revision + 1)
         path = self._buffer / SNAPSHOT
         snapshot = self.source.snapshot(path)
@@ -170,8 +170,8 @@ class Follower:
         except Diverged:
             path.unlink()  # `promote` would load it.
             raise
-        self._leases = take_in(snapshot, self.target, self.progress, self._buffer)
-        self._users_at = 0
+        self._leases = load_snapshot(snapshot, self.target, self.progress, self._buffer)
+        self._auth_revision = 0
         if resumes or self._resumed_revision:
             self._prove_resumed()
 
@@ -186,10 +186,10 @@ class Follower:
         if self._watch is None:
             self._open(self.target.state.revision + 1)
         while not done():
-            self._look_around()
+            self._run_periodic_checks()
             assert self._watch is not None and self._spool is not None
             ended = self._watch.ended
-            taken = self._spool.take(0.05 if self._changes.whole else 0.2)
+            taken = self._spool.take(0.05 if self._changes.complete else 0.2)
             if taken is not None:
                 self._take(rpc_pb2.WatchResponse.FromString(taken))
             elif ended is not None:
@@ -210,60 +210,60 @@ class Follower:
     def _send(self) -> None:
         """Sends the complete revisions, except for records that a snapshot or another process has already delivered."""
         records = self._changes.take()
-        self._tell_new_leases()
+        self._send_new_leases()
         while records := [item for item in records if self._is_next(item[0])]:
             try:
-                for some, revision in in_revisions(records):
-                    self.target.step(FOLLOWING, some, revision=revision, source_revision=self.progress.source_revision)
+                for batch, revision in in_revisions(records):
+                    self.target.step(FOLLOWING, batch, revision=revision, source_revision=self.progress.source_revision)
             except Overtaken:
                 if self.target.state.phase != FOLLOWING:
                     raise
         self.progress.reached(self.target.state.revision)
 
-    def _tell_new_leases(self) -> None:
+    def _send_new_leases(self) -> None:
         """Sends the leases that newly received keys are attached to, which must happen before the keys are sent.
 
         A lease that has already expired at the source is not sent. The replica cluster gives it a default TTL.
         """
         named, self._changes.leases = self._changes.leases, set()
-        new = [lease for lease in named if lease and lease not in self._leases][:LEASES_AT_ONCE]
+        new = [lease for lease in named if lease and lease not in self._leases][:LEASES_PER_STEP]
         if new:
-            told = list(self.source.granted_seconds(new))
-            tell_leases(self.target, FOLLOWING, told)
-            self._leases.update(told)
+            ttls = list(self.source.granted_seconds(new))
+            send_leases(self.target, FOLLOWING, ttls)
+            self._leases.update(ttls)
 
     def _is_next(self, rid: bytes) -> bool:
         """Returns whether the record ID is after the replica cluster's current position."""
         state = self.target.state
         return rid > state.position and main_of(rid) > state.revision
 
-    def _look_around(self) -> None:
+    def _run_periodic_checks(self) -> None:
         """Runs the periodic checks that are due, for state that the watch does not report."""
         now = time.monotonic()
-        for look, seconds in (
-            (self._ask_progress, PROGRESS_SECONDS),
-            (self._look_at_cluster, LEASES_SECONDS),
+        for fetch_state, seconds in (
+            (self._request_progress, PROGRESS_SECONDS),
+            (self._check_replica, LEASES_SECONDS),
             (self.follow_leases, LEASES_SECONDS),
-            (self.follow_users, RARELY_SECONDS),
-            (self._follow_compaction, RARELY_SECONDS),
+            (self.follow_users, SLOW_CHECK_SECONDS),
+            (self._follow_compaction, SLOW_CHECK_SECONDS),
         ):
-            if now >= self._next.get(look, 0.0):
-                look()
-                self._next[look] = time.monotonic() + seconds
+            if now >= self._next.get(fetch_state, 0.0):
+                fetch_state()
+                self._next[fetch_state] = time.monotonic() + seconds
 
-    def _ask_progress(self) -> None:
+    def _request_progress(self) -> None:
         assert self._watch is not None
-        self._watch.ask_progress()
-        if time.monotonic() - self.progress.heard_at > QUIET_SECONDS:
-            self.progress.source_at(self.source.where()[1])
-        self.progress.tell()
+        self._watch.request_progress()
+        if time.monotonic() - self.progress.reported_at > QUIET_SECONDS:
+            self.progress.source_at(self.source.cluster_id_and_revision()[1])
+        self.progress.log_lag()
 
-    def _look_at_cluster(self) -> None:
+    def _check_replica(self) -> None:
         """Raises `Overtaken` if the replica cluster no longer follows, for example because another command opened it.
 
         Otherwise it reports the source's revision to the cluster, which also shows that this information is current.
         """
-        if self.target.look().phase != FOLLOWING:
+        if self.target.fetch_state().phase != FOLLOWING:
             raise Overtaken(f"{self.target.remote.access.name} no longer follows the source")
         self.target.step(FOLLOWING, source_revision=self.progress.source_revision)
 
@@ -277,31 +277,31 @@ class Follower:
         """Synchronizes the set of leases and their granted TTLs from the source to the replica cluster."""
         # Read the replica first. Another command may concurrently add a newly granted lease, which must not be taken
         # for expired.
-        here = set(self._here())
-        there = set(self.source.leases())
-        self._leases = {lease: ttl for lease, ttl in self._leases.items() if lease in there and lease in here}
-        new = [lease for lease in there if lease not in self._leases][:LEASES_AT_ONCE]
-        told = list(self.source.granted_seconds(new))
-        tell_leases(self.target, FOLLOWING, told)
-        self._leases.update(told)
-        for some in in_pages([lease for lease in here if lease not in there], LEASES_AT_ONCE):
-            self.target.step(FOLLOWING, ended_leases=some)
+        in_replica = set(self._replica_leases())
+        in_source = set(self.source.leases())
+        self._leases = {lease: ttl for lease, ttl in self._leases.items() if lease in in_source and lease in in_replica}
+        new = [lease for lease in in_source if lease not in self._leases][:LEASES_PER_STEP]
+        ttls = list(self.source.granted_seconds(new))
+        send_leases(self.target, FOLLOWING, ttls)
+        self._leases.update(ttls)
+        for batch in in_pages([lease for lease in in_replica if lease not in in_source], LEASES_PER_STEP):
+            self.target.step(FOLLOWING, ended_leases=batch)
 
-    def _here(self) -> list[int]:
+    def _replica_leases(self) -> list[int]:
         """Returns the IDs of the replica cluster's leases."""
         return Source(self.target.remote, self.source.rate).leases()
 
     def follow_users(self) -> None:
         """Copies users and roles if they have changed. That requires a snapshot, the only source of password hashes."""
-        there = self.source.auth_revision()
-        if there == self._users_at:
+        in_source = self.source.auth_revision()
+        if in_source == self._auth_revision:
             return
-        if there != Source(self.target.remote, self.source.rate).auth_revision():
+        if in_source != Source(self.target.remote, self.source.rate).auth_revision():
             self._copy_users()
-        self._users_at = there
+        self._auth_revision = in_source
 
     def _copy_users(self) -> None:
-        self.progress.say("users or roles have changed; reading them from a snapshot")
+        self.progress.log("users or roles have changed; reading them from a snapshot")
         path = self._buffer / "users.db"
         self.target.step(FOLLOWING, accounts=accounts_of(self.source.snapshot(path)))
         path.unlink()

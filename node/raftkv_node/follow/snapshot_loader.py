@@ -18,20 +18,20 @@ from raftkv_node.store.encoding import main_of
 
 SNAPSHOT: Final = "snapshot.db"
 """Name of the snapshot in the buffer directory. The file is always complete, and is kept until it is fully loaded."""
-LEASES_AT_ONCE: Final = 2000
-KEYS_AT_ONCE: Final = 8000
-GONE_AT_ONCE: Final = 1000
+LEASES_PER_STEP: Final = 2000
+KEYS_PER_TRANSACTION: Final = 8000
+DELETES_PER_STEP: Final = 1000
 """Maximum number of keys deleted by one step."""
 
 
-def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: Path) -> dict[int, int]:
+def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: Path) -> dict[int, int]:
     """Loads the whole snapshot without contacting the source, deletes its file, and returns the granted TTLs by lease
     ID."""
-    progress.say(f"loading a snapshot at revision {snapshot.revision}")
+    progress.log(f"loading a snapshot at revision {snapshot.revision}")
     target.step(LOADING, source_revision=snapshot.revision)
-    _drop_gone(snapshot, target, buffer / "keys")
+    _delete_stale_keys(snapshot, target, buffer / "keys")
     leases = {lease: granted for lease, granted, _ in snapshot.leases()}
-    tell_leases(target, LOADING, list(leases.items()))
+    send_leases(target, LOADING, list(leases.items()))
     position = target.state.position
     left = (item for item in snapshot.records(max(0, main_of(position) - 1)) if item[0] > position)
     for records in in_steps(left):
@@ -44,33 +44,33 @@ def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: 
         accounts=accounts_of(snapshot),
     )
     snapshot.path.unlink()
-    progress.say(f"the snapshot is loaded, and the cluster serves reads at revision {snapshot.revision}")
+    progress.log(f"the snapshot is loaded, and the cluster serves reads at revision {snapshot.revision}")
     return leases
 
 
-def _drop_gone(snapshot: SnapshotFile, target: Target, folder: Path) -> None:
+def _delete_stale_keys(snapshot: SnapshotFile, target: Target, directory: Path) -> None:
     """Deletes the previously loaded keys whose newest record is no longer in the snapshot.
 
     Such a key was deleted or modified at the source in the meantime. Its new value, if any, is loaded afterwards.
     """
-    shutil.rmtree(folder, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)
     if not any(target.state.position):
         return
-    with lmdb.open(str(folder), map_size=1 << 40, sync=False, metasync=False) as known:
-        for page in _pages(target.keys(), KEYS_AT_ONCE):
+    with lmdb.open(str(directory), map_size=1 << 40, sync=False, metasync=False) as known:
+        for page in _pages(target.keys(), KEYS_PER_TRANSACTION):
             with known.begin(write=True) as txn:
                 txn.cursor().putmulti(page)
         with known.begin() as txn:
             gone = [key for _, key in _missing(iter(txn.cursor()), snapshot.records())]
-    for some in in_pages(gone, GONE_AT_ONCE):
-        target.step(LOADING, gone=some)
-    shutil.rmtree(folder, ignore_errors=True)
+    for batch in in_pages(gone, DELETES_PER_STEP):
+        target.step(LOADING, gone=batch)
+    shutil.rmtree(directory, ignore_errors=True)
 
 
-def tell_leases(target: Target, phase: int, leases: list[tuple[int, int]]) -> None:
+def send_leases(target: Target, phase: int, leases: list[tuple[int, int]]) -> None:
     """Creates the leases in the replica cluster, or updates their granted TTLs. `leases` holds (ID, TTL) pairs."""
-    for some in in_pages(leases, LEASES_AT_ONCE):
-        target.step(phase, leases=[admin_pb2.FollowedLease(id=lease, granted_seconds=ttl) for lease, ttl in some])
+    for batch in in_pages(leases, LEASES_PER_STEP):
+        target.step(phase, leases=[admin_pb2.FollowedLease(id=lease, granted_seconds=ttl) for lease, ttl in batch])
 
 
 def accounts_of(snapshot: SnapshotFile) -> admin_pb2.FollowedAccounts:
@@ -91,9 +91,9 @@ def _pages(items: Iterator[Record], size: int) -> Iterator[list[Record]]:
 
 def _missing(known: Iterator[Record], records: Iterator[Record]) -> Iterator[Record]:
     """Yields the items of `known` whose IDs are not in `records`. Both must be sorted by ID."""
-    there = next(records, None)
+    record = next(records, None)
     for item in known:
-        while there is not None and there[0] < item[0]:
-            there = next(records, None)
-        if there is None or there[0] != item[0]:
+        while record is not None and record[0] < item[0]:
+            record = next(records, None)
+        if record is None or record[0] != item[0]:
             yield item

@@ -15,12 +15,21 @@ import grpc
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.spool import Spool
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote.client import ABSENT_KEY, CALL_SECONDS, Remote, RemoteError, Unreachable, in_pages, stub, told
+from raftkv_node.remote.client import (
+    ABSENT_KEY,
+    CALL_SECONDS,
+    Remote,
+    RemoteError,
+    Unreachable,
+    in_pages,
+    stream_error,
+    stub,
+)
 from raftkv_node.store.errors import COMPACTED
 from raftkv_node.util.threads import daemon
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
-_ASKED_AT_ONCE: Final = 16
+_CONCURRENT_CALLS: Final = 16
 WATCH_REQUEST: Final = rpc_pb2.WatchRequest
 
 
@@ -61,7 +70,7 @@ class Watch:
         try:
             metadata = (*remote.metadata(), ("hasleader", "true"))
         except grpc.RpcError as error:
-            raise told(error, remote.access) from error
+            raise stream_error(error, remote.access) from error
         self._call = call(iter(self._requests.get, None), metadata=metadata)
         self._created = threading.Event()
         daemon("watch", self._read).start()
@@ -72,7 +81,7 @@ class Watch:
         if not self._created.wait(CALL_SECONDS) or self.ended is not None:
             raise self.ended or RemoteError(f"{self._remote.access.name}: no watch could be opened")
 
-    def ask_progress(self) -> None:
+    def request_progress(self) -> None:
         """Requests a progress notification with the source's current revision."""
         self._requests.put(WATCH_REQUEST(progress_request=rpc_pb2.WatchProgressRequest()))
 
@@ -90,7 +99,7 @@ class Watch:
                 self._created.set()
             self.ended = Unreachable(f"{self._remote.access.name}: the watch has ended")
         except grpc.RpcError as error:
-            self.ended = told(error, self._remote.access)
+            self.ended = stream_error(error, self._remote.access)
         self._created.set()
 
 
@@ -101,10 +110,10 @@ class Source:
         self.remote = remote
         self.rate = rate
 
-    def _ask(self, service: str, rpc: str, request: Any, seconds: float = CALL_SECONDS) -> Any:
-        return self.remote.ask(partial(stub, service), rpc, request, seconds)
+    def _unary(self, service: str, rpc: str, request: Any, seconds: float = CALL_SECONDS) -> Any:
+        return self.remote.call(partial(stub, service), rpc, request, seconds)
 
-    def where(self) -> tuple[int, int]:
+    def cluster_id_and_revision(self) -> tuple[int, int]:
         """Returns the cluster ID and the current revision, using a linearizable read."""
         header = self.remote.read_header()
         return header.cluster_id, header.revision
@@ -124,53 +133,55 @@ class Source:
                     self.rate.spend(len(piece.blob))
                     file.write(piece.blob)
         except grpc.RpcError as error:
-            raise told(error, self.remote.access) from error
+            raise stream_error(error, self.remote.access) from error
         partial.replace(path)
         return SnapshotFile(path, has_digest=True)
 
     def compact_revision(self, known: int) -> int:
         """Returns the cluster's compact revision if it is greater than `known`, and 0 otherwise."""
         try:
-            self._ask("KV", "Range", rpc_pb2.RangeRequest(key=ABSENT_KEY, revision=max(1, known)))
+            self._unary("KV", "Range", rpc_pb2.RangeRequest(key=ABSENT_KEY, revision=max(1, known)))
         except RemoteError as error:
             if COMPACTED.message not in str(error):
                 raise
-            return self._told_compaction()
+            return self._compact_revision_from_watch()
         return 0
 
-    def _told_compaction(self) -> int:
+    def _compact_revision_from_watch(self) -> int:
         """Returns the compact revision, which the API reports only to a watch that starts before that revision."""
         requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
         requests.put(WATCH_REQUEST(create_request=rpc_pb2.WatchCreateRequest(key=ABSENT_KEY, start_revision=1)))
         watch = stub("Watch", self.remote.channel()).Watch
         call = watch(iter(requests.get, None), timeout=CALL_SECONDS, metadata=self.remote.metadata())
         try:
-            return next((int(answer.compact_revision) for answer in call if answer.canceled), 0)
+            return next((int(response.compact_revision) for response in call if response.canceled), 0)
         except grpc.RpcError as error:
-            raise told(error, self.remote.access) from error
+            raise stream_error(error, self.remote.access) from error
         finally:
             requests.put(None)
             call.cancel()
 
     def leases(self) -> list[int]:
         """Returns the IDs of all leases."""
-        answer = self._ask("Lease", "LeaseLeases", rpc_pb2.LeaseLeasesRequest(), 60.0)
-        return [lease.ID for lease in answer.leases]
+        response = self._unary("Lease", "LeaseLeases", rpc_pb2.LeaseLeasesRequest(), 60.0)
+        return [lease.ID for lease in response.leases]
 
     def granted_seconds(self, leases: Iterable[int]) -> Iterator[tuple[int, int]]:
         """Yields (lease ID, granted TTL in seconds) for each lease. Expired and revoked leases are omitted."""
         call = stub("Lease", self.remote.channel()).LeaseTimeToLive
         try:
-            for page in in_pages(list(leases), _ASKED_AT_ONCE):
+            for page in in_pages(list(leases), _CONCURRENT_CALLS):
                 options = {"timeout": CALL_SECONDS, "metadata": self.remote.metadata()}
                 calls = [(lease, call.future(rpc_pb2.LeaseTimeToLiveRequest(ID=lease), **options)) for lease in page]
-                yield from ((lease, seconds) for lease, answer in calls if (seconds := answer.result().grantedTTL) > 0)
+                yield from (
+                    (lease, seconds) for lease, response in calls if (seconds := response.result().grantedTTL) > 0
+                )
         except grpc.RpcError as error:
-            raise told(error, self.remote.access) from error
+            raise stream_error(error, self.remote.access) from error
 
     def members(self) -> int:
         """Returns the number of members."""
-        return len(self._ask("Cluster", "MemberList", rpc_pb2.MemberListRequest()).members)
+        return len(self._unary("Cluster", "MemberList", rpc_pb2.MemberListRequest()).members)
 
     def auth_revision(self) -> int:
         """Returns the auth revision, which counts the changes to users and roles.
@@ -178,7 +189,7 @@ class Source:
         Raises `RemoteError` if the cluster does not report it, like etcd 3.4.
         """
         try:
-            return int(self._ask("Auth", "AuthStatus", rpc_pb2.AuthStatusRequest()).authRevision)
+            return int(self._unary("Auth", "AuthStatus", rpc_pb2.AuthStatusRequest()).authRevision)
         except RemoteError as error:
             if "unknown method" not in str(error):
                 raise

@@ -35,7 +35,7 @@ class Endpoint:
         self._channel = connect(url, access.cacert, access.cert, access.key)
         self._was_connected = False
 
-    def doubt(self) -> str:
+    def open_reason(self) -> str:
         """Returns the reason why the endpoint may still serve clients, or an empty string if it is closed right now."""
         code = self._call()
         if code not in _NO_ANSWER:
@@ -64,7 +64,7 @@ class Endpoint:
         return grpc.StatusCode.OK
 
 
-class Closure:
+class ShutdownMonitor:
     """Watches all endpoints of the source."""
 
     def __init__(self, access: Access, closed_seconds: float, log: Callable[[str], None]) -> None:
@@ -72,22 +72,28 @@ class Closure:
         self._closed_seconds = closed_seconds
         self._log = log
 
-    def doubts(self) -> list[str]:
+    def open_reasons(self) -> list[str]:
         """Probes each endpoint. The first call opens the connections, so it must precede the fence."""
-        return [f"{endpoint.url} ({doubt})" for endpoint in self._endpoints if (doubt := endpoint.doubt())]
+        return [
+            f"{endpoint.url} ({open_reason})" for endpoint in self._endpoints if (open_reason := endpoint.open_reason())
+        ]
 
     def wait(self) -> None:
         """Returns once every endpoint has been closed for the configured time."""
-        doubted_at = reported_at = time.monotonic()
+        last_open_at = reported_at = time.monotonic()
         while True:
-            doubts, now = self.doubts(), time.monotonic()
-            if doubts:
-                doubted_at = now
-            left = self._closed_seconds - (now - doubted_at)
-            if not doubts and left <= 0:
+            open_reasons, now = self.open_reasons(), time.monotonic()
+            if open_reasons:
+                last_open_at = now
+            left = self._closed_seconds - (now - last_open_at)
+            if not open_reasons and left <= 0:
                 return
             if now - reported_at >= _REPORT_INTERVAL_SECONDS:
                 reported_at = now
-                state = f"still open: {', '.join(doubts)}" if doubts else f"waiting {left:.0f} s more for a restart"
+                state = (
+                    f"still open: {', '.join(open_reasons)}"
+                    if open_reasons
+                    else f"waiting {left:.0f} s more for a restart"
+                )
                 self._log(f"{state}. If the source is permanently stopped, confirm that with --source-is-closed")
             time.sleep(_PROBE_INTERVAL_SECONDS)

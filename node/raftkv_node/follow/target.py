@@ -37,12 +37,12 @@ class Target:
         self.source = 0
         """The cluster id of the source."""
 
-    def look(self, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
+    def fetch_state(self, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
         """Fetches and returns the replica cluster's replication state."""
         return self._send(admin_pb2.FollowStep(), seconds)
 
     def _send(self, step: admin_pb2.FollowStep, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
-        self.state = self.remote.ask(admin_pb2_grpc.AdminStub, "Follow", step, seconds)
+        self.state = self.remote.call(admin_pb2_grpc.AdminStub, "Follow", step, seconds)
         return self.state
 
     def step(self, phase: int, records: list[Record] | None = None, **more: Any) -> None:
@@ -72,7 +72,7 @@ class Target:
         after = b""
         while True:
             request = admin_pb2.FollowedKeysRequest(after=after)
-            page = self.remote.ask(admin_pb2_grpc.AdminStub, "FollowedKeys", request)
+            page = self.remote.call(admin_pb2_grpc.AdminStub, "FollowedKeys", request)
             if not page.keys:
                 return
             yield from ((page.ids[12 * at : 12 * at + 12], key) for at, key in enumerate(page.keys))
@@ -81,16 +81,16 @@ class Target:
 
 def in_steps(records: Iterable[Record]) -> Iterator[list[Record]]:
     """Splits records into batches of about `STEP_BYTES`, one for each step."""
-    some: list[Record] = []
+    batch: list[Record] = []
     size = 0
     for item in records:
-        some.append(item)
+        batch.append(item)
         size += len(item[1]) + RECORD_BYTES
         if size >= STEP_BYTES:
-            yield some
-            some, size = [], 0
-    if some:
-        yield some
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
 
 
 def in_revisions(records: list[Record]) -> Iterator[tuple[list[Record], int]]:
@@ -98,30 +98,30 @@ def in_revisions(records: list[Record]) -> Iterator[tuple[list[Record], int]]:
 
     A revision is split only if it exceeds `STEP_BYTES`. Its steps other than the last then have the revision 0.
     """
-    some: list[Record] = []
+    batch: list[Record] = []
     size = 0
     for main, group in groupby(records, key=lambda item: main_of(item[0])):
         changes = list(group)
         cost = sum(len(data) + RECORD_BYTES for _, data in changes)
-        if some and size + cost > STEP_BYTES:
-            yield some, main_of(some[-1][0])
-            some, size = [], 0
+        if batch and size + cost > STEP_BYTES:
+            yield batch, main_of(batch[-1][0])
+            batch, size = [], 0
         if cost > STEP_BYTES:
             *parts, last = in_steps(changes)
             yield from ((part, 0) for part in parts)
             yield last, main
             continue
-        some += changes
+        batch += changes
         size += cost
-    if some:
-        yield some, main_of(some[-1][0])
+    if batch:
+        yield batch, main_of(batch[-1][0])
 
 
 class Changes:
     """Converts watch responses into records. It relies on the watch delivering all events of a revision, in order."""
 
     def __init__(self) -> None:
-        self.whole: list[Record] = []
+        self.complete: list[Record] = []
         """The records of the revisions that have been received completely."""
         self.size_bytes = 0
         self.leases: set[int] = set()
@@ -136,7 +136,7 @@ class Changes:
             kv = event.kv
             main = kv.mod_revision
             if main != self._main:
-                self._settle()
+                self._complete_revision()
                 self._main, self._sub = main, 0
             deleted = event.type == event.DELETE
             if deleted:
@@ -148,15 +148,15 @@ class Changes:
             self._sub += 1
             self.size_bytes += len(data) + RECORD_BYTES
         if not response.fragment:
-            self._settle()
+            self._complete_revision()
 
-    def _settle(self) -> None:
+    def _complete_revision(self) -> None:
         """Marks the records received so far as complete."""
-        self.whole += self._part
+        self.complete += self._part
         self._part = []
 
     def take(self) -> list[Record]:
         """Removes and returns the records of the complete revisions."""
-        taken, self.whole = self.whole, []
+        taken, self.complete = self.complete, []
         self.size_bytes = sum(len(data) + RECORD_BYTES for _, data in self._part)
         return taken

@@ -22,13 +22,13 @@ _OPTIONS: Final = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
 )
-_ELSEWHERE: Final = (
+_RETRY_ON_NEXT_ENDPOINT: Final = (
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.RESOURCE_EXHAUSTED,
 )
 """Status codes after which a call is retried on the next endpoint."""
-_REFUSALS: Final = (
+_REJECTIONS: Final = (
     grpc.StatusCode.INVALID_ARGUMENT,
     grpc.StatusCode.PERMISSION_DENIED,
     grpc.StatusCode.FAILED_PRECONDITION,
@@ -88,7 +88,7 @@ class Remote:
 
     def __init__(self, access: Access) -> None:
         self.access = access
-        self._at = 0
+        self._endpoint_index = 0
         self._channel: grpc.Channel | None = None
         self._token = ""
         self.login_refused = False
@@ -104,17 +104,17 @@ class Remote:
         """Returns the channel to the current endpoint, and creates it if necessary."""
         if self._channel is None:
             access = self.access
-            url = access.endpoints[self._at % len(access.endpoints)]
+            url = access.endpoints[self._endpoint_index % len(access.endpoints)]
             try:
                 self._channel = connect(url, access.cacert, access.cert, access.key)
             except OSError as error:
                 raise RemoteError(f"{access.name}: {error}") from error
         return self._channel
 
-    def elsewhere(self) -> None:
+    def use_next_endpoint(self) -> None:
         """Closes the connection and switches to the next endpoint."""
         self.close()
-        self._at += 1
+        self._endpoint_index += 1
 
     def metadata(self) -> tuple[tuple[str, str], ...]:
         """Returns the gRPC metadata that authenticates a call. Logs in first if there is a user but no token."""
@@ -145,7 +145,9 @@ class Remote:
                 raise
             self.login_refused = True
 
-    def ask(self, service: Callable[[grpc.Channel], Any], rpc: str, request: Any, seconds: float = CALL_SECONDS) -> Any:
+    def call(
+        self, service: Callable[[grpc.Channel], Any], rpc: str, request: Any, seconds: float = CALL_SECONDS
+    ) -> Any:
         """Makes a unary call, and retries it across the endpoints for up to `seconds`.
 
         Raises `Unreachable` if no endpoint responds, and `RemoteError` if the call is rejected. A write may be executed
@@ -154,15 +156,15 @@ class Remote:
         deadline = time.monotonic() + seconds
         while True:
             try:
-                call = getattr(service(self.channel()), rpc)
-                return call(request, timeout=max(0.1, deadline - time.monotonic()), metadata=self.metadata())
+                method = getattr(service(self.channel()), rpc)
+                return method(request, timeout=max(0.1, deadline - time.monotonic()), metadata=self.metadata())
             except grpc.RpcError as error:
                 self._failed(error, rpc, deadline)
 
     def read_header(self) -> rpc_pb2.ResponseHeader:
         """Returns the header of a linearizable read, which holds the cluster ID and the current revision."""
         request = rpc_pb2.RangeRequest(key=ABSENT_KEY, count_only=True)
-        header: rpc_pb2.ResponseHeader = self.ask(rpc_pb2_grpc.KVStub, "Range", request).header
+        header: rpc_pb2.ResponseHeader = self.call(rpc_pb2_grpc.KVStub, "Range", request).header
         return header
 
     def _failed(self, error: grpc.RpcError, rpc: str, deadline: float) -> None:
@@ -171,8 +173,8 @@ class Remote:
         outdated = "auth token" in text or "revision of auth store is old" in text or "user name is empty" in text
         if self.access.user and (outdated or error.code() == grpc.StatusCode.UNAUTHENTICATED):
             self._token = ""
-        elif error.code() in _ELSEWHERE:
-            self.elsewhere()
+        elif error.code() in _RETRY_ON_NEXT_ENDPOINT:
+            self.use_next_endpoint()
         else:
             raise RemoteError(text) from error
         if time.monotonic() + PAUSE_SECONDS >= deadline:
@@ -213,12 +215,12 @@ def stub(service: str, channel: grpc.Channel) -> Any:
     return getattr(rpc_pb2_grpc, f"{service}Stub")(channel)
 
 
-def told(error: grpc.RpcError, access: Access) -> RemoteError:
+def stream_error(error: grpc.RpcError, access: Access) -> RemoteError:
     """Converts a stream's error into `RemoteError` for a known rejection, and into `Unreachable` otherwise.
 
     `Unreachable` is the default, because a broken stream is reported with many different status codes.
     """
-    kind = RemoteError if error.code() in _REFUSALS else Unreachable
+    kind = RemoteError if error.code() in _REJECTIONS else Unreachable
     return kind(f"{access.name}: {error.details() or error.code().name}")
 
 

@@ -12,7 +12,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.client import Remote
 from raftkv_node.store.apply.alarms import FENCE
 
-MEMBER: Final = FENCE
+FENCE_MEMBER_ID: Final = FENCE
 """The member ID under which the alarm is raised by default. No member has this ID, so the alarm is recognizable.
 
 An alarm under another ID is a separate fence. The cluster rejects writes while any fence is active.
@@ -21,8 +21,8 @@ An alarm under another ID is a separate fence. The cluster rejects writes while 
 
 def _alarm(remote: Remote, action: int, member: int = 0) -> rpc_pb2.AlarmResponse:
     alarm = rpc_pb2.AlarmRequest(memberID=member, alarm=rpc_pb2.CORRUPT, action=action)  # type: ignore[arg-type]
-    answer: rpc_pb2.AlarmResponse = remote.ask(rpc_pb2_grpc.MaintenanceStub, "Alarm", alarm)
-    return answer
+    response: rpc_pb2.AlarmResponse = remote.call(rpc_pb2_grpc.MaintenanceStub, "Alarm", alarm)
+    return response
 
 
 def fences(remote: Remote) -> list[int]:
@@ -30,11 +30,11 @@ def fences(remote: Remote) -> list[int]:
     return [alarm.memberID for alarm in _alarm(remote, rpc_pb2.AlarmRequest.GET).alarms]
 
 
-def raise_fence(remote: Remote, member: int = MEMBER) -> None:
+def raise_fence(remote: Remote, member: int = FENCE_MEMBER_ID) -> None:
     """Makes the cluster reject all writes. After a `RemoteError`, the fence may or may not be active."""
     _alarm(remote, rpc_pb2.AlarmRequest.ACTIVATE, member)
 
 
-def lift_fence(remote: Remote, member: int = MEMBER) -> None:
+def lift_fence(remote: Remote, member: int = FENCE_MEMBER_ID) -> None:
     """Removes the fence. Writes succeed again unless another alarm is active."""
     _alarm(remote, rpc_pb2.AlarmRequest.DEACTIVATE, member)

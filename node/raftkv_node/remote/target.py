@@ -18,7 +18,7 @@ from raftkv_node.util.addresses import grpc_target, host_port
 
 DEFAULT_PORT = 2379
 _PAGE_KEYS = 5_000
-_NOBODY_HAS_TO = "etcdserver: authentication is not enabled"
+_AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
 _IS_COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 _CHANNEL_OPTIONS = [("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", 64 << 20)]
 
@@ -68,12 +68,12 @@ class Target:
             stub = rpc_pb2_grpc.AuthStub(channel)  # type: ignore[no-untyped-call]
             request = rpc_pb2.AuthenticateRequest(name=name, password=password)
             try:
-                answer = stub.Authenticate(request, timeout=self.timeout_seconds)
+                response = stub.Authenticate(request, timeout=self.timeout_seconds)
             except grpc.RpcError as error:
-                if isinstance(error, grpc.Call) and error.details() == _NOBODY_HAS_TO:
+                if isinstance(error, grpc.Call) and error.details() == _AUTH_NOT_ENABLED:
                     return self
                 raise TargetError(f"{self.endpoints[0]}: {describe(error)}") from error
-        return replace(self, token=answer.token)
+        return replace(self, token=response.token)
 
     def tls(self) -> TlsConfig | None:
         """Returns the TLS configuration for the native clients, or None if TLS is not used."""
@@ -83,12 +83,12 @@ class Target:
             return TlsConfig(
                 cert_file=str(self.cert) if self.cert else None,
                 key_file=str(self.key) if self.key else None,
-                ca_file=str(self._authorities()),
+                ca_file=str(self._ca_file()),
             )
         except ValueError as error:
             raise TargetError(str(error)) from error
 
-    def _authorities(self) -> Path:
+    def _ca_file(self) -> Path:
         if self.cacert is not None:
             return self.cacert
         known = ssl.get_default_verify_paths().cafile
@@ -103,7 +103,7 @@ class Target:
             return grpc.insecure_channel(address, _CHANNEL_OPTIONS)
         try:
             credentials = grpc.ssl_channel_credentials(
-                self._authorities().read_bytes(),
+                self._ca_file().read_bytes(),
                 self.key.read_bytes() if self.key else None,
                 self.cert.read_bytes() if self.cert else None,
             )
@@ -174,13 +174,13 @@ class Target:
             while more:
                 request = rpc_pb2.RangeRequest(key=key, range_end=range_end, keys_only=True, limit=_PAGE_KEYS)
                 try:
-                    answer = stub.Range(request, timeout=self.timeout_seconds, metadata=self._metadata)
+                    response = stub.Range(request, timeout=self.timeout_seconds, metadata=self._metadata)
                 except grpc.RpcError as error:
                     raise TargetError(f"{self.endpoints[0]}: {describe(error)}") from error
-                for kv in answer.kvs:
+                for kv in response.kvs:
                     yield kv.key, kv.mod_revision
                     key = kv.key + b"\0"
-                more = answer.more
+                more = response.more
 
     def count(self, key: bytes, range_end: bytes) -> int:
         """Returns the number of keys in a range."""

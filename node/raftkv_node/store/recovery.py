@@ -33,7 +33,7 @@ from raftkv_node.store.backend.database import (
     read_error,
 )
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.util.threads import nicely
+from raftkv_node.util.threads import run_at_low_priority
 
 from .encoding import LEASE, LEASE_ID, main_of, record_id, record_lease, signed
 from .errors import StoreCorrupt
@@ -119,7 +119,11 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
         load = partial(_load_records, backend, mvcc, found.following)
         # Lower the priority only at startup. Later, a low-priority thread could hold the GIL and stall the event loop.
         at_start = threading.current_thread() is threading.main_thread()
-        newest = nicely("store-opening", load) if at_start and backend.size_in_use_bytes >= LARGE_BYTES else load()
+        newest = (
+            run_at_low_priority("store-opening", load)
+            if at_start and backend.size_in_use_bytes >= LARGE_BYTES
+            else load()
+        )
     finally:
         if gc_was_enabled:
             gc.enable()

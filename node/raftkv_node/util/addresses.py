@@ -32,11 +32,11 @@ def grpc_target(address: str) -> tuple[str, list[tuple[str, str]]]:
     clients must use the same file, so this function looks the host up there.
     """
     host, _, port = address.rpartition(":")
-    chosen = os.environ.get("RAFTKV_RESOLVER", "")
-    if not chosen.startswith(HOSTS_FILE):
+    resolver = os.environ.get("RAFTKV_RESOLVER", "")
+    if not resolver.startswith(HOSTS_FILE):
         return address, []
     try:
-        found = parse_hosts(Path(chosen.removeprefix(HOSTS_FILE)).read_text(errors="replace")).get(host.lower())
+        found = parse_hosts(Path(resolver.removeprefix(HOSTS_FILE)).read_text(errors="replace")).get(host.lower())
     except OSError:
         found = None
     return (host_port(found, port), [("grpc.ssl_target_name_override", host)]) if found else (address, [])

@@ -31,7 +31,7 @@ NICE = 10
 """The amount added to the process's nice value for low-priority threads."""
 
 
-def be_nice(by: int = NICE) -> None:
+def lower_priority(by: int = NICE) -> None:
     """Lowers the calling thread's CPU priority. Does nothing outside Linux, where nice values are not per thread."""
     if sys.platform != "linux":
         return
@@ -55,7 +55,7 @@ def daemon(name: str, target: Callable[[], None]) -> threading.Thread:
     return threading.Thread(target=run, name=name, daemon=True)
 
 
-def nicely(name: str, work: Callable[[], _T]) -> _T:
+def run_at_low_priority(name: str, work: Callable[[], _T]) -> _T:
     """Runs `work` at low CPU priority, waits for it and returns its result.
 
     The work runs in a new thread, because a thread cannot raise its priority again after lowering it.
@@ -63,7 +63,7 @@ def nicely(name: str, work: Callable[[], _T]) -> _T:
     outcome: Future[_T] = Future()
 
     def run() -> None:
-        be_nice()
+        lower_priority()
         try:
             outcome.set_result(work())
         except BaseException as error:

@@ -17,22 +17,22 @@ from collections.abc import Iterable, Iterator, Sequence
 from shutil import get_terminal_size
 from typing import NoReturn, TextIO
 
-from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.suggestions import did_you_mean
 
 _MISSING = "the following arguments are required: "
-_LEAST_COLUMNS = 20
+_MIN_COLUMNS = 20
 """The minimum width of the description beside a name, however narrow the terminal is."""
 
 
-def tell(text: str) -> None:
+def print_error(text: str) -> None:
     """Prints an error message to stderr. Write errors are ignored so that they do not change the exit code."""
     try:
         print(text, file=sys.stderr)
     except OSError:
-        forget(sys.stderr)
+        redirect_to_devnull(sys.stderr)
 
 
-def forget(stream: TextIO) -> None:
+def redirect_to_devnull(stream: TextIO) -> None:
     """Redirects a stream that has no reader to /dev/null, so that flushing it at interpreter exit cannot fail."""
     with contextlib.suppress(OSError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
@@ -41,7 +41,7 @@ def forget(stream: TextIO) -> None:
 def table(rows: Iterable[tuple[str, str]], width: int) -> str:
     """Formats names and their descriptions in two columns, wrapped to the terminal width."""
     indent = " " * (width + 4)
-    columns = max(get_terminal_size().columns - 1, len(indent) + _LEAST_COLUMNS)
+    columns = max(get_terminal_size().columns - 1, len(indent) + _MIN_COLUMNS)
     return "\n".join(
         textwrap.fill(text, columns, initial_indent=f"  {name:{width}}  ", subsequent_indent=indent)
         if text
@@ -51,7 +51,7 @@ def table(rows: Iterable[tuple[str, str]], width: int) -> str:
 
 
 @contextlib.contextmanager
-def one_sentence(words: Sequence[str]) -> Iterator[None]:
+def short_usage_errors(words: Sequence[str]) -> Iterator[None]:
     """Makes argparse report usage errors as one sentence while the context is active.
 
     `words` are the command's arguments. A command that requires a subcommand and has no arguments prints its help
@@ -60,10 +60,10 @@ def one_sentence(words: Sequence[str]) -> Iterator[None]:
 
     def error(self: argparse.ArgumentParser, message: str) -> NoReturn:
         if not words and subcommands(self):
-            tell(self.format_help().rstrip())
+            print_error(self.format_help().rstrip())
         else:
-            meant = _meant(self, words)
-            tell(f"{meant.prog}: {_sentence(meant, message, words)}")
+            innermost = _innermost_parser(self, words)
+            print_error(f"{innermost.prog}: {_usage_error(innermost, message, words)}")
         raise SystemExit(2)
 
     before = argparse.ArgumentParser.error
@@ -93,7 +93,7 @@ def flags(parser: argparse.ArgumentParser) -> list[str]:
     return [option for action in parser._actions for option in action.option_strings]
 
 
-def _meant(parser: argparse.ArgumentParser, words: Sequence[str]) -> argparse.ArgumentParser:
+def _innermost_parser(parser: argparse.ArgumentParser, words: Sequence[str]) -> argparse.ArgumentParser:
     """Returns the parser of the innermost subcommand named in `words`.
 
     The lookup is needed because argparse reports a subcommand's unrecognized arguments through the parent parser.
@@ -103,7 +103,7 @@ def _meant(parser: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Ar
     return parser
 
 
-def _sentence(parser: argparse.ArgumentParser, message: str, words: Sequence[str]) -> str:
+def _usage_error(parser: argparse.ArgumentParser, message: str, words: Sequence[str]) -> str:
     more = f"; see {parser.prog} --help"
     known = flags(parser)
     for word in words:
@@ -112,9 +112,9 @@ def _sentence(parser: argparse.ArgumentParser, message: str, words: Sequence[str
             break
         # A misspelled flag is reported first, because it often was meant to supply the argument that seems missing.
         if re.fullmatch(r"--[\w-]+", name) and not any(flag.startswith(name) for flag in known):
-            return f"{name} is not a flag of {parser.prog}{nearest(name, known) or more}"
+            return f"{name} is not a flag of {parser.prog}{did_you_mean(name, known) or more}"
     if (names := subcommands(parser)) and (wrong := re.search(r"invalid choice: '([^']*)'", message)):
-        return f"{wrong[1]!r} is not a command of {parser.prog}{nearest(wrong[1], names) or more}"
+        return f"{wrong[1]!r} is not a command of {parser.prog}{did_you_mean(wrong[1], names) or more}"
     if message.startswith(_MISSING):
         missing = message.removeprefix(_MISSING)
         return f"{missing} {'are' if ', ' in missing else 'is'} missing{more}"

@@ -17,7 +17,7 @@ from typing import Any
 import grpc
 import pytest
 from raftkv_node.backup.archive import catalogue
-from raftkv_node.backup.archive.replay import OutOfReach, PastState, Point, parse_time, restored
+from raftkv_node.backup.archive.replay import PastState, Point, PointNotCovered, parse_time, restored
 from raftkv_node.backup.archive.segments import Damaged
 from raftkv_node.backup.storage import open_storage
 from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
@@ -173,10 +173,10 @@ def test_any_revision_and_moment_comes_back(s3: S3Server, tmp_path: Path) -> Non
     with _restored(place, Point()) as state:
         assert state.revision == writer.revision
     with pytest.raises(
-        OutOfReach, match=rf"does not reach back to revision 2; it has revisions \d+ to {writer.revision}"
+        PointNotCovered, match=rf"does not reach back to revision 2; it has revisions \d+ to {writer.revision}"
     ):
         _restored(place, Point(revision=2)).__enter__()
-    with pytest.raises(OutOfReach, match="does not reach revision 9999"):
+    with pytest.raises(PointNotCovered, match="does not reach revision 9999"):
         _restored(place, Point(revision=9999)).__enter__()
     assert json.loads(_run("snapshot", "verify", place, "--json"))["hash"] == hashed
     assert json.loads(_run("snapshot", "verify", file, "--json"))["hash"] == hashed
@@ -240,7 +240,9 @@ def test_what_the_log_had_forgotten_is_a_gap_and_a_user_may_archive(tmp_path: Pa
         assert 0 <= float(told["raftkv_archive_snapshot_age_seconds"]) < 60
         assert told['raftkv_archive_failures_total{of="storage"}'] == "0.0"
         archive.end(signal.SIGTERM)
-    with pytest.raises(OutOfReach, match=rf"its log ends at revision {last}; it has revisions \d+ to {last} .*; rev"):
+    with pytest.raises(
+        PointNotCovered, match=rf"its log ends at revision {last}; it has revisions \d+ to {last} .*; rev"
+    ):
         _restored(place, Point(revision=last + 1)).__enter__()
     for revision in (last, writer.revision):
         with _restored(place, Point(revision=revision)) as state:
@@ -269,5 +271,5 @@ def _a_hole_is_found(place: str, newest: int) -> None:
     for one in found.segments:
         if one.last >= last.last or one.revision == newest:
             storage.delete(one.name)
-    with pytest.raises(OutOfReach, match=f"does not reach revision {newest}"):
+    with pytest.raises(PointNotCovered, match=f"does not reach revision {newest}"):
         _restored(place, Point(revision=newest)).__enter__()

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from raftkv_node.backup.archive.cluster_client import ClusterError, Members
+from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.save import save_main
 from raftkv_node.pb import rpc_pb2
@@ -123,10 +123,10 @@ def test_a_changed_password_or_token_file_is_read_again(guarded, tmp_path):
     root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="archiver", role="root"))
     target = Target((Endpoint("127.0.0.1", member.client_port),))
     secret.write_text("old")
-    by_password = Members(target, Credentials(None, "archiver", secret))
+    by_password = ClusterClient(target, Credentials(None, "archiver", secret))
     assert by_password.describe().cluster_id
     root.log_in("root").auth.UserChangePassword(rpc_pb2.AuthUserChangePasswordRequest(name="archiver", password="new"))
-    for members, current in ((by_password, "new"), (Members(target, Credentials(secret)), token.read_text())):
+    for members, current in ((by_password, "new"), (ClusterClient(target, Credentials(secret)), token.read_text())):
         with pytest.raises(ClusterError):
             members.describe()
         secret.write_text(current)
@@ -146,7 +146,7 @@ def test_changed_certificate_files_are_read_again(tmp_path):
     endpoint = Endpoint("127.0.0.1", member.client_port)
 
     def connect(ca, pair):
-        return Members(Target((endpoint,), True, Path(ca), Path(pair.cert), Path(pair.key)), Credentials())
+        return ClusterClient(Target((endpoint,), True, Path(ca), Path(pair.cert), Path(pair.key)), Credentials())
 
     def answers(members):
         try:

@@ -14,7 +14,7 @@ from raftkv_node.backup.archive import archiver as archiver_module
 from raftkv_node.backup.archive import catalogue, segment_writer
 from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.continuity import OtherHistory
-from raftkv_node.backup.archive.replay import Blended
+from raftkv_node.backup.archive.replay import MixedHistories
 from raftkv_node.backup.archive.segments import ENTRY, Damaged
 from raftkv_node.backup.restore_cli import verify_main
 from raftkv_node.backup.storage import open_storage
@@ -170,7 +170,7 @@ def test_restore_refuses_a_segment_of_another_history_even_if_the_revisions_agre
     with World(world.folder) as other:
         archived(other, 8)
         world.storage.files |= {name: other.storage.files[name] for name in other.storage.names(".entries")[own:]}
-    with pytest.raises(Blended, match=f"belongs to another history.*--to-revision={own + 1} or") as caught:
+    with pytest.raises(MixedHistories, match=f"belongs to another history.*--to-revision={own + 1} or") as caught:
         world.restore()
     assert caught.value.exit_code == 75
     assert world.restore(own + 1) == (own + 1, first.state)
@@ -187,7 +187,7 @@ def test_restore_refuses_a_blend_that_0_2_0_wrote_and_a_new_archiver_replaces_it
     archive_with_0_2_0(released, world, second)
     assert set(restore_with_0_2_0(released, world)[1]) == {*keys("first", 5), *keys("second", 25)[8:]}
     for revision in (0, 7, 20):
-        with pytest.raises(Blended, match="it ends at revision 26, but replaying it gives 23"):
+        with pytest.raises(MixedHistories, match="it ends at revision 26, but replaying it gives 23"):
             world.restore(revision)
     assert world.restore(6) == (6, first.state)
     settle(world.archiver(second))

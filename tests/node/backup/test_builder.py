@@ -55,7 +55,7 @@ def test_release_0_1_0_refuses_what_was_built(tmp_path: Path) -> None:
 def test_the_digest_is_of_the_content_however_it_comes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     held = example(tmp_path / "source")
     digest = build(tmp_path / "built", held)
-    monkeypatch.setattr(builders, "HELD_BYTES", 500)
+    monkeypatch.setattr(builders, "BUFFER_BYTES", 500)
     assert build(tmp_path / "again", held, step=1) == digest
     held.known[b"s"] = held.known[b"s"][:-1] + b"\x63"
     assert build(tmp_path / "other", held) != digest

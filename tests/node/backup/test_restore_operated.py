@@ -10,7 +10,7 @@ from functools import partial, reduce
 from pathlib import Path
 
 import pytest
-from raftkv_node.backup.restore import IssuedMember, is_there, restore_issued
+from raftkv_node.backup.restore import IssuedMember, is_restored, restore_issued
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.datadir import unfinished_restore
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, load_or_format
@@ -63,9 +63,9 @@ def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_
         assert (waiting.phase, waiting.identity.disk_uuid) == (admin_pb2.PHASE_WAITING, disk), "it waits as before"
         assert node.stop() == 0
         restore_issued(held, wanted)
-        assert is_there(wanted)
+        assert is_restored(wanted)
         with pytest.raises(ForeignDirectory, match=r"made of a\.db already, and can no more be made of b\.db"):
-            is_there(replace(wanted, origin="b.db"))
+            is_restored(replace(wanted, origin="b.db"))
         node.start()
         described = node.describe()
         assert (described.phase, described.identity.member_id) == (admin_pb2.PHASE_LATCHED, 0xA1)
@@ -88,13 +88,13 @@ def test_m1_a_restore_that_is_killed_anywhere_leaves_the_disk_that_it_was(tmp_pa
         if step % 2:
             unfinished_restore.abandon(folder)
             found = load_or_format(folder, 1, node.name)
-            assert (found.disk_uuid, found.issued) == (disk, is_there(wanted))
+            assert (found.disk_uuid, found.issued) == (disk, is_restored(wanted))
             assert not (folder / RESTORING).exists()
             if not found.issued:
                 assert [one.name for one in folder.iterdir()] == ["identity"]
-        if not is_there(wanted):
+        if not is_restored(wanted):
             restore_issued(held, wanted)
-        assert is_there(wanted)
+        assert is_restored(wanted)
     assert step > 10
 
 

@@ -128,7 +128,7 @@ def test_one_that_has_lost_the_others_is_asked_last(
     def fetch(_channel: object, part: Path, _user: str, _password: str, alone: bool, _token: object) -> bool:
         asked.append(alone)
         if len(asked) == 1:
-            raise save.AloneError
+            raise save.NoQuorumError
         copyfile(old, part)
         return not alone
 

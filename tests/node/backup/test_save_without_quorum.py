@@ -71,7 +71,7 @@ def test_the_survivor_that_has_applied_the_most_is_saved_and_a_later_whole_save_
 
     def fetch(_channel, part, _user, _password, alone, _token):
         if asked[-1] in applied and not alone:
-            raise save.AloneError(applied[asked[-1]])
+            raise save.NoQuorumError(applied[asked[-1]])
         part.write_bytes((saved[0] / "whole.db").read_bytes())
         return not alone
 

@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 import pytest
 from raftkv_node.bench import max_nodes, nodes
-from raftkv_node.bench.nodes import Compactor, Heard, Heartbeats, hear
+from raftkv_node.bench.nodes import Compactor, HeartbeatResult, Heartbeats, run_heartbeats
 from raftkv_node.bench.runner import Size
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.target import Target, TargetError, parse_endpoints
@@ -28,9 +28,9 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield made.members[0]
 
 
-def _live(member: NodeProcess, beats: Heartbeats) -> Heard:
+def _live(member: NodeProcess, beats: Heartbeats) -> HeartbeatResult:
     target = Target(parse_endpoints(member.endpoint)[0])
-    return hear(target, beats, _SIZE, compactor=Compactor(target, beats.prefix))
+    return run_heartbeats(target, beats, _SIZE, compactor=Compactor(target, beats.prefix))
 
 
 def _stored(member: NodeProcess, prefix: bytes) -> dict[bytes, tuple[int, int]]:
@@ -83,12 +83,12 @@ def test_history_is_compacted_one_round_later(
         first = stub.Put(rpc_pb2.PutRequest(key=b"/kept/1"), timeout=60).header.revision
         stub.Put(rpc_pb2.PutRequest(key=b"/kept/1"), timeout=60)
         at_first = rpc_pb2.RangeRequest(key=b"/kept/1", revision=first)
-        compactor.look()
+        compactor.compact_if_due()
         monkeypatch.setattr(nodes, "COMPACT_SECONDS", 0.0)
-        compactor.look()
+        compactor.compact_if_due()
         assert stub.Range(at_first, timeout=60).count == 1
-        compactor.look()
-        compactor.look()  # nothing was written since: it is compacted already, which is no trouble
+        compactor.compact_if_due()
+        compactor.compact_if_due()  # nothing was written since: it is compacted already, which is no trouble
         with pytest.raises(grpc.RpcError, match="has been compacted"):
             stub.Range(at_first, timeout=60)
     assert capsys.readouterr().err == ""
@@ -102,10 +102,10 @@ def test_the_search_ends_within_a_tenth_of_the_limit() -> None:
             asked.append(count)
             return count <= limit
 
-        found = max_nodes.most(carries, 20_000, 5_000_000)
+        found = max_nodes.search_maximum(carries, 20_000, 5_000_000)
         assert min(limit, 5_000_000) / 1.1 <= found <= limit
         assert len(asked) <= 13
-    assert max_nodes.most(lambda count: False, 20_000, 5_000_000) == 0
+    assert max_nodes.search_maximum(lambda count: False, 20_000, 5_000_000) == 0
 
 
 def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +116,7 @@ def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPat
             heartbeats=beats, outcome=SimpleNamespace(interrupted=False), within=lambda limit: True, in_short=str
         )
 
-    monkeypatch.setattr(max_nodes, "hear", heard)
+    monkeypatch.setattr(max_nodes, "run_heartbeats", heard)
     monkeypatch.setattr(max_nodes, "Compactor", lambda target, key: None)
     found = max_nodes.find(Target(()), Heartbeats(0), _SIZE, 0.01)
     assert found is not None and 30_000 / 1.1 <= found.heartbeats.nodes <= 30_000

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.bench import workloads
-from raftkv_node.bench.templates import Filling, Message, Shape, Template, template
+from raftkv_node.bench.templates import Message, Placeholders, Shape, Template, template
 from raftkv_node.pb import rpc_pb2
 
 _SHAPE = Shape(b"/p/", 12, 40)
@@ -69,7 +69,7 @@ def test_keys_and_values_have_the_size_asked_for(key_bytes: int, value_bytes: in
 
 
 def test_a_filling_that_changes_the_length_is_refused() -> None:
-    def make(fill: Filling) -> Message:
+    def make(fill: Placeholders) -> Message:
         return rpc_pb2.PutRequest(key=fill.key(), lease=0 if b"\1" in fill.key() else 1)
 
     with pytest.raises(AssertionError, match="length"):

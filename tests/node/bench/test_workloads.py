@@ -302,7 +302,7 @@ def test_a_load_goes_on_after_its_member_was_killed_and_started_again(tmp_path: 
         restarting = threading.Thread(target=restart)
         restarting.start()
         size = replace(_SIZE, total=None, duration_seconds=8.0, rate=200.0)
-        outcome = run(_target(member), workloads.put(), size, Shape(b"/again/", 24, 64), look_seconds=0.25)
+        outcome = run(_target(member), workloads.put(), size, Shape(b"/again/", 24, 64), interval_seconds=0.25)
         restarting.join()
         codes = report.as_json(outcome)["errors_by_code"]
         assert codes["UNAVAILABLE"] > 0

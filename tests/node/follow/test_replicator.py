@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from raftkv_node.follow import progress
-from raftkv_node.follow.replicator import Follower
+from raftkv_node.follow.replicator import Replicator
 
 
 def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -37,7 +37,7 @@ def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatc
 def test_a_lease_that_another_command_has_just_brought_stays(tmp_path: Path) -> None:
     granted, steps = [1], list[dict[str, Any]]()
 
-    class Beside(Follower):
+    class Beside(Replicator):
         def _here(self) -> list[int]:
             granted.append(2)
             return [1, 2]

@@ -25,7 +25,7 @@ from io import BufferedReader
 from time import monotonic, time
 from typing import Final
 
-from raftkv_node.backup.archive.cluster_client import ClusterError, Members, Snapshot
+from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError, Snapshot
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.pb import admin_pb2
 
@@ -69,7 +69,7 @@ class Plan:
 class Archiver:
     """Archives one cluster. Only `progress` and `report_damage` may be used from other threads."""
 
-    def __init__(self, members: Members, storage: Storage, plan: Plan, log: Callable[[str], None]) -> None:
+    def __init__(self, members: ClusterClient, storage: Storage, plan: Plan, log: Callable[[str], None]) -> None:
         self._members, self._storage, self._plan, self._log = members, storage, plan, log
         self.progress = Progress()
         self._live = LiveLog(members, 0, storage.place)
@@ -213,35 +213,35 @@ class Archiver:
         position = self._end
         if position is None:
             return False
-        held: list[Entry] = []
-        held_bytes = 0
+        buffered: list[Entry] = []
+        buffered_bytes = 0
         while True:
-            answer, entries = self._live.read_after(position)
-            if entries is None or not (position.anchor or self._is_unchanged(answer)):
-                self._append(held, 0, 0)
-                self._begin_gap(answer)
+            response, entries = self._live.read_after(position)
+            if entries is None or not (position.anchor or self._is_unchanged(response)):
+                self._append(buffered, 0, 0)
+                self._begin_gap(response)
                 return False
             self._trusted, self._refused = True, False
             position = position.after(entries)
-            held += entries
-            held_bytes += sum(len(entry.data) for entry in entries)
-            if position.index == answer.applied_index:
-                self._append(held, answer.revision, answer.unix_milliseconds)
-                self._record_complete(position, answer)
+            buffered += entries
+            buffered_bytes += sum(len(entry.data) for entry in entries)
+            if position.index == response.applied_index:
+                self._append(buffered, response.revision, response.unix_milliseconds)
+                self._record_complete(position, response)
                 return True
-            if held_bytes >= SEGMENT_BYTES or not entries:
-                self._append(held, 0, 0)
-                held, held_bytes = [], 0
+            if buffered_bytes >= SEGMENT_BYTES or not entries:
+                self._append(buffered, 0, 0)
+                buffered, buffered_bytes = [], 0
             if not entries:
                 return True
 
-    def _is_unchanged(self, answer: admin_pb2.ReadLogResponse) -> bool:
+    def _is_unchanged(self, response: admin_pb2.ReadLogResponse) -> bool:
         """Returns whether the cluster is still at this process's snapshot. Without an anchor it is never extended."""
         last = self._last
         return (
             self._trusted
             and last is not None
-            and (answer.applied_index, answer.revision) == (last.index, last.revision)
+            and (response.applied_index, response.revision) == (last.index, last.revision)
         )
 
     def _append(self, entries: list[Entry], revision: int, milliseconds: int) -> None:
@@ -251,23 +251,23 @@ class Archiver:
             self._end = self._end.after(entries)
             self._complete_at = monotonic() + COMPLETE_SECONDS if milliseconds else 0.0
 
-    def _record_complete(self, position: Position, answer: admin_pb2.ReadLogResponse) -> None:
-        """Records that the archive holds everything that was acknowledged when `answer` was requested."""
+    def _record_complete(self, position: Position, response: admin_pb2.ReadLogResponse) -> None:
+        """Records that the archive holds everything that was acknowledged when `response` was requested."""
         if self._base is None:
             return
         if monotonic() >= self._complete_at:
-            catalogue.tell_complete(self._storage, position.index, position.term, answer.unix_milliseconds)
+            catalogue.record_complete(self._storage, position.index, position.term, response.unix_milliseconds)
             self._complete_at = monotonic() + COMPLETE_SECONDS
-        self._restorable = Restorable(answer.revision, answer.unix_milliseconds, self._base.time)
+        self._restorable = Restorable(response.revision, response.unix_milliseconds, self._base.time)
 
-    def _begin_gap(self, answer: admin_pb2.ReadLogResponse) -> None:
+    def _begin_gap(self, response: admin_pb2.ReadLogResponse) -> None:
         """Requests a new chain because the log proves nothing, unless other evidence shows another history."""
         assert self._last is not None
-        if answer.revision < self._last.revision:
-            evidence = f"the archive ends at revision {self._last.revision}, the cluster is at {answer.revision}"
+        if response.revision < self._last.revision:
+            evidence = f"the archive ends at revision {self._last.revision}, the cluster is at {response.revision}"
             raise OtherHistory(self._storage.place, evidence)
-        if answer.applied_index == self._last.index and self._compared != self._end:
-            self._compare_states(answer.revision)
+        if response.applied_index == self._last.index and self._compared != self._end:
+            self._compare_states(response.revision)
             self._compared = self._end
         if self._base is not None:
             self._log(f"the log cannot be continued from entry {self._last.index}; taking a new snapshot")

@@ -23,7 +23,7 @@ _ANCHOR = re.compile(r"base/(\d+)-(\d+)-(\d+)-(\d+)\.anchor")
 _SEGMENT = re.compile(r"log/(\d+)-(\d+)-(\d+)-(\d+)-(\d+)-(\d+)\.entries")
 
 
-def moment(milliseconds: int) -> str:
+def format_time(milliseconds: int) -> str:
     """Formats Unix milliseconds as an ISO 8601 time in UTC."""
     return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
@@ -101,7 +101,7 @@ class Chain:
         return max([self.complete, self.base.time, *(segment.time for segment in self.segments)])
 
     def __str__(self) -> str:
-        return f"revisions {self.base.revision} to {self.revision} ({moment(self.base.time)} to {moment(self.time)})"
+        return f"revisions {self.base.revision} to {self.revision} ({format_time(self.base.time)} to {format_time(self.time)})"
 
 
 class Catalogue:
@@ -189,8 +189,8 @@ def read(storage: Storage) -> Catalogue:
         if (found := _SEGMENT.fullmatch(file.name))
     ]
     try:
-        told = _document(storage, COMPLETE)
-        complete = int(told["index"]), int(told["term"]), int(told["time"])
+        document = _document(storage, COMPLETE)
+        complete = int(document["index"]), int(document["term"]), int(document["time"])
     except (NotStored, Damaged):  # The file only extends the time range of an idle cluster.
         complete = 0, 0, 0
     return Catalogue(cluster_id, bases, segments, complete, anchored)
@@ -221,7 +221,7 @@ def claim(storage: Storage, cluster_id: int) -> None:
         )
 
 
-def tell_complete(storage: Storage, index: int, term: int, time: int) -> None:
+def record_complete(storage: Storage, index: int, term: int, time: int) -> None:
     """Records that the entry (`index`, `term`) was still the cluster's last entry at `time`."""
-    told = {"format": FORMAT, "index": index, "term": term, "time": time}
-    storage.put_bytes(COMPLETE, encode_document(told))
+    document = {"format": FORMAT, "index": index, "term": term, "time": time}
+    storage.put_bytes(COMPLETE, encode_document(document))

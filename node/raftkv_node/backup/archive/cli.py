@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from time import time
 
-from raftkv_node.backup.archive.cluster_client import Members
+from raftkv_node.backup.archive.cluster_client import ClusterClient
 from raftkv_node.backup.storage import NotStored, StorageError, open_storage
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.remote import flags
@@ -24,7 +24,7 @@ from raftkv_node.util.usage import add_json
 
 from . import catalogue
 from .archiver import Archiver, Plan
-from .catalogue import moment
+from .catalogue import format_time
 from .drill import Drill
 from .progress import serve
 
@@ -84,16 +84,16 @@ def main(arguments: Sequence[str]) -> int:
         return _status(arguments[1:])
     parser = make_parser()
     try:
-        chosen = parser.parse_args(arguments)
-        endpoints, secure = parse_endpoints(chosen.endpoints)
-        credentials = _credentials(chosen)
+        args = parser.parse_args(arguments)
+        endpoints, secure = parse_endpoints(args.endpoints)
+        credentials = _credentials(args)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     except ValueError as error:
         print(f"raftkv archive: {error}", file=sys.stderr)
         return EXIT_USAGE
-    target = Target(endpoints, secure, chosen.cacert, chosen.cert, chosen.key)
-    plan = Plan(chosen.every, chosen.snapshot_every, chosen.keep, chosen.keep_snapshots)
+    target = Target(endpoints, secure, args.cacert, args.cert, args.key)
+    plan = Plan(args.every, args.snapshot_every, args.keep, args.keep_snapshots)
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
@@ -101,13 +101,13 @@ def main(arguments: Sequence[str]) -> int:
         # An unreadable certificate is fatal at startup. Later, the error is retried.
         target.channel(endpoints[0]).close()
         log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
-        storage = open_storage(chosen.place)
-        archiver = Archiver(Members(target, credentials), storage, plan, log)
-        archiver.progress.drill_every_seconds = chosen.drill_every
-        drill = Drill(Members(target, credentials), storage, archiver.progress, log, archiver.report_damage)
-        if chosen.listen is not None:
-            serve(archiver.progress, *chosen.listen)
-        if chosen.drill_every:
+        storage = open_storage(args.place)
+        archiver = Archiver(ClusterClient(target, credentials), storage, plan, log)
+        archiver.progress.drill_every_seconds = args.drill_every
+        drill = Drill(ClusterClient(target, credentials), storage, archiver.progress, log, archiver.report_damage)
+        if args.listen is not None:
+            serve(archiver.progress, *args.listen)
+        if args.drill_every:
             threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
         archiver.run(stop)
         drill.close()
@@ -117,15 +117,15 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _credentials(chosen: argparse.Namespace) -> Credentials:
-    if bool(chosen.user) != (chosen.password_file is not None):
+def _credentials(args: argparse.Namespace) -> Credentials:
+    if bool(args.user) != (args.password_file is not None):
         raise ValueError("--user and --password-file must be set together")
-    if chosen.password_file is not None:
+    if args.password_file is not None:
         try:
-            read_password(chosen.password_file)
+            read_password(args.password_file)
         except OSError as error:
             raise ValueError(f"--password-file: {error}") from error
-    return Credentials(chosen.token_file, chosen.user, chosen.password_file or "")
+    return Credentials(args.token_file, args.user, args.password_file or "")
 
 
 def status_parser() -> argparse.ArgumentParser:
@@ -141,27 +141,27 @@ def status_parser() -> argparse.ArgumentParser:
 def _status(arguments: Sequence[str]) -> int:
     """Runs ``raftkv archive status``, which prints the restorable ranges, and returns the exit code."""
     try:
-        chosen = status_parser().parse_args(arguments)
+        args = status_parser().parse_args(arguments)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     try:
-        found = catalogue.read(open_storage(chosen.place))
+        found = catalogue.read(open_storage(args.place))
     except NotStored:
-        print(f"raftkv archive status: {chosen.place} is not an archive", file=sys.stderr)
+        print(f"raftkv archive status: {args.place} is not an archive", file=sys.stderr)
         return 1
     except StorageError as error:
         print(f"raftkv archive status: {error}", file=sys.stderr)
         return error.exit_code
     newest = found.newest()
-    if chosen.json:
+    if args.json:
         document = {
             "cluster_id": f"{found.cluster_id:x}",
             "restorable": [
                 {
                     "first_revision": chain.base.revision,
                     "last_revision": chain.revision,
-                    "from": moment(chain.base.time),
-                    "to": moment(chain.time),
+                    "from": format_time(chain.base.time),
+                    "to": format_time(chain.time),
                 }
                 for chain in found.chains()
             ],

@@ -27,7 +27,7 @@ class ClusterError(Exception):
     """No member gave a usable answer."""
 
 
-class Members:
+class ClusterClient:
     """A client for the members of the archived cluster, with failover between endpoints.
 
     It is not thread-safe. A `Snapshot` has its own connection and can be read by another thread.
@@ -36,7 +36,7 @@ class Members:
     def __init__(self, target: Target, credentials: Credentials) -> None:
         self._target = target
         self._credentials = credentials
-        self._at = 0
+        self._endpoint_index = 0
         self._channel: grpc.Channel | None = None
 
     def _call(self, rpc: Callable[[grpc.Channel, Metadata], _Result]) -> _Result:
@@ -46,7 +46,7 @@ class Members:
         """
         failures = []
         for _ in self._target.endpoints:
-            endpoint = self._target.endpoints[self._at]
+            endpoint = self._target.endpoints[self._endpoint_index]
             try:
                 channel = self._channel = self._channel or self._target.channel(endpoint)
                 return self._credentials.call(channel, partial(rpc, channel))
@@ -55,16 +55,16 @@ class Members:
             except (OSError, TargetError) as error:
                 raise ClusterError(f"the credentials cannot be read: {error}") from error
             self.close()
-            self._at = (self._at + 1) % len(self._target.endpoints)
+            self._endpoint_index = (self._endpoint_index + 1) % len(self._target.endpoints)
         raise ClusterError("; ".join(failures))
 
     def read_log(self, index: int, term: int) -> admin_pb2.ReadLogResponse:
         """Returns the entries after the given entry, as of a linearizable read."""
         request = admin_pb2.ReadLogRequest(after_index=index, after_term=term)
-        answer: admin_pb2.ReadLogResponse = self._call(
+        response: admin_pb2.ReadLogResponse = self._call(
             lambda channel, metadata: _admin(channel).ReadLog(request, timeout=CALL_SECONDS, metadata=metadata)
         )
-        return answer
+        return response
 
     def describe(self) -> admin_pb2.ReadLogResponse:
         """Returns the cluster's id, time, applied index and revision, without any entries."""
@@ -74,12 +74,12 @@ class Members:
         """Returns HashKV at a revision."""
         self.describe()  # A linearizable read makes the member catch up first.
         request = rpc_pb2.HashKVRequest(revision=revision)
-        answer: rpc_pb2.HashKVResponse = self._call(
+        response: rpc_pb2.HashKVResponse = self._call(
             lambda channel, metadata: stub("Maintenance", channel).HashKV(
                 request, timeout=HASH_SECONDS, metadata=metadata
             )
         )
-        return answer
+        return response
 
     def snapshot(self) -> Snapshot:
         """Starts a snapshot on a member that answers."""
@@ -111,22 +111,22 @@ class Snapshot(RawIOBase):
         self._credentials = credentials
         self.expected_bytes = expected_bytes
         try:
-            self.head = self._ask(0, 0)
+            self.head = self._read_piece(0, 0)
         except BaseException:
             channel.close()
             raise
         self._piece, self._offset = self.head, len(self.head.data)
-        self._held = self.head.data
+        self._unread = self.head.data
 
-    def _ask(self, number: int, offset: int) -> admin_pb2.ReadSnapshotResponse:
+    def _read_piece(self, number: int, offset: int) -> admin_pb2.ReadSnapshotResponse:
         request = admin_pb2.ReadSnapshotRequest(number=number, offset=offset)
         read = _admin(self._channel).ReadSnapshot
         for left in reversed(range(_PIECE_ATTEMPTS)):
             try:
-                answer: admin_pb2.ReadSnapshotResponse = self._credentials.call(
+                response: admin_pb2.ReadSnapshotResponse = self._credentials.call(
                     self._channel, lambda metadata: read(request, timeout=CALL_SECONDS, metadata=metadata)
                 )
-                return answer
+                return response
             except grpc.RpcError as error:
                 if not left or error.code() == grpc.StatusCode.FAILED_PRECONDITION:
                     raise ClusterError(f"the snapshot download was interrupted: {describe(error)}") from error
@@ -139,12 +139,12 @@ class Snapshot(RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         """Reads the next bytes. Raises `ClusterError` if the member stops sending."""
-        if not self._held and not self._piece.last:
-            self._piece = self._ask(self._piece.number, self._offset)
+        if not self._unread and not self._piece.last:
+            self._piece = self._read_piece(self._piece.number, self._offset)
             self._offset += len(self._piece.data)
-            self._held = self._piece.data
-        number = min(len(buffer), len(self._held))
-        buffer[:number], self._held = self._held[:number], self._held[number:]
+            self._unread = self._piece.data
+        number = min(len(buffer), len(self._unread))
+        buffer[:number], self._unread = self._unread[:number], self._unread[number:]
         return number
 
     def close(self) -> None:

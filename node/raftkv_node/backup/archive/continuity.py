@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_node.backup.archive.cluster_client import ClusterError, Members
+from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
 from raftkv_node.backup.storage import Storage, StorageError
 from raftkv_node.pb import admin_pb2
 
@@ -28,7 +28,7 @@ class OtherHistory(StorageError):
 class LiveLog:
     """Reads the log of one cluster for the archive at `place`."""
 
-    def __init__(self, members: Members, cluster_id: int, place: str) -> None:
+    def __init__(self, members: ClusterClient, cluster_id: int, place: str) -> None:
         self._members, self._cluster_id, self._place = members, cluster_id, place
 
     def read_after(self, position: Position) -> tuple[admin_pb2.ReadLogResponse, list[Entry] | None]:
@@ -44,30 +44,31 @@ class LiveLog:
         if anchor is None:
             return self._read(position, position)
         start = Position(anchor.index - 1, anchor.previous_term, None)
-        answer, entries = self._read(start, position)
+        response, entries = self._read(start, position)
         if entries is None:
-            return answer, None
+            return response, None
         if not entries:
             raise ClusterError(f"the member has not yet written entry {anchor.index} to its log")
         known = position.index - start.index
         reached = start.after(entries[:known])
         if reached.anchor != anchor or (reached.index == position.index and reached.term != position.term):
             raise OtherHistory(self._place, f"the cluster's log differs from the archive at entry {anchor.index}")
-        if len(entries) > known or reached.index == answer.applied_index:
-            return answer, entries[known:]
+        if len(entries) > known or reached.index == response.applied_index:
+            return response, entries[known:]
         return self._read(position, position)  # The anchor was so large that it filled the answer.
 
     def _read(self, start: Position, archived: Position) -> tuple[admin_pb2.ReadLogResponse, list[Entry] | None]:
-        answer = self._members.read_log(start.index, start.term)
-        self.check_cluster(answer.cluster_id)
-        if answer.applied_index < archived.index:  # ReadLog is linearizable, so the member is not merely lagging.
+        response = self._members.read_log(start.index, start.term)
+        self.check_cluster(response.cluster_id)
+        if response.applied_index < archived.index:  # ReadLog is linearizable, so the member is not merely lagging.
             raise OtherHistory(
-                self._place, f"the archive ends at entry {archived.index}, the cluster's log at {answer.applied_index}"
+                self._place,
+                f"the archive ends at entry {archived.index}, the cluster's log at {response.applied_index}",
             )
-        if answer.gone:
-            return answer, None
-        numbered = enumerate(answer.entries, start.index + 1)
-        return answer, [Entry(index, entry.term, entry.type, entry.data) for index, entry in numbered]
+        if response.gone:
+            return response, None
+        numbered = enumerate(response.entries, start.index + 1)
+        return response, [Entry(index, entry.term, entry.type, entry.data) for index, entry in numbered]
 
     def find_anchor(self, index: int, term: int) -> Anchor | None:
         """Returns the anchor of an entry, or `None` if the member's log does not reach back to it.

@@ -17,7 +17,7 @@ import lmdb
 from raftkv_node.adr import LogError
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.adr.ring_directories import lock
-from raftkv_node.backup.archive.cluster_client import ClusterError, Members
+from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.backup.verify import verify
 from raftkv_node.store import StoreCorrupt, StoreError
@@ -43,7 +43,7 @@ class Mismatch(Exception):
     """The restored state differs from the cluster's state at the same revision."""
 
 
-def compare(storage: Storage, found: Catalogue, members: Members) -> int:
+def compare(storage: Storage, found: Catalogue, members: ClusterClient) -> int:
     """Restores the newest point of `found`, compares it with the cluster, and returns the compared revision.
 
     The cluster is asked first, because it may compact the revision while the restore runs. HashKV depends on the
@@ -92,7 +92,7 @@ class Drill:
 
     def __init__(
         self,
-        members: Members,
+        members: ClusterClient,
         storage: Storage,
         progress: Progress,
         log: Callable[[str], None],

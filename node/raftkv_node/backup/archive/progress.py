@@ -14,7 +14,7 @@ from wsgiref.simple_server import WSGIRequestHandler, make_server
 from prometheus_client.core import CollectorRegistry, CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.exposition import ThreadingWSGIServer, make_wsgi_app
 
-from .catalogue import moment
+from .catalogue import format_time
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +67,8 @@ class Progress:
     def document(self) -> dict[str, Any]:
         """Returns the body of `/status`."""
         newest, error, drill = self.restorable, self.error, self.drill
-        success = {"time": moment(drill.success_time), "revision": drill.success_revision}
-        failure = {"time": moment(drill.failure_time), "message": drill.failure_message}
+        success = {"time": format_time(drill.success_time), "revision": drill.success_revision}
+        failure = {"time": format_time(drill.failure_time), "message": drill.failure_message}
         drill_document = {
             "every_seconds": self.drill_every_seconds,
             "last_success": success if drill.success_time else None,
@@ -78,10 +78,10 @@ class Progress:
             "cluster_id": f"{self.cluster_id:x}" if self.cluster_id else None,
             "restorable": newest is not None,
             "revision": newest.revision if newest else 0,
-            "time": moment(newest.time) if newest else None,
+            "time": format_time(newest.time) if newest else None,
             "age_seconds": round(_age_seconds(newest.time), 1) if newest else None,
-            "snapshot_time": moment(newest.snapshot_time) if newest else None,
-            "error": {"of": error.of, "message": error.message, "time": moment(error.time)} if error else None,
+            "snapshot_time": format_time(newest.snapshot_time) if newest else None,
+            "error": {"of": error.of, "message": error.message, "time": format_time(error.time)} if error else None,
             "drill": drill_document if self.drill_every_seconds else None,
         }
 

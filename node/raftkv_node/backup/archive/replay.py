@@ -38,14 +38,14 @@ from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
 
 from . import catalogue
 from .anchors import Position, base_position, decode_segment
-from .catalogue import Base, Catalogue, Chain, Segment, moment
+from .catalogue import Base, Catalogue, Chain, Segment, format_time
 from .segments import Damaged, Entry, Newer
 
 _WAIT_SECONDS: Final = 0.01
-_AHEAD: Final = 8
+_PREFETCH_SEGMENTS: Final = 8
 _TAIL_BYTES: Final = 2 << 20
 """The end of the log that is fetched first. It covers the small segments that an archiver will merge and delete."""
-_TRIES: Final = 5
+_MAX_ATTEMPTS: Final = 5
 """Maximum number of restore attempts when files disappear from the archive during the restore."""
 
 
@@ -67,15 +67,15 @@ def parse_time(text: str) -> int:
     return round((found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
-class OutOfReach(StorageError):
+class PointNotCovered(StorageError):
     """The archive does not cover the requested point. The message lists the ranges that it covers."""
 
 
-class _Gone(Damaged):
+class _FileDisappeared(Damaged):
     """A listed file no longer exists, because the archiver has merged or pruned it."""
 
 
-class Blended(Damaged):
+class MixedHistories(Damaged):
     """The files of a chain come from two clusters that had the same id."""
 
     def __init__(self, place: str, chain: Chain, segment: Segment, evidence: str) -> None:
@@ -89,7 +89,7 @@ class Blended(Damaged):
 class PastState:
     """A past state of a cluster, as yielded by `restored`. It implements `backup.restore.Source`."""
 
-    def __init__(self, folder: Path, store: Store, last_revision: int) -> None:
+    def __init__(self, directory: Path, store: Store, last_revision: int) -> None:
         """Exposes the store's data up to `last_revision`, or all of it if that is 0.
 
         The store can be beyond `last_revision`, because one entry from `raftkv follow` applies many revisions at once.
@@ -97,7 +97,7 @@ class PastState:
         self.revision = min(store.revision, last_revision or store.revision)
         self.compact_revision = store.compact_revision
         self.index, self.term = store.applied_index, store.applied_term
-        self._folder = folder
+        self._folder = directory
 
     @contextmanager
     def _database(self, name: bytes) -> Iterator[Any]:
@@ -135,41 +135,41 @@ def restored(
     """Yields the cluster's state at `point`, reconstructed in a temporary directory that is deleted on exit.
 
     The directory is created under `scratch`, which defaults to the system's temporary directory. `found` is an earlier
-    listing to restore from, as long as its files exist. Raises `OutOfReach`, `Damaged` or another `StorageError`.
+    listing to restore from, as long as its files exist. Raises `PointNotCovered`, `Damaged` or another `StorageError`.
     """
-    with tempfile.TemporaryDirectory(prefix="raftkv-restore-", dir=scratch) as own:
-        yield _made_in_the_end(storage, point, Path(own) / "backend", found)
+    with tempfile.TemporaryDirectory(prefix="raftkv-restore-", dir=scratch) as temporary:
+        yield _restore_with_retries(storage, point, Path(temporary) / "backend", found)
 
 
-def _made_in_the_end(storage: Storage, point: Point, folder: Path, found: Catalogue | None) -> PastState:
-    """Restores `point` into `folder`, and retries with a new listing if a file has disappeared.
+def _restore_with_retries(storage: Storage, point: Point, directory: Path, found: Catalogue | None) -> PastState:
+    """Restores `point` into `directory`, and retries with a new listing if a file has disappeared.
 
     A running archiver may add and delete files during the restore.
     """
-    for left in reversed(range(_TRIES)):
+    for left in reversed(range(_MAX_ATTEMPTS)):
         try:
             found = found or catalogue.read(storage)
         except NotStored as error:
             raise StorageError(f"{storage.place} is not an archive") from error
         try:
-            return _made(storage, found, point, folder)
-        except _Gone:
+            return _restore(storage, found, point, directory)
+        except _FileDisappeared:
             if not left:
                 raise
             found = None
     raise AssertionError
 
 
-def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> PastState:
-    """Restores `point` into `folder`, starting from the newest intact snapshot at or before the point."""
+def _restore(storage: Storage, found: Catalogue, point: Point, directory: Path) -> PastState:
+    """Restores `point` into `directory`, starting from the newest intact snapshot at or before the point."""
     bases = [
         base
         for base in reversed(found.bases)
         if (not point.revision or base.revision <= point.revision) and (not point.time or base.time <= point.time)
     ]
-    wanted = f"revision {point.revision}" if point.revision else moment(point.time) if point.time else "its end"
+    wanted = f"revision {point.revision}" if point.revision else format_time(point.time) if point.time else "its end"
     if not bases:
-        raise OutOfReach(f"{storage.place} does not reach back to {wanted}; the archive has {found}")
+        raise PointNotCovered(f"{storage.place} does not reach back to {wanted}; the archive has {found}")
     first: StorageError | None = None
     newest = found.chain(bases[0])
     for base in bases:
@@ -177,27 +177,29 @@ def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> Pas
         if point == Point() and chain.index < newest.index:
             break  # An older state must not be passed off as the newest.
         try:
-            _check_unlinked(storage, found, chain, point, folder)
-            return _replay(storage, found, chain, point, folder)
-        except _Ends as error:
-            first = first or OutOfReach(f"{storage.place} does not reach {wanted}: {error}; the archive has {found}")
+            _check_unlinked(storage, found, chain, point, directory)
+            return _replay(storage, found, chain, point, directory)
+        except _ChainEnded as error:
+            first = first or PointNotCovered(
+                f"{storage.place} does not reach {wanted}: {error}; the archive has {found}"
+            )
             break
-        except Blended as error:
+        except MixedHistories as error:
             first = first or error
         except (Damaged, NotStored) as error:
-            kind = _Gone if isinstance(error, NotStored) else Damaged
+            kind = _FileDisappeared if isinstance(error, NotStored) else Damaged
             first = first or kind(f"{error}; {storage.place} has {found}")
-            shutil.rmtree(folder, ignore_errors=True)
+            shutil.rmtree(directory, ignore_errors=True)
     assert first is not None
     raise first
 
 
-class _Ends(Exception):
+class _ChainEnded(Exception):
     """The chain ends before the requested point."""
 
 
-def _check_unlinked(storage: Storage, found: Catalogue, chain: Chain, point: Point, folder: Path) -> None:
-    """Raises `Blended` if the point lies in a segment without a link that belongs to another history.
+def _check_unlinked(storage: Storage, found: Catalogue, chain: Chain, point: Point, directory: Path) -> None:
+    """Raises `MixedHistories` if the point lies in a segment without a link that belongs to another history.
 
     Release 0.2.0 wrote no links. The only evidence is then the revision in the segment's name, and checking that
     requires a trial replay to the end of the segment.
@@ -208,28 +210,28 @@ def _check_unlinked(storage: Storage, found: Catalogue, chain: Chain, point: Poi
         if segment.revision and segment.revision >= point.revision and segment.time >= point.time:
             if decode_segment(segment.name, storage.get_bytes(segment.name), found.cluster_id)[0].anchor is None:
                 try:
-                    _replay(storage, found, Chain(chain.base, chain.segments[: number + 1]), Point(), folder)
-                except Blended:
+                    _replay(storage, found, Chain(chain.base, chain.segments[: number + 1]), Point(), directory)
+                except MixedHistories:
                     raise
                 except StorageError:
                     pass  # The real replay reports this error if it lies before the point.
             return
 
 
-def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, folder: Path) -> PastState:
+def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, directory: Path) -> PastState:
     if point.time > chain.time:
-        raise _Ends(f"its log ends at {moment(chain.time)}")
+        raise _ChainEnded(f"its log ends at {format_time(chain.time)}")
     tail = _fetch_tail(storage, chain.segments)
     labelled = deque(segment for segment in chain.segments if segment.revision)
-    _take_base(storage, found.cluster_id, chain.base, folder)
-    store = Store.open(folder, quota_backend_bytes=-1)
+    _load_base(storage, found.cluster_id, chain.base, directory)
+    store = Store.open(directory, quota_backend_bytes=-1)
     try:
         store.set_durable_index(store.applied_index)
         reached = 0 < point.revision <= store.revision
         entries = iter(()) if reached else _entries(storage, found.cluster_id, chain, tail)
         for entry in _until(entries, point.time) if point.time else entries:
             _apply(store, entry, point.revision)
-            _forget_compacted(store)
+            _finish_compaction(store)
             while labelled and labelled[0].last < entry.index:
                 labelled.popleft()
             if labelled:
@@ -237,32 +239,32 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
             if 0 < point.revision <= store.revision:
                 break  # The next segment is not needed, and may be unusable.
         if store.revision < point.revision:
-            raise _Ends(f"its log ends at revision {store.revision}")
+            raise _ChainEnded(f"its log ends at revision {store.revision}")
         if store.following.loading:
-            raise OutOfReach(
+            raise PointNotCovered(
                 f"{storage.place}: at that point the cluster was still loading a snapshot of its source. Choose a "
                 f"later point; the archive has {found}"
             )
-        _forget_compacted(store)
-        return PastState(folder, store, point.revision)
+        _finish_compaction(store)
+        return PastState(directory, store, point.revision)
     except StoreError as error:
-        raise _explained(f"the archived entries after revision {store.revision} cannot be applied", error) from error
+        raise _converted(f"the archived entries after revision {store.revision} cannot be applied", error) from error
     finally:
         store.close()
 
 
 def _check_revision(storage: Storage, chain: Chain, segment: Segment, store: Store, point: Point) -> None:
-    """Raises `Blended` if the replay contradicts the revision that the cluster had at the end of `segment`."""
+    """Raises `MixedHistories` if the replay contradicts the revision that the cluster had at the end of `segment`."""
     if 0 < point.revision <= store.revision:
         agrees = store.revision <= segment.revision
     else:
         agrees = store.applied_index < segment.last or store.revision == segment.revision
     if not agrees:
         evidence = f"it ends at revision {segment.revision}, but replaying it gives {store.revision}"
-        raise Blended(storage.place, chain, segment, evidence)
+        raise MixedHistories(storage.place, chain, segment, evidence)
 
 
-def _explained(what: str, error: StoreError) -> StorageError:
+def _converted(what: str, error: StoreError) -> StorageError:
     """Converts a store error into `Newer`, `Damaged` or, for a fixable local problem, `StorageError`."""
     if isinstance(error, NewerRelease):
         return Newer(str(error))
@@ -271,20 +273,20 @@ def _explained(what: str, error: StoreError) -> StorageError:
     return Damaged(f"{what}: {error}")
 
 
-def _take_base(storage: Storage, cluster_id: int, base: Base, folder: Path) -> None:
-    sink = SnapshotSink(folder, cluster_id, UNLIMITED_QUOTA_BYTES)
+def _load_base(storage: Storage, cluster_id: int, base: Base, directory: Path) -> None:
+    sink = SnapshotSink(directory, cluster_id, UNLIMITED_QUOTA_BYTES)
     try:
-        storage.get(base.name, _Into(sink))  # type: ignore[arg-type]  # only written to, in order
+        storage.get(base.name, _SinkFile(sink))  # type: ignore[arg-type]  # only written to, in order
         if not sink.complete:
             raise Damaged(f"{storage.place}/{base.name} is truncated")
         sink.finish()
     except StoreError as error:
-        raise _explained(f"{storage.place}/{base.name} is damaged", error) from error
+        raise _converted(f"{storage.place}/{base.name} is damaged", error) from error
     finally:
         sink.close()
 
 
-class _Into(RawIOBase):
+class _SinkFile(RawIOBase):
     """Adapts a `SnapshotSink` to a writable file."""
 
     def __init__(self, sink: SnapshotSink) -> None:
@@ -312,7 +314,9 @@ def _entries(storage: Storage, cluster_id: int, chain: Chain, tail: list[bytes])
         if (joint.index, joint.term) != (position.index, position.term) or terms != sorted(terms):
             raise Damaged(f"{name} does not continue the preceding file")
         if joint.anchor and position.anchor and joint.anchor != position.anchor:
-            raise Blended(storage.place, chain, segment, f"they disagree on the log up to entry {position.index}")
+            raise MixedHistories(
+                storage.place, chain, segment, f"they disagree on the log up to entry {position.index}"
+            )
         position = Position(joint.index, joint.term, joint.anchor or position.anchor).after(entries)
         yield from entries
 
@@ -326,15 +330,15 @@ def _fetch_tail(storage: Storage, segments: Sequence[Segment]) -> list[bytes]:
 
 def _fetched(storage: Storage, segments: Sequence[Segment]) -> Iterator[bytes]:
     """Yields the segments' bytes in order. Several are prefetched to hide the storage's latency."""
-    with ThreadPoolExecutor(_AHEAD) as threads:
-        ahead: deque[Future[bytes]] = deque()
+    with ThreadPoolExecutor(_PREFETCH_SEGMENTS) as threads:
+        prefetched: deque[Future[bytes]] = deque()
         try:
             for number in range(len(segments)):
-                for segment in segments[number + len(ahead) : number + _AHEAD]:
-                    ahead.append(threads.submit(storage.get_bytes, segment.name))
-                yield ahead.popleft().result()
+                for segment in segments[number + len(prefetched) : number + _PREFETCH_SEGMENTS]:
+                    prefetched.append(threads.submit(storage.get_bytes, segment.name))
+                yield prefetched.popleft().result()
         finally:
-            for future in ahead:
+            for future in prefetched:
                 future.cancel()
 
 
@@ -343,15 +347,15 @@ def _until(entries: Iterator[Entry], time: int) -> Iterator[Entry]:
 
     An entry without a timestamp is yielded only if such an entry follows it.
     """
-    held: list[Entry] = []
+    buffered: list[Entry] = []
     for entry in entries:
-        held.append(entry)
-        said = _time_of(entry)
-        if said > time:
+        buffered.append(entry)
+        timestamp = _time_of(entry)
+        if timestamp > time:
             return
-        if said:
-            yield from held
-            held.clear()
+        if timestamp:
+            yield from buffered
+            buffered.clear()
 
 
 def _time_of(entry: Entry) -> int:
@@ -362,7 +366,7 @@ def _time_of(entry: Entry) -> int:
     return int.from_bytes(batch.payloads[batch.kinds.index(commands.TIME)], "big")
 
 
-def _forget_compacted(store: Store) -> None:
+def _finish_compaction(store: Store) -> None:
     """Completes a pending compaction immediately.
 
     A day of history could exceed memory and disk space if it were kept until the end of the replay.

@@ -21,7 +21,7 @@ _UNFINISHED = ".unfinished-"
 _FILES = Files()
 
 
-class FolderStorage(Storage):
+class DirectoryStorage(Storage):
     """A `Storage` in a local directory. Files are replaced atomically and durably."""
 
     def __init__(self, folder: Path) -> None:
@@ -31,7 +31,7 @@ class FolderStorage(Storage):
 
     def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
         path = self._path(name)
-        with _explained(path):
+        with _converted_errors(path):
             make_folder(path.parent)
             fd, partial = tempfile.mkstemp(prefix=_UNFINISHED, dir=path.parent)
             try:
@@ -47,30 +47,30 @@ class FolderStorage(Storage):
 
     def get(self, name: str, target: BinaryIO) -> None:
         path = self._path(name)
-        with _explained(path), path.open("rb") as source:
+        with _converted_errors(path), path.open("rb") as source:
             shutil.copyfileobj(source, target, 1 << 20)
 
     def find(self, name: str) -> Stored | None:
         path = self._path(name)
-        with suppress(NotStored), _explained(path):
+        with suppress(NotStored), _converted_errors(path):
             found = path.stat()
             return Stored(name, found.st_size, found.st_mtime)
         return None
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
-        with _explained(self.folder):
-            found = sorted(_below(self.folder, "", prefix), key=lambda file: file.name.encode())
+        with _converted_errors(self.folder):
+            found = sorted(_walk(self.folder, "", prefix), key=lambda file: file.name.encode())
         yield from found
 
     def delete(self, name: str) -> None:
         path = self._path(name)
-        with _explained(path):
+        with _converted_errors(path):
             path.unlink(missing_ok=True)
             if path.parent.is_dir():
                 _FILES.sync_folder(path.parent)
 
     def clear(self, older_than_seconds: float) -> None:
-        with _explained(self.folder):
+        with _converted_errors(self.folder):
             for path in self.folder.rglob(f"{_UNFINISHED}*"):
                 with suppress(FileNotFoundError):
                     if time() - path.stat().st_mtime >= older_than_seconds:
@@ -82,7 +82,7 @@ class FolderStorage(Storage):
         return self.folder / name
 
 
-def _below(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
+def _walk(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
     """Recursively yields the files under `folder` whose names start with `prefix`.
 
     `before` is prepended to each name. Files that are deleted during the listing are omitted.
@@ -101,7 +101,7 @@ def _below(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
             continue
         if stat.S_ISDIR(found.st_mode):
             if f"{name}/".startswith(prefix) or prefix.startswith(f"{name}/"):
-                yield from _below(folder / entry.name, f"{name}/", prefix)
+                yield from _walk(folder / entry.name, f"{name}/", prefix)
         elif stat.S_ISREG(found.st_mode) and name.startswith(prefix):
             yield Stored(name, found.st_size, found.st_mtime)
 
@@ -115,7 +115,7 @@ def make_folder(folder: Path) -> None:
 
 
 @contextmanager
-def _explained(path: Path) -> Iterator[None]:
+def _converted_errors(path: Path) -> Iterator[None]:
     """Converts file system errors into `NotStored` or a `StorageError` with a readable message."""
     try:
         yield

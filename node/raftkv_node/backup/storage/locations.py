@@ -9,14 +9,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
-from raftkv_node.backup.storage.directory import FolderStorage
+from raftkv_node.backup.storage.directory import DirectoryStorage
 from raftkv_node.backup.storage.storage import Storage, StorageError
 from raftkv_node.config import EXIT_USAGE
 
 S3 = "s3://"
 
 
-class WrongPlace(StorageError):
+class InvalidLocation(StorageError):
     """A string is not a valid storage location."""
 
     exit_code = EXIT_USAGE
@@ -38,26 +38,26 @@ def open_storage(place: str) -> Storage:
 
         parts = urlsplit(place)
         if "@" in place:  # credentials in the URL would appear in messages and in `ps`
-            raise WrongPlace(
+            raise InvalidLocation(
                 "an S3 URL must not contain credentials; provide them as for the AWS CLI, for example in "
                 "AWS_ACCESS_KEY_ID"
             )
         try:
-            chosen = options(dict(parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))))
+            s3_options = options(dict(parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))))
         except ValueError as error:
-            raise WrongPlace(f"{place}: {error}") from error
+            raise InvalidLocation(f"{place}: {error}") from error
         if not parts.netloc or parts.fragment:
-            raise WrongPlace(f"{place} is not s3://BUCKET/PREFIX?OPTION=VALUE")
-        return S3Storage(parts.netloc, parts.path.strip("/"), chosen)
+            raise InvalidLocation(f"{place} is not s3://BUCKET/PREFIX?OPTION=VALUE")
+        return S3Storage(parts.netloc, parts.path.strip("/"), s3_options)
     if "://" in place and not place.startswith("file://"):
-        raise WrongPlace(f"{place}: the location must be a directory or s3://BUCKET/PREFIX")
-    return FolderStorage(_local(place))
+        raise InvalidLocation(f"{place}: the location must be a directory or s3://BUCKET/PREFIX")
+    return DirectoryStorage(_local(place))
 
 
 def _local(place: str) -> Path:
     path = Path(place.removeprefix("file://"))
     if not place.removeprefix("file://"):
-        raise WrongPlace(f"{place!r} is not a path to a file or directory")
+        raise InvalidLocation(f"{place!r} is not a path to a file or directory")
     return path
 
 
@@ -65,13 +65,13 @@ def split_file(place: str) -> tuple[str, str]:
     """Splits a file's location into the location of its directory and the file name."""
     if is_remote(place):
         path, mark, query = place.partition("?")
-        folder, slash, name = path[len(S3) :].rpartition("/")
+        directory, slash, name = path[len(S3) :].rpartition("/")
         if not slash or not name:
-            raise WrongPlace(f"{place} has no file name; use s3://BUCKET/PATH/FILE")
-        return f"{S3}{folder}{mark}{query}", name
+            raise InvalidLocation(f"{place} has no file name; use s3://BUCKET/PATH/FILE")
+        return f"{S3}{directory}{mark}{query}", name
     local = _local(place)
     if local.name in ("", ".."):
-        raise WrongPlace(f"{place} has no file name")
+        raise InvalidLocation(f"{place} has no file name")
     return str(local.parent), local.name
 
 
@@ -82,8 +82,8 @@ def check_file(place: str) -> None:
 
 def upload(path: Path, place: str) -> None:
     """Stores the local file `path` at `place`. Raises `StorageError` on failure, and leaves no partial file there."""
-    folder, name = split_file(place)
-    storage = open_storage(folder)
+    directory, name = split_file(place)
+    storage = open_storage(directory)
     try:
         source = path.open("rb")
     except OSError as error:
@@ -94,8 +94,8 @@ def upload(path: Path, place: str) -> None:
 
 def remove(place: str) -> None:
     """Deletes the file at `place` if it exists. Raises `StorageError` on failure."""
-    folder, name = split_file(place)
-    open_storage(folder).delete(name)
+    directory, name = split_file(place)
+    open_storage(directory).delete(name)
 
 
 @contextmanager
@@ -108,10 +108,10 @@ def downloaded(place: str, scratch: Path | None = None) -> Iterator[Path]:
     if not is_remote(place):
         yield _local(place)
         return
-    folder, name = split_file(place)
-    storage = open_storage(folder)
-    with tempfile.TemporaryDirectory(prefix="raftkv-", dir=scratch) as own:
-        path = Path(own) / name
+    directory, name = split_file(place)
+    storage = open_storage(directory)
+    with tempfile.TemporaryDirectory(prefix="raftkv-", dir=scratch) as temporary:
+        path = Path(temporary) / name
         with path.open("wb") as target:
             storage.get(name, target)
         yield path

@@ -74,21 +74,23 @@ def _transfer_config(size_bytes: int) -> Any:
 class S3Storage(Storage):
     """A `Storage` that consists of the objects under one prefix of a bucket."""
 
-    def __init__(self, bucket: str, prefix: str, chosen: Options) -> None:
+    def __init__(self, bucket: str, prefix: str, s3_options: Options) -> None:
         try:
             from .s3_client import ClientSource
         except ImportError as error:
             raise StorageError("S3 storage requires the s3 extra: pip install 'raftkv[s3]'") from error
         self.place = f"s3://{bucket}/{prefix}".rstrip("/")
         self._bucket = bucket
-        self._before = f"{prefix}/" if prefix else ""
+        self._key_prefix = f"{prefix}/" if prefix else ""
         self._extra = {
             name: value
-            for name, value in (("ServerSideEncryption", chosen.encryption), ("SSEKMSKeyId", chosen.key))
+            for name, value in (("ServerSideEncryption", s3_options.encryption), ("SSEKMSKeyId", s3_options.key))
             if value
         }
-        self._clients = ClientSource(chosen.endpoint, chosen.region, chosen.profile, chosen.style, chosen.ca, _ATTEMPTS)
-        with self._explained():
+        self._clients = ClientSource(
+            s3_options.endpoint, s3_options.region, s3_options.profile, s3_options.style, s3_options.ca, _ATTEMPTS
+        )
+        with self._converted_errors():
             self._clients.current()
 
     @property
@@ -96,47 +98,47 @@ class S3Storage(Storage):
         return self._clients.current()
 
     def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
-        with self._explained(name):
+        with self._converted_errors(name):
             self._client.upload_fileobj(
-                _Kept(source),
+                _ReadOnlyStream(source),
                 self._bucket,
-                self._before + name,
+                self._key_prefix + name,
                 ExtraArgs=self._extra,
                 Config=_transfer_config(part_bytes(expected_bytes)),
             )
 
     def get(self, name: str, target: BinaryIO) -> None:
-        with self._explained(name):
+        with self._converted_errors(name):
             self._client.download_fileobj(
-                self._bucket, self._before + name, target, Config=_transfer_config(_MIN_PART_BYTES)
+                self._bucket, self._key_prefix + name, target, Config=_transfer_config(_MIN_PART_BYTES)
             )
 
     def find(self, name: str) -> Stored | None:
         from botocore.exceptions import ClientError
 
-        with self._explained(name), suppress(ClientError):
-            head = self._client.head_object(Bucket=self._bucket, Key=self._before + name)
+        with self._converted_errors(name), suppress(ClientError):
+            head = self._client.head_object(Bucket=self._bucket, Key=self._key_prefix + name)
             return Stored(name, head["ContentLength"], head["LastModified"].timestamp())
         # A failed HEAD has no body. Only a listing distinguishes a missing file from a missing bucket or a bad key.
         return next((file for file in self.list(name) if file.name == name), None)
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
-        with self._explained():
+        with self._converted_errors():
             pages = self._client.get_paginator("list_objects_v2").paginate(
-                Bucket=self._bucket, Prefix=self._before + prefix
+                Bucket=self._bucket, Prefix=self._key_prefix + prefix
             )
             for page in pages:
                 for item in page.get("Contents", ()):
-                    yield Stored(item["Key"][len(self._before) :], item["Size"], item["LastModified"].timestamp())
+                    yield Stored(item["Key"][len(self._key_prefix) :], item["Size"], item["LastModified"].timestamp())
 
     def delete(self, name: str) -> None:
-        with self._explained(name):
-            self._client.delete_object(Bucket=self._bucket, Key=self._before + name)
+        with self._converted_errors(name):
+            self._client.delete_object(Bucket=self._bucket, Key=self._key_prefix + name)
 
     def clear(self, older_than_seconds: float) -> None:
-        with self._explained():
+        with self._converted_errors():
             pages = self._client.get_paginator("list_multipart_uploads").paginate(
-                Bucket=self._bucket, Prefix=self._before
+                Bucket=self._bucket, Prefix=self._key_prefix
             )
             for upload in [found for page in pages for found in page.get("Uploads", ())]:
                 if time() - upload["Initiated"].timestamp() >= older_than_seconds:
@@ -145,7 +147,7 @@ class S3Storage(Storage):
                     )
 
     @contextmanager
-    def _explained(self, name: str = "") -> Iterator[None]:
+    def _converted_errors(self, name: str = "") -> Iterator[None]:
         """Converts boto3's errors and local I/O errors into a `StorageError` with a readable message."""
         from boto3.exceptions import Boto3Error
         from botocore.exceptions import BotoCoreError, ClientError
@@ -154,34 +156,34 @@ class S3Storage(Storage):
         try:
             yield
         except ClientError as error:
-            raise self._refused(where, error.response) from error
+            raise self._rejection(where, error.response) from error
         except (BotoCoreError, Boto3Error) as error:
-            raise StorageError(f"{where}: {_said(error)}") from error
+            raise StorageError(f"{where}: {_client_error_text(error)}") from error
         except OSError as error:
             raise StorageError(f"{where}: cannot read or write the local copy: {error.strerror or error}") from error
 
-    def _refused(self, where: str, answer: Mapping[str, Any]) -> StorageError:
+    def _rejection(self, where: str, response: Mapping[str, Any]) -> StorageError:
         """Converts an S3 error response into `NotStored` or a `StorageError` that includes the remedy, if one is
         known."""
-        told, status = answer.get("Error", {}), answer.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
-        code = str(told.get("Code", status))
+        details, status = response.get("Error", {}), response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
+        code = str(details.get("Code", status))
         if code == "NoSuchBucket":
             return StorageError(f"{where}: bucket {self._bucket} does not exist: create it, or use another bucket")
         if code in ("NoSuchKey", "404", "NotFound"):
             return NotStored(f"{where} does not exist")
-        repair = _REPAIRS.get(code) or _REPAIRS.get(str(status), "")
+        remedy = _REMEDIES.get(code) or _REMEDIES.get(str(status), "")
         if code == "SignatureDoesNotMatch" and self._client.meta.config.request_checksum_calculation != "when_required":
-            repair = (
+            remedy = (
                 f"{_CHECKSUM_REJECTED}, or else check AWS_SECRET_ACCESS_KEY"  # Google Cloud Storage uses this code.
             )
-        said = str(told.get("Message", "")).strip().rstrip(".")
+        message = str(details.get("Message", "")).strip().rstrip(".")
         return StorageError(
-            f"{where}: {repair or 'the storage rejected the request'} ({code}{': ' if said else ''}{said})"
+            f"{where}: {remedy or 'the storage rejected the request'} ({code}{': ' if message else ''}{message})"
         )
 
 
 _CHECKSUM_REJECTED = "the storage may not support AWS's checksums: set AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
-_REPAIRS = {
+_REMEDIES = {
     "InvalidAccessKeyId": "the storage does not know the access key: check AWS_ACCESS_KEY_ID or the profile",
     "SignatureDoesNotMatch": (
         "the storage rejected the request's signature: check AWS_SECRET_ACCESS_KEY and the region, and that no proxy "
@@ -204,7 +206,7 @@ _REPAIRS = {
 """Remedies, keyed by S3 error code or HTTP status."""
 
 
-def _said(error: Exception) -> str:
+def _client_error_text(error: Exception) -> str:
     """Returns a message for a client-side boto3 error, with a remedy if one is known."""
     kind, text = type(error).__name__, " ".join(str(error).split())
     if kind == "SSLError" and "CERTIFICATE_VERIFY_FAILED" not in text:
@@ -219,7 +221,7 @@ def _said(error: Exception) -> str:
     return f"{known[kind]} ({text})" if kind in known else text
 
 
-class _Kept:
+class _ReadOnlyStream:
     """Wraps a stream so that boto3 can neither close it nor seek in it.
 
     The stream is read once from its current position, so it does not need to support rewinding.

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, Raft
-from raftkv_node.releases import FEATURE_LEVEL, Runs, able_releases
+from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo, releases_supporting
 from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, ignore_outcome
 from raftkv_node.server.membership.members import encode_settings, settings
 from raftkv_node.server.membership.tickets import Tickets
@@ -37,7 +37,7 @@ class ObservedState:
     configuration: Configuration
     """The committed configuration."""
     leader_id: int
-    runs: Mapping[int, Runs]
+    runs: Mapping[int, ReleaseInfo]
     """The release and the supported level of the leader and of each connected member."""
     answering: Collection[int]
     """Members that have responded within the last election timeout, including the leader."""
@@ -70,7 +70,7 @@ def next_level(observed: ObservedState) -> int:
     return min(runs.level for member, runs in observed.runs.items() if member in members and runs.level > current)
 
 
-def missing(members: Collection[int], runs: Mapping[int, Runs], answering: Collection[int], level: int) -> str:
+def missing(members: Collection[int], runs: Mapping[int, ReleaseInfo], answering: Collection[int], level: int) -> str:
     """Returns a sentence that names a member which keeps the cluster from `level`, or an empty string if none does.
 
     A member with an older release is reported in preference to an unresponsive one.
@@ -105,7 +105,7 @@ def level_status(observed: ObservedState, ready_seconds: float) -> LevelStatus:
     return LevelStatus(level)
 
 
-def is_new(configuration: Configuration, runs: Mapping[int, Runs]) -> bool:
+def is_new(configuration: Configuration, runs: Mapping[int, ReleaseInfo]) -> bool:
     """Returns True if the cluster is new, judging by the connected members (L3).
 
     A cluster with removed members is never new. If all members were replaced one by one, the logs are new but the
@@ -124,7 +124,7 @@ class FeatureLevels:
         tickets: Tickets,
         tick_seconds: float,
         *,
-        runs: Callable[[], Mapping[int, Runs]],
+        runs: Callable[[], Mapping[int, ReleaseInfo]],
         finalize_after_seconds: Callable[[], float | None],
     ) -> None:
         self._raft = raft
@@ -193,11 +193,11 @@ class FeatureLevels:
 
 
 def feature_level_error(
-    feature: str, needed: int, level: int, configuration: Configuration, runs: Mapping[int, Runs]
+    feature: str, needed: int, level: int, configuration: Configuration, runs: Mapping[int, ReleaseInfo]
 ) -> EtcdError:
     """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
     blocker = missing(configuration.ids, runs, runs.keys(), needed) or "every member can, but it has not risen yet"
     return EtcdError(
         FAILED_PRECONDITION,
-        f"raftkv: {feature} needs feature level {needed} ({able_releases(needed)}), and this cluster is at {level}: {blocker}",
+        f"raftkv: {feature} needs feature level {needed} ({releases_supporting(needed)}), and this cluster is at {level}: {blocker}",
     )

@@ -21,7 +21,7 @@ from typing import Protocol
 
 from raftkv_node.adr import Log, Recovered, Refusal, Refused
 from raftkv_node.raft import Configuration, Raft
-from raftkv_node.releases import FEATURE_LEVEL, Runs
+from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import bindings, settings
@@ -101,7 +101,7 @@ class Admission:
         self._hellos: dict[int, Hello] = {}
         """The last accepted hello of each member, by member ID."""
         new = not raft.durable_index or identity.began_level >= FEATURE_LEVEL
-        self._runs = Runs(RAFTKV_VERSION, FEATURE_LEVEL, new)
+        self._runs = ReleaseInfo(RAFTKV_VERSION, FEATURE_LEVEL, new)
         self._bindings: Mapping[int, bytes] = MappingProxyType({})
         self._gate = Gate(identity.member_id, recovered.ring_proof, gate_timeout_seconds)
         self._opened_at = raft.term, raft.durable_index
@@ -132,7 +132,7 @@ class Admission:
         return {**peers, self._identity.member_id: self._log.generation}
 
     @property
-    def runs(self) -> dict[int, Runs]:
+    def runs(self) -> dict[int, ReleaseInfo]:
         """The release and feature level of this member and of each connected member's current process (L1)."""
         connected = self._host.connected
         peers = {member_id: hello.runs for member_id, hello in self._hellos.items() if member_id in connected}

@@ -14,7 +14,7 @@ from typing import Any
 from raftkv_node import _engine
 from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.raft import Configuration, RaftError
-from raftkv_node.releases import FEATURE_LEVEL, Runs
+from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir.identity import Identity, Peer
 from raftkv_node.server.membership.members import attributes
 from raftkv_node.server.peers.hello import NO_DISK, Hello, HelloError, HelloKind, with_fragment
@@ -57,7 +57,7 @@ class Discovery:
         if now < self._next_query_at:
             return
         self._next_query_at = now + QUERY_INTERVAL_SECONDS
-        own_url = with_fragment(self._config.peer_url, Runs(RAFTKV_VERSION, FEATURE_LEVEL))
+        own_url = with_fragment(self._config.peer_url, ReleaseInfo(RAFTKV_VERSION, FEATURE_LEVEL))
         hello = Hello(HelloKind.ASKING, 0, 0, 0, NO_DISK, 0, 0, own_url).encode()
         for url in self._urls:
             address = parse_url(url)

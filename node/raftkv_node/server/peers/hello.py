@@ -23,7 +23,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from raftkv_node.releases import Runs, able_releases
+from raftkv_node.releases import ReleaseInfo, releases_supporting
 
 HELLO_VERSION = 2
 MAX_URL_BYTES = 4096
@@ -41,7 +41,7 @@ BOOTSTRAPPED = "has already been bootstrapped"
 """The text with which a member is rejected if its ID is bound to another disk (M4, M6), in etcd's wording."""
 
 
-def with_fragment(url: str, runs: Runs) -> str:
+def with_fragment(url: str, runs: ReleaseInfo) -> str:
     """Returns the URL for a hello, with a fragment that states the sender's release and feature level."""
     return f"{url}#release={runs.release}&level={runs.level}{'&new' if runs.new else ''}"
 
@@ -79,14 +79,14 @@ class Hello:
     """The sender's last index when it opened its log."""
 
     @property
-    def runs(self) -> Runs:
+    def runs(self) -> ReleaseInfo:
         """The sender's release and feature level, parsed from the URL's fragment.
 
         A malformed fragment is treated as absent. That only holds back the feature level, whereas an error would lock
         the member out.
         """
         found = _RUNS.fullmatch(self.url.partition("#")[2])
-        return Runs() if found is None else Runs(found[1], int(found[2]), found[3] is not None)
+        return ReleaseInfo() if found is None else ReleaseInfo(found[1], int(found[2]), found[3] is not None)
 
     def encode(self) -> bytes:
         url = self.url.encode()
@@ -179,7 +179,7 @@ class HelloValidator:
             return None
         return (
             f"member {hello.from_id:x} runs release {runs.release}, and this cluster is at feature level "
-            f"{self.level}: upgrade that member to {able_releases(self.level)}"
+            f"{self.level}: upgrade that member to {releases_supporting(self.level)}"
         )
 
     def _lost_acknowledged_entries(self, hello: Hello) -> str | None:

@@ -17,7 +17,7 @@ from functools import partial
 from queue import Full, SimpleQueue
 from threading import Event, Thread
 
-from raftkv_node.util.threads import be_nice, daemon
+from raftkv_node.util.threads import daemon, lower_priority
 
 MAX_QUEUED_JOBS = 10_000
 """Maximum number of queued jobs. Submitting another one raises ``queue.Full``."""
@@ -72,7 +72,7 @@ class Workers:
         """Runs a job that may take minutes on its own low-priority thread. The job must call `pause` often."""
 
         def run() -> None:
-            be_nice()
+            lower_priority()
             try:
                 job()
             except Exception as error:
@@ -89,7 +89,7 @@ class Workers:
             raise ShuttingDown
 
     def _run_long(self) -> None:
-        be_nice(LONG_JOB_NICE)
+        lower_priority(LONG_JOB_NICE)
         self._run(self._long_queue)
 
     def _run(self, queue: Queue) -> None:

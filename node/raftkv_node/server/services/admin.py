@@ -14,7 +14,7 @@ from raftkv_node.api.methods import ADMIN, SINCE_0_2
 from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange
-from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, Runs
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, ReleaseInfo
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.consensus.quota import ALARM_NO_SPACE
 from raftkv_node.server.consensus.timestamps import unix_milliseconds
@@ -457,7 +457,7 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         identity.cluster_id = member.identity.cluster_id
         identity.zone = zone_of[member_id]
         entry = response.members.add(identity=identity, role=_role(member, committed, member_id))
-        if runs.get(member_id, Runs()).level:  # a level of 0 means that the member has not reported its release
+        if runs.get(member_id, ReleaseInfo()).level:  # a level of 0 means that the member has not reported its release
             entry.release, entry.highest_feature_level = runs[member_id].release, runs[member_id].level
         state = states.get(member_id)
         if state is None:

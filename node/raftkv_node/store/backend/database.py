@@ -49,7 +49,7 @@ from raftkv_node.store.backend.pacing import Pacer
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, PrefixUsage
 from raftkv_node.store.encoding import main_of, record_id
 from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer, StoreUnusable
-from raftkv_node.util.threads import be_nice, daemon
+from raftkv_node.util.threads import daemon, lower_priority
 
 FIRST_VERSION = 1
 FORMAT_VERSION = 2
@@ -388,7 +388,7 @@ class Backend:
         return self._commit_once()
 
     def _run(self) -> None:
-        be_nice()
+        lower_priority()
         pacer, committed = Pacer(time.monotonic()), True
         # Checked after `_wake` is cleared. `retire` sets `_wake` after `_stopping`, so a stop request is never missed.
         while not self._stopping:

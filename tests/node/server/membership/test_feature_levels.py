@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, Message, MessageType
-from raftkv_node.releases import FEATURE_LEVEL, Runs
+from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.membership.feature_levels import (
     CHANGING,
     HELD,
@@ -27,7 +27,7 @@ from raftkv_node.server.membership.tickets import HOLD_SECONDS, Tickets
 from tests.support.server.fake_leader import ELECTION_TICKS, TICK_SECONDS, Leader
 
 DAY = 86400.0
-OLD, PRESENT, LATER = Runs(), Runs("0.2.0", 1), Runs("0.3.0", 2)
+OLD, PRESENT, LATER = ReleaseInfo(), ReleaseInfo("0.2.0", 1), ReleaseInfo("0.3.0", 2)
 
 
 def configuration(voters: int = 3, level: int = 0, standbys: tuple[int, ...] = (9,), removed: int = 0) -> Configuration:
@@ -86,14 +86,16 @@ def test_l2_who_is_no_member_counts_for_nothing() -> None:
 
 
 def test_l3_a_new_cluster_waits_for_nothing() -> None:
-    new = replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), Runs("0.2.0", 1, new=True)), finalize_after_seconds=None)
+    new = replace(
+        SCENE, runs=dict.fromkeys((1, 2, 3, 9), ReleaseInfo("0.2.0", 1, new=True)), finalize_after_seconds=None
+    )
     assert level_status(new, 0.0) == LevelStatus(1)
     assert level_status(replace(new, runs={**new.runs, 2: PRESENT}), 0.0) == LevelStatus(1, HELD)
     replaced = replace(new, configuration=configuration(removed=4))
     assert level_status(replaced, 0.0) == LevelStatus(1, HELD), "all members are new, but not what they hold"
 
 
-RUNS = st.builds(Runs, st.sampled_from(("0.1.0", "0.2.0", "0.3.0")), st.integers(0, 3), st.booleans())
+RUNS = st.builds(ReleaseInfo, st.sampled_from(("0.1.0", "0.2.0", "0.3.0")), st.integers(0, 3), st.booleans())
 SCENES = st.builds(
     ObservedState,
     st.builds(

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.releases import Runs
+from raftkv_node.releases import ReleaseInfo
 from raftkv_node.server.peers.hello import (
     BOOTSTRAPPED,
     OLDER_DISK,
@@ -104,30 +104,30 @@ def test_m5_what_a_member_has_promised_here_its_disk_must_have(term: int, last_i
 
 
 def test_l1_a_hello_tells_what_its_speaker_runs() -> None:
-    runs = Runs("0.2.0", 1, new=True)
+    runs = ReleaseInfo("0.2.0", 1, new=True)
     said = replace(HELLO, url=with_fragment(HELLO.url, runs))
     assert Hello.decode(said.encode()).runs == runs
     assert said.url == "http://b:2380#release=0.2.0&level=1&new"
-    assert HELLO.runs == Runs("0.1.0", 0), "0.1.0 has no fragment"
+    assert HELLO.runs == ReleaseInfo("0.1.0", 0), "0.1.0 has no fragment"
 
 
 @pytest.mark.parametrize(
     ("fragment", "runs"),
     [
-        ("release=0.3.0rc1&level=2", Runs("0.3.0rc1", 2)),
-        ("release=0.4.0&level=3&new&zone=a&b=c", Runs("0.4.0", 3, True)),
-        ("release=0.4.0&level=3&newer", Runs("0.4.0", 3)),
-        ("", Runs()),
-        ("release=0.2.0", Runs()),
-        ("release=0.2.0&level=-1", Runs()),
-        ("release=0.2.0&level=99999", Runs()),
-        ("release=0.2.0&level=1\n", Runs()),
-        ("release=0.2.0&level=\u0661", Runs()),
-        (f"release={'9' * 41}&level=1", Runs()),
-        ("level=1&release=0.2.0", Runs()),
+        ("release=0.3.0rc1&level=2", ReleaseInfo("0.3.0rc1", 2)),
+        ("release=0.4.0&level=3&new&zone=a&b=c", ReleaseInfo("0.4.0", 3, True)),
+        ("release=0.4.0&level=3&newer", ReleaseInfo("0.4.0", 3)),
+        ("", ReleaseInfo()),
+        ("release=0.2.0", ReleaseInfo()),
+        ("release=0.2.0&level=-1", ReleaseInfo()),
+        ("release=0.2.0&level=99999", ReleaseInfo()),
+        ("release=0.2.0&level=1\n", ReleaseInfo()),
+        ("release=0.2.0&level=\u0661", ReleaseInfo()),
+        (f"release={'9' * 41}&level=1", ReleaseInfo()),
+        ("level=1&release=0.2.0", ReleaseInfo()),
     ],
 )
-def test_l1_a_fragment_that_makes_no_sense_tells_nothing(fragment: str, runs: Runs) -> None:
+def test_l1_a_fragment_that_makes_no_sense_tells_nothing(fragment: str, runs: ReleaseInfo) -> None:
     assert replace(HELLO, url=f"http://b:2380#{fragment}").runs == runs
 
 
@@ -146,7 +146,7 @@ def test_l4_who_cannot_do_the_clusters_level_is_not_heard_and_told_what_can() ->
         == "member 2 runs release 0.1.0, and this cluster is at feature level 1: start release 0.2.0 or later there"
     )
     assert not any(words in reason for words in (OLDER_DISK, RUNS_TWICE, BOOTSTRAPPED, REMOVED))
-    assert judge.refusal(replace(HELLO, url=with_fragment(HELLO.url, Runs("0.2.0", 1)))) is None
+    assert judge.refusal(replace(HELLO, url=with_fragment(HELLO.url, ReleaseInfo("0.2.0", 1)))) is None
     unknown = replace(judge, level=9).refusal(HELLO)
     assert unknown is not None and "start a release of feature level 9 there" in unknown
 
