@@ -72,7 +72,7 @@ def test_from_etcd_under_a_writer_and_a_watcher(etcd: Cluster, here: Cluster, tm
     follow = Follow(etcd, here, tmp_path / "first")
     level = wait_level(source, target)
     assert_same(source, target, level)
-    with pytest.raises(grpc.RpcError, match="follows another one"):
+    with pytest.raises(grpc.RpcError, match="read-only replica cluster"):
         target.put(b"k")
     source.grant(7, 2)
     Holder(source, 7)
@@ -327,7 +327,7 @@ def test_a_snapshot_that_was_being_taken_in_is_enough(etcd: Cluster, here: Clust
         follower.run(lambda: False)
     for one in etcd.members:
         one.kill()
-    with pytest.raises(grpc.RpcError, match="takes in a snapshot"):
+    with pytest.raises(grpc.RpcError, match="is loading a snapshot"):
         target.range()
     refused = Follow(None, here, tmp_path / "other", "--promote")
     assert refused.process.wait(30) == 1

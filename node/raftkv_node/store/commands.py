@@ -122,7 +122,7 @@ def encode_batch(origin: int, first_seq: int, kinds: bytes | Sequence[int], payl
     """Encodes a batch. Raises `CommandError` if `kinds` and `payloads` differ in length or are too long."""
     count = len(payloads)
     if len(kinds) != count or count > MAX_BATCH_REQUESTS:
-        raise CommandError(f"a command batch of {len(kinds)} kinds and {count} payloads")
+        raise CommandError(f"cannot encode a command batch with {len(kinds)} command kinds and {count} payloads")
     try:
         if count == 1:
             return _HEADER_OF_ONE.pack(VERSION, origin, first_seq, 1, kinds[0], len(payloads[0])) + payloads[0]
@@ -135,7 +135,7 @@ def encode_batch(origin: int, first_seq: int, kinds: bytes | Sequence[int], payl
             )
         )
     except (struct.error, ValueError) as error:
-        raise CommandError(f"a command batch that cannot be encoded: {error}") from None
+        raise CommandError(f"cannot encode a command batch: {error}") from None
 
 
 def origin_of(data: bytes) -> tuple[int, int]:
@@ -150,7 +150,9 @@ def _invalid_batch(data: bytes) -> CommandError:
     """Returns the error for data that is not a batch of the supported version."""
     if data and data[0] > VERSION:
         return UnknownCommand(LOG_COMMAND_DESCRIPTION, f"a batch of version {data[0]}")
-    return CommandError(f"a command batch of {len(data)} bytes that begins with {data[:1].hex()}")
+    return CommandError(
+        f"a log entry of {len(data)} bytes has no valid command batch header (first byte: {data[:1].hex()})"
+    )
 
 
 def kinds_table(data: bytes) -> tuple[int, int]:
@@ -180,7 +182,7 @@ def decode_batch(data: bytes) -> Batch:
     count: int = header[3]
     end = _HEADER_BYTES + count * 5
     if count > MAX_BATCH_REQUESTS or len(data) < end:
-        raise CommandError(f"a command batch of {len(data)} bytes cannot hold the tables of {count} requests")
+        raise CommandError(f"a command batch of {len(data)} bytes is too short for its {count} requests")
     kinds = data[_HEADER_BYTES : _HEADER_BYTES + count]
     payloads: list[bytes] = []
     lengths: tuple[int, ...]
@@ -193,7 +195,7 @@ def decode_batch(data: bytes) -> Batch:
         end += length
         payloads.append(data[start:end])
     if end != len(data):
-        raise CommandError(f"a command batch of {len(data)} bytes whose tables say {end}")
+        raise CommandError(f"a command batch has {len(data)} bytes, but its length table requires {end}")
     return Batch(header[1], header[2], kinds, payloads)
 
 

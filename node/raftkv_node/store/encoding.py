@@ -117,21 +117,21 @@ def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
     """
     try:
         if data[0] != 0x0A:
-            raise ValueError("no key")
+            raise ValueError("the key field is missing")
         length, offset = read_varint(data, 1)
         key = data[offset : offset + length]
         offset += length
         if data[offset] != 0x10:
-            raise ValueError("no create revision")
+            raise ValueError("the create_revision field is missing")
         create, offset = read_varint(data, offset + 1)
         if data[offset] != 0x18:
-            raise ValueError("no modification revision")
+            raise ValueError("the mod_revision field is missing")
         mod, offset = read_varint(data, offset + 1)
         if data[offset] != 0x20:
-            raise ValueError("no version")
+            raise ValueError("the version field is missing")
         version, offset = read_varint(data, offset + 1)
     except IndexError:
-        raise ValueError("cut short") from None
+        raise ValueError("the record is truncated") from None
     return key, create, mod, version
 
 

@@ -106,9 +106,12 @@ CORRUPT = _error(DATA_LOSS, "corrupt cluster")
 
 # Replica clusters.
 REPLICA_READ_ONLY = EtcdError(
-    FAILED_PRECONDITION, "raftkv: this cluster follows another one, and takes no writes until it is opened"
+    FAILED_PRECONDITION,
+    "raftkv: this is a read-only replica cluster; write to its source cluster, or cut over or promote the replica",
 )
-REPLICA_LOADING = EtcdError(UNAVAILABLE, "raftkv: this cluster takes in a snapshot of the one that it follows")
+REPLICA_LOADING = EtcdError(
+    UNAVAILABLE, "raftkv: this replica cluster is loading a snapshot from its source cluster; retry later"
+)
 
 # Leases.
 LEASE_NOT_FOUND = _error(NOT_FOUND, "requested lease not found")
@@ -134,7 +137,7 @@ NO_PASSWORD_USER = EtcdError(UNKNOWN, "auth: authentication failed, password was
 AUTH_OLD_REVISION = _error(INVALID_ARGUMENT, "revision of auth store is old")
 INVALID_AUTH_TOKEN = _error(UNAUTHENTICATED, "invalid auth token")
 PERMISSION = _error(PERMISSION_DENIED, "permission denied")
-NAME_TOO_LONG = EtcdError(INVALID_ARGUMENT, "raftkv: the name of a user or role has at most 255 bytes")
+NAME_TOO_LONG = EtcdError(INVALID_ARGUMENT, "raftkv: user or role name is too long; the maximum is 255 bytes")
 
 # Others.
 WATCH_CANCELED = _error(CANCELLED, "watch canceled")
@@ -144,7 +147,9 @@ STREAM_WITH_FILTER = EtcdError(UNIMPLEMENTED, "RangeStream does not support revi
 MALFORMED_REQUEST = EtcdError(INTERNAL, "grpc: error unmarshalling request")
 """The payload is not a valid message of the method's type. This is the status that any gRPC server returns for that."""
 
-HISTORY_COMPACTED = EtcdError(UNAVAILABLE, "raftkv: what was being sent has been compacted, watch again")
+HISTORY_COMPACTED = EtcdError(
+    UNAVAILABLE, "raftkv: the revision that was being sent has been compacted; restart the watch"
+)
 """A RaftKV-specific error. Clients retry the watch and then learn the compact revision."""
 
 # Cancel reasons for watches. They are sent in a WatchResponse, not as a gRPC status.

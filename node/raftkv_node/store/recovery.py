@@ -112,7 +112,7 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
         for key, value in backend.load_accounts():
             mvcc.accounts.restore(key, value)
     except (struct.error, ValueError, DecodeError) as error:
-        raise StoreCorrupt(f"the backend's meta data cannot be read: {error}") from error
+        raise StoreCorrupt(f"the backend's metadata cannot be read: {error}") from error
     gc_was_enabled = gc.isenabled()
     gc.disable()  # Loading may create a million entries, and none of them is garbage.
     try:
@@ -128,7 +128,7 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
         if gc_was_enabled:
             gc.enable()
     if newest > mvcc.revision + found.following.active:
-        raise StoreCorrupt(f"the backend holds revision {newest}, but its newest one should be {mvcc.revision}")
+        raise StoreCorrupt(f"the backend contains revision {newest}, but its metadata ends at revision {mvcc.revision}")
     return found
 
 
@@ -159,6 +159,6 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
     index.dead.build(key for key, entry in index.entries.items() if not entry.version)
     for key, lease in lease_of.items():
         if lease not in leases:
-            raise StoreCorrupt(f"the key {key.hex()} lives by the lease {lease:x}, which there is not")
+            raise StoreCorrupt(f"key {key.hex()} (hex) is attached to lease {lease:x}, which is not in the backend")
         leases.attach(key, lease)
     return main_of(rid) if rid else 0

@@ -92,7 +92,9 @@ class Store(StateMachine):
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise StoreUnusable(f"the backend's folder cannot be made: {os_errors.describe_error(error)}") from error
+            raise StoreUnusable(
+                f"the backend directory cannot be created: {os_errors.describe_error(error)}"
+            ) from error
         backend = Backend(
             directory,
             quota_bytes=quota_backend_bytes,
@@ -124,7 +126,9 @@ class Store(StateMachine):
         continue to use it.
         """
         if other.applied_index <= self.applied_index:
-            raise StoreError(f"a snapshot at {other.applied_index} is no news for a store at {self.applied_index}")
+            raise StoreError(
+                f"the snapshot at index {other.applied_index} is not newer than the applied index {self.applied_index}"
+            )
         old, before, compactor = self.backend, self.mvcc, self._compactor
         mvcc = other.mvcc
         mvcc.collect_events, mvcc.collect_prev = before.collect_events, before.collect_prev

@@ -34,7 +34,7 @@ def test_an_operated_cluster_follows_and_takes_over(tmp_path: Path) -> None:
                     try:
                         found = here.Range(rpc_pb2.RangeRequest(key=b"k")).kvs
                     except grpc.RpcError as error:
-                        assert "takes in a snapshot" in error.details()
+                        assert "is loading a snapshot" in error.details()
                         return False
                     return bool(found) and found[0].value == value
 

@@ -233,7 +233,7 @@ def test_a_full_disk_under_the_backend_was_called_an_input_output_error(
     store.apply_empty(1, 1)
     store.set_durable_index(1)
     assert not store.backend.commit_now()
-    assert "Input/output error (its disk has 8192 bytes left)" in str(store.failed)
+    assert "Input/output error (its disk has 8192 bytes free)" in str(store.failed)
     store.close()
 
 

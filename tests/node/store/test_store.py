@@ -320,7 +320,7 @@ def test_a_record_that_the_database_passes_over_is_a_failed_commit(driver: Drive
         txn.put(*later, db=driver.store.backend.revisions)
     driver.store.set_durable_index(1)
     assert not driver.store.backend.commit_now()
-    assert "LMDB took 0 of 1 records" in str(driver.store.failed)
+    assert "LMDB stored only 0 of 1 records" in str(driver.store.failed)
 
 
 def test_a_listener_that_fails_is_not_overlooked(make_driver: Callable[..., Driver]) -> None:
@@ -353,7 +353,7 @@ def test_what_changes_outside_of_an_entry_is_the_end(driver: Driver) -> None:
     """It would be in no chunk, so that no commit had it."""
     driver.put(b"a")
     driver.store.mvcc.put_as_revision(b"b", b"\x0a\x01b", b"\x01v")
-    with pytest.raises(StoreError, match="outside of an entry"):
+    with pytest.raises(StoreError, match="while no log entry"):
         driver.put(b"c")
 
 
@@ -621,7 +621,7 @@ def test_a_damaged_page_is_corrupt_wherever_it_is_met(
 
 def test_a_path_that_cannot_be_made_is_one_clear_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(StoreError, match="cannot be made"):
+    with pytest.raises(StoreError, match="cannot be created"):
         Store.open(tmp_path / "file" / "store")
 
 

@@ -139,14 +139,14 @@ class Deletion:
         self._next = keys.pop() if len(keys) > SLICE_KEYS else None
         self.keys.extend(keys)
         if self._sub + len(self.keys) > MAX_SUB_REVISION:
-            raise StoreError("more changes in one revision than the format can number")
+            raise StoreError(f"one revision cannot contain more than {MAX_SUB_REVISION} changes")
         return keys
 
     def apply(self) -> None:
         """Applies the prepared deletion in the open revision, which makes it visible."""
         mvcc, index = self._mvcc, self._mvcc.index
         if not self.is_applicable(self._want_prev):
-            raise StoreError(f"a deletion that was worked out for revision {self._main} does not fit")
+            raise StoreError(f"internal error: the range deletion prepared for revision {self._main} is outdated")
         if not self.keys:
             return
         mvcc.sub += len(self.keys)

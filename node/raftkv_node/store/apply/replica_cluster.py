@@ -152,31 +152,37 @@ class ReplicaState:
 
     def _check(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> None:
         if self.phase == OPENED or (self.phase == TAKING_OVER and step.phase != OPENED):
-            raise _precondition_failed("this cluster has been opened, and has writes of its own")
+            raise _precondition_failed(
+                "this cluster was cut over or promoted and can no longer follow a source cluster"
+            )
         if self.phase == NONE:
             is_empty = not mvcc.index.entries and mvcc.revision == 1 and not mvcc.leases.ttls
             if not is_empty or mvcc.accounts.users or mvcc.accounts.roles:
-                raise _precondition_failed("only an empty cluster can follow another one")
+                raise _precondition_failed(
+                    "this cluster already has data; only an empty cluster can follow a source cluster"
+                )
             if step.phase != LOADING or records or step.after != self.position:
                 raise MALFORMED_REQUEST.fresh()
         elif step.source_cluster_id != self.source:
-            raise _precondition_failed(f"this cluster follows the cluster {self.source:x}")
+            raise _precondition_failed(f"this cluster already follows a different source cluster (id {self.source:x})")
         promotes = step.phase in (OPENED, TAKING_OVER)
         if not (promotes or step.phase in (LOADING, FOLLOWING)) or (promotes and records):
             raise MALFORMED_REQUEST.fresh()
         if promotes and self.phase == LOADING:
             raise _precondition_failed(
-                "this cluster has only a part of a snapshot: let `raftkv follow` take in the rest"
+                "this cluster has loaded only part of a snapshot; run `raftkv follow` until loading completes"
             )
         if step.phase == TAKING_OVER and step.claim != self.claim:
-            raise _precondition_failed("another command has claimed this cluster since")
+            raise _precondition_failed("another `raftkv follow` process has since started a cutover of this cluster")
         if (step.gone and step.phase != LOADING) or (step.claims and step.phase != FOLLOWING):
             raise MALFORMED_REQUEST.fresh()
         newest = main_of(records[-1][0]) if records else 0
         if self.phase == FOLLOWING == step.phase:
             self._check_contiguous(step.revision, records, mvcc.revision)
         elif step.revision and step.revision < max(newest, main_of(self.position), mvcc.revision):
-            raise _precondition_failed(f"the source is at revision {step.revision}, and this cluster beyond it")
+            raise _precondition_failed(
+                f"this replica cluster is ahead of its source cluster, which is at revision {step.revision}"
+            )
 
     def _check_contiguous(self, revision: int, records: list[Record], current: int) -> None:
         """Raises `EtcdError` unless the records continue from revision `current` without a gap and end at `revision`.
@@ -187,12 +193,16 @@ class ReplicaState:
         found = current
         for rid, _ in (*self.staged[:1], *records):
             if main_of(rid) not in (found, found + 1):
-                raise _precondition_failed(f"revision {main_of(rid)} does not follow revision {found}")
+                raise _precondition_failed(
+                    f"replicated revisions are not consecutive: got {main_of(rid)} after {found}"
+                )
             found = main_of(rid)
         if revision and revision != found:
-            raise _precondition_failed(f"a step to revision {revision} ends with revision {found}")
+            raise _precondition_failed(f"replicated records should end at revision {revision}, but end at {found}")
         if not revision and found > current + 1:
-            raise _precondition_failed(f"revision {current + 1} is whole, and not said to be")
+            raise _precondition_failed(
+                f"replicated records continue past revision {current + 1} without marking it complete"
+            )
 
     # Changes.
 
@@ -275,7 +285,10 @@ def _records(step: admin_pb2.FollowStep) -> Iterator[Record]:
         except (ValueError, IndexError):
             raise MALFORMED_REQUEST.fresh() from None
         if rid <= before or main != main_of(rid) or not key or not version:
-            raise EtcdError(INVALID_ARGUMENT, f"raftkv: {rid.hex()} is no record that may follow {before.hex()}")
+            raise EtcdError(
+                INVALID_ARGUMENT,
+                f"raftkv: replicated record {rid.hex()} is invalid or does not sort after {before.hex()}",
+            )
         yield rid, data
         before = rid
 

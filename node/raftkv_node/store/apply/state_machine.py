@@ -243,12 +243,12 @@ class StateMachine:
             raise StoreError(f"the store has failed: {self.failed}") from self.failed
         if index != self.applied_index + 1 or term < self.applied_term:
             raise StoreError(
-                f"entry {index} of term {term} does not follow the applied entry {self.applied_index} "
+                f"log entry {index} of term {term} does not follow the last applied entry {self.applied_index} "
                 f"of term {self.applied_term}"
             )
         mvcc = self.mvcc
         if not mvcc.no_chunk.is_empty:
-            raise StoreError("the store was changed outside of an entry of the log")
+            raise StoreError("internal error: the store was modified while no log entry was being applied")
         self.applied_index, self.applied_term = index, term
         if term > self._header.term:
             self.set_term(term)
@@ -367,7 +367,7 @@ class StateMachine:
             return self._apply_compact(request, want_response)
         if isinstance(request, rpc_pb2.Member):
             return self._apply_member(request)
-        raise CommandError(f"a {type(request).__name__} was handed in for a command of kind {kind}")
+        raise CommandError(f"internal error: command kind {kind} was decoded as a {type(request).__name__}")
 
     def _apply_put(self, request: rpc_pb2.PutRequest, want_response: bool) -> bytes:
         mvcc = self.mvcc

@@ -87,7 +87,7 @@ def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest) -> None:
     if put.ignore_value or put.ignore_lease:
         current = mvcc.newest(put.key)
         if current is None:
-            raise StoreError("a put that ignores its value lost its key between check and write")
+            raise StoreError("internal error: the key of an ignore_value or ignore_lease put vanished after validation")
         kv = KeyValue.FromString(current)
         if put.ignore_value:
             value = kv.value

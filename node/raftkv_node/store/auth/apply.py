@@ -89,7 +89,7 @@ def encode_login(token_hash: bytes, user: auth_pb2.User) -> bytes:
 
 def _parse_login(payload: bytes) -> Login:
     if len(payload) <= 2 * HASH_BYTES:
-        raise DecodeError("no login")
+        raise DecodeError("the login command is too short")
     name = payload[2 * HASH_BYTES :].decode(errors="replace")
     return Login(payload[:HASH_BYTES], payload[HASH_BYTES : 2 * HASH_BYTES], name)
 

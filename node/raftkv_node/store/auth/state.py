@@ -112,7 +112,7 @@ class AuthState:
         elif tag == ROLE_TAG:
             self.roles[name] = auth_pb2.Role.FromString(value)
         else:
-            raise ValueError("it is of neither a user nor a role")
+            raise ValueError("an auth record has an unknown key prefix")
 
     def keep_sessions(self, previous: AuthState) -> None:
         """Copies login sessions from `previous`, the auth state that this one replaces, for example after a snapshot.

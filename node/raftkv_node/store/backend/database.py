@@ -108,7 +108,7 @@ def open_error(directory: Path, error: Exception) -> StoreError:
     The result is `StoreUnusable` if an administrator can fix the cause, and `StoreError` otherwise.
     """
     number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
-    if number not in os_errors.REPAIRABLE:
+    if number not in os_errors.REPAIRABLE_ERRORS:
         return StoreError(f"the backend in {directory} cannot be opened: {error}")
     # LMDB's error names only the directory, so find the file that is inaccessible.
     files = (directory, directory / "data.mdb", directory / "lock.mdb")
@@ -118,7 +118,7 @@ def open_error(directory: Path, error: Exception) -> StoreError:
 
 def read_error(directory: Path, error: lmdb.Error) -> StoreError:
     """Returns the error to raise for a failed read: `StoreCorrupt`, unless the cause is a fixable host problem."""
-    if getattr(error, "code", 0) in os_errors.REPAIRABLE:
+    if getattr(error, "code", 0) in os_errors.REPAIRABLE_ERRORS:
         return open_error(directory, error)
     return StoreCorrupt(f"the backend in {directory} cannot be read: {error}")
 
@@ -132,7 +132,7 @@ def check_version(directory: Path, found: bytes) -> int:
     if version > FORMAT_VERSION:
         raise StoreNewer(f"the backend in {directory}", f"format version {version}")
     if version < FIRST_VERSION:
-        raise StoreCorrupt(f"the backend in {directory} has an unreadable format version")
+        raise StoreCorrupt(f"the backend in {directory} has an invalid format version")
     return int(version)
 
 
@@ -204,7 +204,7 @@ class Backend:
             self.leases = self.env.open_db(b"leases")
             self.accounts = self.env.open_db(b"accounts")
         except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.PageNotFoundError) as error:
-            raise StoreCorrupt(f"the backend in {path} is not an intact LMDB environment: {error}") from error
+            raise StoreCorrupt(f"the backend in {path} is not a valid LMDB database: {error}") from error
         except (lmdb.Error, OSError) as error:
             raise open_error(path, error) from error
         self._check_version()
@@ -224,7 +224,7 @@ class Backend:
                 found = txn.get(VERSION_KEY, db=self.meta)
                 if found is None:
                     if txn.stat(self.revisions)["entries"] or txn.stat(self.meta)["entries"]:
-                        raise StoreCorrupt(f"the backend in {self.path} holds data but no format version")
+                        raise StoreCorrupt(f"the backend in {self.path} contains data but has no format version")
                     txn.put(VERSION_KEY, VERSION.pack(FIRST_VERSION), db=self.meta)
                 else:
                     self.version = check_version(self.path, found)
@@ -314,7 +314,7 @@ class Backend:
             for rid in rids:
                 record = find(chunks, rid) or txn.get(rid)
                 if record is None:
-                    raise StoreError("a record stands in the index but not in the backend")
+                    raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")
                 found.append(record)
                 limit_bytes -= len(record)
                 if limit_bytes <= 0:
@@ -440,12 +440,15 @@ class Backend:
             self._measure(self._committed_bytes + size)
         except lmdb.MapFullError as error:
             self.failure = StoreError(
-                f"the backend in {self.path} is full: twice its quota of {self.quota_bytes} bytes"
+                f"the backend in {self.path} is full: its file has grown to more than twice the quota of "
+                f"{self.quota_bytes} bytes; increase --quota-backend-bytes and restart the member"
             )
             self.failure.__cause__ = error
             return False
         except Exception as error:
-            self.failure = StoreError(f"the backend in {self.path} cannot commit: {error}{self._low_disk_note()}")
+            self.failure = StoreError(
+                f"the backend in {self.path} failed to commit a transaction: {error}{self._low_disk_note()}"
+            )
             self.failure.__cause__ = error
             return False
         self.commit_seconds.append(time.monotonic() - started - paused_seconds)
@@ -471,7 +474,7 @@ class Backend:
         with contextlib.suppress(OSError):
             found = os.statvfs(self.path)
             if found.f_bavail * found.f_frsize < LOW_DISK_BYTES:
-                return f" (its disk has {found.f_bavail * found.f_frsize} bytes left)"
+                return f" (its disk has {found.f_bavail * found.f_frsize} bytes free)"
         return ""
 
     def _write(self, chunks: Chunks) -> float:
@@ -492,7 +495,7 @@ class Backend:
                     self.prefix_usage.added(piece)
                 worked_seconds = time.monotonic() - began
                 if added != len(piece):  # `putmulti` silently skips records that are out of order.
-                    raise StoreError(f"LMDB took {added} of {len(piece)} records")
+                    raise StoreError(f"LMDB stored only {added} of {len(piece)} records because some were out of order")
             for chunk in chunks:
                 if chunk.revision:
                     newest = chunk

@@ -82,7 +82,7 @@ class SnapshotSource:
     """
 
     def __init__(self, backend: Backend, cluster_id: int, bootstrap_configuration: bytes) -> None:
-        """`bootstrap_configuration` is the encoded bootstrap configuration, used if no configuration entry has been applied yet."""
+        """`bootstrap_configuration` is in encoded form, and is used if no configuration entry has been applied yet."""
         self.size_bytes = backend.size_in_use_bytes
         """The approximate size of the stream."""
         self._txn: lmdb.Transaction | None = backend.env.begin()
@@ -201,7 +201,7 @@ class SnapshotSink:
         snapshot from a newer release. Discard the sink after an error.
         """
         if self.complete:
-            raise SnapshotInvalid("bytes follow the end of the snapshot")
+            raise SnapshotInvalid("unexpected data follows the end of the snapshot")
         self.bytes += len(data)
         self._buffer += data
         offset = 0
@@ -226,28 +226,30 @@ class SnapshotSink:
             buffer
         )
         if magic != MAGIC:
-            raise SnapshotInvalid("this is no snapshot")
+            raise SnapshotInvalid("the data does not start with a RaftKV snapshot header")
         if length > MAX_CONFIGURATION_BYTES:
-            raise SnapshotInvalid(f"a configuration of {length} bytes")
+            raise SnapshotInvalid(f"the snapshot's membership configuration is too large ({length} bytes)")
         end = HEADER.size + length
         if len(buffer) < end + CHECK.size:
             return 0
         head = bytes(buffer[:end])
         if CHECK.unpack_from(buffer, end)[0] != crc32c(head):
-            raise SnapshotInvalid("the snapshot's head has another checksum")
+            raise SnapshotInvalid("the snapshot's header checksum does not match")
         found = f"version {version} with a backend of version {backend_version}"
         if version > FORMAT_VERSION or backend_version > BACKEND_VERSION:
             raise StoreNewer("a snapshot that the leader sent", found)
         if version < 1 or backend_version < FIRST_VERSION:
-            raise SnapshotInvalid(f"a snapshot of {found}")
+            raise SnapshotInvalid(f"the snapshot has an invalid format ({found})")
         if cluster_id != self._cluster_id:
-            raise SnapshotInvalid(f"a snapshot of cluster {cluster_id:x}, not of {self._cluster_id:x}")
+            raise SnapshotInvalid(
+                f"the snapshot belongs to cluster {cluster_id:x}, but this member is in cluster {self._cluster_id:x}"
+            )
         try:
             configuration = Configuration.decode(head[HEADER.size :])
         except ConfigurationTooNew as error:
             raise StoreNewer("the configuration in a snapshot that the leader sent", str(error)) from error
         except ConfigurationError as error:
-            raise SnapshotInvalid(f"the snapshot's configuration: {error}") from error
+            raise SnapshotInvalid(f"the snapshot's membership configuration is invalid: {error}") from error
         self._backend_version = backend_version
         self.head = SnapshotHeader(
             cluster_id, Snapshot(index, term, configuration_index, configuration), head[HEADER.size :]
@@ -263,14 +265,14 @@ class SnapshotSink:
         while end - offset >= RECORD.size and buffer[offset]:
             number, key_bytes, value_bytes = unpack(buffer, offset)
             if number not in buffered or value_bytes > MAX_RECORD_BYTES:
-                raise SnapshotInvalid(f"a record for database {number} with {value_bytes} bytes")
+                raise SnapshotInvalid(f"the snapshot has an invalid record (database {number}, {value_bytes} bytes)")
             key_at = offset + RECORD.size
             value_at = key_at + key_bytes
             if end - value_at < value_bytes:
                 break
             key = bytes(buffer[key_at:value_at])
             if (number, key) <= (last_number, last_key):
-                raise SnapshotInvalid(f"record {key.hex()} is out of order")
+                raise SnapshotInvalid(f"snapshot record {key.hex()} is out of order")
             offset = value_at + value_bytes
             buffered[number].append((key, bytes(buffer[value_at:offset])))
             self._buffered_bytes += RECORD.size + key_bytes + value_bytes
@@ -284,9 +286,9 @@ class SnapshotSink:
         self._digest.update(self._buffer[: END.size])
         found = bytes(self._buffer[END.size : END.size + DIGEST_BYTES])
         if records != self._records or found != self._digest.digest():
-            raise SnapshotInvalid("the snapshot's digest does not match")
+            raise SnapshotInvalid("the snapshot's SHA-256 digest or record count does not match its contents")
         if len(self._buffer) > END.size + DIGEST_BYTES:
-            raise SnapshotInvalid("bytes follow the end of the snapshot")
+            raise SnapshotInvalid("unexpected data follows the end of the snapshot")
         self.complete = True
 
     def _write(self) -> None:
@@ -297,7 +299,7 @@ class SnapshotSink:
                 if items:
                     _, added = txn.cursor(self._databases[number]).putmulti(items, append=True)
                     if added != len(items):
-                        raise SnapshotInvalid(f"LMDB took {added} of {len(items)} records")
+                        raise SnapshotInvalid(f"LMDB stored only {added} of {len(items)} snapshot records")
                     items.clear()
         self._buffered_bytes = 0
 
@@ -311,9 +313,9 @@ class SnapshotSink:
         meta = self._databases[META]
         with self._env.begin(write=True) as txn:
             if txn.get(VERSION_KEY, db=meta) != VERSION.pack(self._backend_version):
-                raise SnapshotInvalid("the snapshot's backend has another version")
+                raise SnapshotInvalid("the snapshot's data and header have different format versions")
             if txn.get(APPLIED_KEY, db=meta) != APPLIED.pack(snapshot.index, snapshot.term):
-                raise SnapshotInvalid("the snapshot's backend is at another index than its head says")
+                raise SnapshotInvalid("the snapshot's data and header have different applied indexes or terms")
             txn.put(
                 CONFIGURATION_KEY, snapshot.configuration_index.to_bytes(8, "big") + self.head.configuration, db=meta
             )

@@ -50,7 +50,7 @@ def apply_lease(kind: int, payload: bytes, term: int, mvcc: Mvcc, header: Header
         return _revoke(lease, mvcc, header) if is_valid else LEASE_NOT_FOUND
     if kind == commands.LEASE_CHECKPOINT:
         return _apply_checkpoints(payload, term, mvcc)
-    raise CommandError(f"{kind} is no command of leases")
+    raise CommandError(f"command kind {kind} is not a lease command")
 
 
 def expiring_lease_id(payload: bytes) -> int:

@@ -26,7 +26,7 @@ _pack: Final = RECORD_ID.pack
 class Purge:
     """A priority queue of record ids to delete, ordered by revision. Used only on the event loop thread.
 
-    Ids are grouped in buckets (`bucket`) of 256 revisions. Nearly every record is a put with sub-revision 0, and such an
+    Ids are grouped in buckets of 256 revisions. Nearly every record is a put with sub-revision 0, and such an
     id is stored as one byte. `add` must be fast, because no page is freed until all keys have been swept, and the file
     grows in the meantime.
     """

@@ -143,7 +143,7 @@ class Mvcc:
     def _next_sub(self) -> int:
         sub = self.sub
         if sub > MAX_SUB_REVISION:
-            raise StoreError("more changes in one revision than the format can number")
+            raise StoreError(f"one revision cannot contain more than {MAX_SUB_REVISION} changes")
         self.sub = sub + 1
         return sub
 
@@ -272,7 +272,7 @@ class Mvcc:
         key, create, mod, version = record_numbers(data)
         entry = self.index.restore(key, rid, create, version)
         if mod != entry.main or not version:
-            raise ValueError("revision and content differ")
+            raise ValueError("its mod revision or version does not match its record id")
         self.cache.keep(entry, data)
         self.cache.evict()
         return entry
@@ -303,7 +303,7 @@ class Mvcc:
             found = self.backend.read(rid)
             self.cache_misses_total += 1
             if found is None:
-                raise StoreError(f"record {rid.hex()} stands in the index but not in the backend")
+                raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")
         return found
 
     def cached_record(self, key: bytes, rid: bytes) -> bytes | None:

@@ -32,8 +32,8 @@ def hash_records(
 ) -> bytes:
     """Returns an encoded HashKVResponse for the records up to `revision` that a compaction at `compacted` keeps.
 
-    Runs on a worker while `compacted` is pinned. After each slice of `SLICE_RECORDS` records, `pause` is called with the
-    slice's duration in seconds.
+    Runs on a worker while `compacted` is pinned. After each slice of `SLICE_RECORDS` records, `pause` is called with
+    the slice's duration in seconds.
     """
     crc = 0
     start, end = record_id(0), record_id(revision + 1)

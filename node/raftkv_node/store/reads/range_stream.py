@@ -58,7 +58,7 @@ class RangeCursor:
         total: int | None,
         single_response: bool = False,
     ) -> None:
-        """With `single_response`, the pieces concatenate to one RangeResponse instead of being separate stream messages."""
+        """With `single_response`, the pieces concatenate to one RangeResponse instead of being stream messages."""
         self._piece = range_piece if single_response else stream_piece
         self._start: bytes = request.key
         self._next = self._start

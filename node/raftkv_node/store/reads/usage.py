@@ -69,7 +69,8 @@ def usage_by_prefix(
 ) -> UsageByPrefix:
     """Scans all records up to `revision` and returns the usage per prefix of `depth` segments.
 
-    The last `recent_revisions` revisions count as recent writes. `pause` is called after each slice with its duration in seconds.
+    The last `recent_revisions` revisions count as recent writes. `pause` is called after each slice with its duration
+    in seconds.
     """
     found = UsageByPrefix(depth)
     start, end = record_id(0), record_id(revision + 1)

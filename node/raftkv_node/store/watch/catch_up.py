@@ -137,12 +137,12 @@ class CatchUp:
             job.close()
             return
         if job is not self._job:
-            raise ValueError("not the resync job that was started")
+            raise ValueError("this resync job is not the one that is running")
         waiting, retained = self._in_job, self._retained
         self._job, self._in_job, self._retained = None, [], None
         job.close()
         if job.failed is not None:
-            raise StoreError(f"history could not be read for a watch: {job.failed}") from job.failed
+            raise StoreError(f"failed to read past events for a watch: {job.failed}") from job.failed
         # Some watchers may have been cancelled meanwhile. Nothing else changes an unsynced watcher during a job.
         waiting = [watcher for watcher in waiting if watcher in self.unsynced]
         self._deliver([watcher for watcher in waiting if watcher not in job.large], job.found, job.through)

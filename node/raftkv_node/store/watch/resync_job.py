@@ -118,8 +118,8 @@ class ResyncJob:
     """A worker job that reads one slice of history for unsynced watchers.
 
     `run` is safe on any thread. Afterwards `found` holds each watcher's encoded events up to revision `through`. A
-    revision that is too large to buffer gets a job of its own, and `large` then holds each watcher's part of it. The job
-    pins its revisions against compaction until it is closed.
+    revision that is too large to buffer gets a job of its own, and `large` then holds each watcher's part of it. The
+    job pins its revisions against compaction until it is closed.
     """
 
     def __init__(self, store: Store, specs: Sequence[WatchSpec], target: int, sizes: SizeLimits) -> None:
@@ -237,5 +237,5 @@ class ResyncJob:
         if rid is not None and record is None:
             record = mvcc.backend.read(rid)
             if record is None:
-                raise StoreError(f"record {rid.hex()} stands in the index but not in the backend")
+                raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")
         return rid, record

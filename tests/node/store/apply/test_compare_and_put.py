@@ -1,4 +1,4 @@
-"""Swaps (`store/apply/compare_and_put.py`) are looked at, not parsed: whatever they are, all is as the general way has it."""
+"""The compare-and-put fast path gives the same results as the general transaction path."""
 
 from __future__ import annotations
 

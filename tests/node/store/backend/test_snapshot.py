@@ -198,7 +198,7 @@ def test_d16_a_later_version_is_left_to_the_release_that_made_it(tmp_path: Path,
 
 def test_another_clusters_snapshot_is_refused(tmp_path: Path, store: Store) -> None:
     made = SnapshotSink(tmp_path / "other", CLUSTER + 1, 1 << 26)
-    with pytest.raises(SnapshotInvalid, match="of cluster 7"):
+    with pytest.raises(SnapshotInvalid, match="belongs to cluster 7"):
         made.feed(stream_of(store.backend))
 
 
@@ -491,7 +491,7 @@ def test_a_snapshot_that_is_no_news_is_not_taken_over(tmp_path: Path) -> None:
     for number in range(60):
         apply(store, put(b"k", b"%d" % number))
     taken(folder, stream)
-    with pytest.raises(Exception, match="no news"):
+    with pytest.raises(Exception, match="not newer"):
         store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
 
 

@@ -142,7 +142,7 @@ def test_a_key_that_names_a_lease_that_is_not_there_is_corrupt(make_driver: Call
     with backend.env.begin(write=True, db=backend.revisions) as txn:
         ((rid, _),) = txn.cursor()
         txn.put(rid, record(b"k", 2, 2, 1, value=b"", lease=8))
-    with pytest.raises(StoreCorrupt, match="lives by the lease 8, which there is not"):
+    with pytest.raises(StoreCorrupt, match="attached to lease 8, which is not in the backend"):
         driver.reopen()
 
 
