@@ -53,23 +53,23 @@ def targets(endpoints: str | Sequence[str], tls: Tls | None) -> tuple[list[str],
     for item in named:
         scheme, separator, address = item.strip().rpartition("://")
         if separator and scheme not in ("http", "https"):
-            raise ValueError(f"an endpoint is HOST:PORT, http://HOST:PORT or https://HOST:PORT, not {item!r}")
+            raise ValueError(f"invalid endpoint {item!r}: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT")
         address = address.rstrip("/")
         if not address:
             raise ValueError("an endpoint is empty")
         schemes.add(scheme or ("https" if tls else "http"))
         found.append(address)
     if not found:
-        raise ValueError("no endpoint is given")
+        raise ValueError("at least one endpoint is required")
     if len(schemes) > 1 or (tls and "http" in schemes):
-        raise ValueError("either all endpoints are served by TLS, or none")
+        raise ValueError("TLS and plaintext endpoints cannot be mixed, and `tls` cannot be used with http://")
     return found, tls or (Tls() if "https" in schemes else None)
 
 
 def credentials(tls: Tls) -> Any:
     """Reads the current contents of the PEM files and returns gRPC channel credentials."""
     if (tls.cert_file is None) != (tls.key_file is None):
-        raise ValueError("cert_file and key_file go together")
+        raise ValueError("cert_file and key_file must be set together")
     ca, key, cert = (Path(item).read_bytes() if item else None for item in (tls.ca_file, tls.key_file, tls.cert_file))
     return grpc.ssl_channel_credentials(ca, key, cert)
 

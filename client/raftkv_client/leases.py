@@ -23,7 +23,7 @@ class LeaseKeeper:
 
     def __init__(self, members: Members, ttl: int) -> None:
         if ttl < 1:
-            raise ValueError("a lease lives for at least a second")
+            raise ValueError("the lease TTL must be at least 1 second")
         self._members = members
         self._until = 0.0
         self.id = 0

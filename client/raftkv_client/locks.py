@@ -63,7 +63,7 @@ class Claim:
             yield from self._wait(predecessor.kvs[0].key, predecessor.revision)
         own_key = yield from self._members.send(requests.read(self.key))
         if not own_key.kvs or own_key.kvs[0].create_revision != self.fence:
-            raise LeaseLost("the lease ended before it was this claim's turn")
+            raise LeaseLost("the lease was lost while waiting for the lock or election")
 
     def _predecessor(self) -> Flow[Range]:
         """Reads the claim immediately before this one in the queue. The result is empty if there is none."""
@@ -75,7 +75,7 @@ class Claim:
         """Waits until `key` is deleted after `revision`. Also returns if that revision has been compacted."""
         left = None if self._deadline is None else self._deadline - time.monotonic()
         if left is not None and left <= 0:
-            raise DeadlineExceeded("somebody else has it", "DEADLINE_EXCEEDED")
+            raise DeadlineExceeded("timed out waiting for another holder", "DEADLINE_EXCEEDED")
         resumable = self._resumable = ResumableWatch(self._members, key, start_revision=revision + 1, timeout=left)
         if self._lost:
             resumable.close()
@@ -86,10 +86,10 @@ class Claim:
         except Compacted:
             return
         except DeadlineExceeded:
-            raise DeadlineExceeded("somebody else has it", "DEADLINE_EXCEEDED") from None
+            raise DeadlineExceeded("timed out waiting for another holder", "DEADLINE_EXCEEDED") from None
         finally:
             resumable.close()
-        raise LeaseLost("the lease ended before it was this claim's turn")
+        raise LeaseLost("the lease was lost while waiting for the lock or election")
 
     def proclaim(self, value: Data, lease: int) -> Flow[None]:
         """Updates the value of this claim's key, provided that the claim still holds the leadership.
@@ -100,7 +100,7 @@ class Claim:
         held = Key(self.key).create_revision == self.fence
         done = yield from self._members.send(requests.txn(Txn([held], [Put(self.key, value, lease)]), repeatable=True))
         if not done.succeeded:
-            raise LeaseLost("somebody else may have been elected")
+            raise LeaseLost("leadership was lost, and another candidate may have been elected")
 
 
 def holder(members: Members, name: Data, timeout: float | None) -> Flow[tuple[KeyValue | None, int]]:

@@ -65,7 +65,7 @@ class Members:
         observer: Observer | None,
     ) -> None:
         if (user is None) != (password is None):
-            raise ValueError("user and password go together")
+            raise ValueError("user and password must be set together")
         if timeout <= 0:
             raise ValueError("the timeout must be positive")
         self.count = count

@@ -52,7 +52,7 @@ class Tasks:
             if isinstance(step, Receive):
                 response = await step.stream.read()  # type: ignore[attr-defined]
                 if response is grpc.aio.EOF:
-                    raise Failure("UNAVAILABLE", "the member has ended the stream")
+                    raise Failure("UNAVAILABLE", "the member closed the stream")
                 return response
             call = self._method(step)(step.message, timeout=step.timeout, metadata=step.metadata)
             return call if isinstance(step, Open) else await call

@@ -56,7 +56,7 @@ class Threads:
         except grpc.RpcError as error:
             raise Failure(error.code().name, error.details() or "") from None
         except StopIteration:
-            raise Failure("UNAVAILABLE", "the member has ended the stream") from None
+            raise Failure("UNAVAILABLE", "the member closed the stream") from None
         except ValueError as error:  # gRPC raises ValueError for a closed channel
             raise Failure("CANCELLED", str(error)) from None
 

@@ -22,7 +22,7 @@ class Compare:
     value: int | bytes
 
     def __bool__(self) -> bool:
-        raise TypeError("a comparison is made by the cluster: put it into `when` of a transaction")
+        raise TypeError("a comparison has no local truth value. Pass it in `when` of a transaction.")
 
 
 class Field(Generic[V]):

@@ -139,7 +139,9 @@ class ResumableWatch:
         reason = response.cancel_reason
         if response.compact_revision or COMPACTED in reason:
             text = f"etcdserver: mvcc: {COMPACTED}"
-            raise Compacted(f"{text} (oldest: {response.compact_revision})", response.compact_revision)
+            raise Compacted(
+                f"{text} (oldest available revision: {response.compact_revision})", response.compact_revision
+            )
         raise Failure("PERMISSION_DENIED" if "permission denied" in reason else "", reason or "the watch was cancelled")
 
     def _handle_failure(self, failure: Failure, open_deadline: float | None) -> Flow[None]:
@@ -149,7 +151,7 @@ class ResumableWatch:
             raise Error("the client is closed", "CANCELLED")
         now = time.monotonic()
         if self._deadline is not None and now >= self._deadline:
-            raise DeadlineExceeded("the time of the watch is over", "DEADLINE_EXCEEDED")
+            raise DeadlineExceeded("the watch timed out", "DEADLINE_EXCEEDED")
         self._failures += 1
         login = self._members.should_reauthenticate(failure.text, self._metadata)
         retry = login or failure.code in _RECONNECT_CODES or failure.text == _BUSY

@@ -101,7 +101,10 @@ def test_a_lock_whose_holder_dies_goes_to_the_next_and_old_writes_are_refused(th
 
 def test_waiting_for_a_lock_has_an_end(client: Client) -> None:
     with client.lock("taken"):
-        with pytest.raises(DeadlineExceeded, match="somebody else has it"), client.lock("taken", timeout=0.5):
+        with (
+            pytest.raises(DeadlineExceeded, match="timed out waiting for another holder"),
+            client.lock("taken", timeout=0.5),
+        ):
             pass
         assert len(client.get_prefix("taken/")) == 1
     with client.lock("taken", timeout=5):

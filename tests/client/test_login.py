@@ -103,11 +103,11 @@ def test_certificates_on_both_sides(tmp_path: Path) -> None:
     ("addresses", "tls", "text"),
     [
         ("", None, "an endpoint is empty"),
-        ([], None, "no endpoint is given"),
-        ("ftp://here:1", None, "an endpoint is HOST:PORT"),
-        ("http://a:1,https://b:1", None, "either all endpoints are served by TLS, or none"),
-        ("http://a:1", Tls(), "either all endpoints are served by TLS, or none"),
-        ("a:1", Tls(cert_file="a"), "go together"),
+        ([], None, "at least one endpoint is required"),
+        ("ftp://here:1", None, "invalid endpoint"),
+        ("http://a:1,https://b:1", None, "TLS and plaintext endpoints cannot be mixed"),
+        ("http://a:1", Tls(), "TLS and plaintext endpoints cannot be mixed"),
+        ("a:1", Tls(cert_file="a"), "must be set together"),
     ],
 )
 def test_what_cannot_be_connected_to_is_refused_at_once(addresses: str, tls: Tls | None, text: str) -> None:
