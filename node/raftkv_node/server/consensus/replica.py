@@ -32,7 +32,7 @@ from raftkv_node.raft import (
 from raftkv_node.raft import HardState as RaftHardState
 from raftkv_node.raft.messages import APPEND, APPEND_RESPONSE, VOTE_RESPONSE
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.runtime.descriptors import NONE_LEFT
+from raftkv_node.server.runtime.descriptors import OUT_OF_DESCRIPTORS
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.store import Store
 
@@ -305,7 +305,7 @@ class Replica:
         try:
             stored = self.log.read_entries(first, self.log.last_index + 1, request.max_bytes)
         except OSError as error:
-            if error.errno not in NONE_LEFT:
+            if error.errno not in OUT_OF_DESCRIPTORS:
                 raise
             raise EntriesUnavailable(f"entry {first} cannot be read now: {error}") from error
         entries = [Entry(item.term, item.index, item.kind, item.payload) for item in stored]
