@@ -42,4 +42,4 @@ def reserve_block() -> Block:
             holder.close()
             continue
         return Block(number, holder)
-    raise RuntimeError(f"{BLOCKS} playgrounds run on this machine already: no free block of loopback addresses")
+    raise RuntimeError(f"no loopback address block is free, because {BLOCKS} playgrounds are running. Stop one.")

@@ -42,62 +42,69 @@ def _samples() -> str:
 
 def parser() -> argparse.ArgumentParser:
     root = argparse.ArgumentParser(
-        prog="raftkv playground", description="A local Kubernetes API with nodes, and the RaftKV operator on it."
+        prog="raftkv playground", description="Run RaftKV on a simulated local Kubernetes cluster."
     )
     commands = root.add_subparsers(dest="command", required=True, metavar="COMMAND")
     up = commands.add_parser(
         "up",
-        help="start everything and stay until Ctrl-C",
-        description="Start API server, controllers, nodes and operator as local processes; stay until Ctrl-C.",
+        help="start the playground and run until Ctrl-C",
+        description="Run an API server, controllers, nodes and the operator as local processes until Ctrl-C.",
         formatter_class=_Defaults,
     )
-    up.add_argument("--nodes", type=int, default=3, help="how many nodes (1 to 9), named node-1, node-2, ...")
-    up.add_argument("--port", type=int, default=0, help="port of the API on 127.0.0.1; 0 takes a free one")
+    up.add_argument("--nodes", type=int, default=3, help="number of nodes (1 to 9), named node-1, node-2, ...")
+    up.add_argument("--port", type=int, default=0, help="API server port on 127.0.0.1. 0 selects a free port")
     up.add_argument(
-        "--state-dir", type=Path, help="where everything is kept; without it a temporary folder, removed at the end"
+        "--state-dir",
+        type=Path,
+        help="directory for all data. If unset, a temporary directory is used and deleted on exit",
     )
-    up.add_argument("--kubeconfig", type=Path, help="where to write the kubeconfig; without it in the state folder")
+    up.add_argument(
+        "--kubeconfig", type=Path, help="kubeconfig file to write. Defaults to a file in the state directory"
+    )
     up.add_argument(
         "--apply", type=Path, action="append", default=[], metavar="PATH",
-        help="manifests to apply before the operator starts; repeatable. Without any: RaftKV's CRD and roles",
+        help="manifests to apply before the operator starts. Repeatable. Defaults to RaftKV's CRDs and roles",
     )  # fmt: skip
     up.add_argument(
         "--sample", type=sample, action="append", default=[], metavar="PATH", dest="samples",
-        help="manifests to apply when the operator runs, or the name of a sample that comes with RaftKV: "
-        f"{_samples()}; repeatable",
+        help="manifests to apply after the operator starts, or the name of a bundled sample: "
+        f"{_samples()}. Repeatable",
     )  # fmt: skip
     up.add_argument(
         "--image", action="append", default=[], metavar="NAME[:TAG]=COMMAND", dest="images",
-        help="let pods run one more image: the last part of its name, and what to execute for it; repeatable",
+        help="allow pods to use another image. NAME is the last path segment of its repository, and COMMAND runs "
+        "in place of the image. Repeatable",
     )  # fmt: skip
     up.add_argument(
         "--no-kubelet", action="store_false", dest="kubelet",
-        help="start without nodes: pods stay pending until something else runs them",
+        help="start without nodes. Pods stay pending until another kubelet runs them",
     )  # fmt: skip
     up.add_argument("--no-operator", action="store_false", dest="operator", help="start without the operator")
     up.add_argument(
         "--operator-arg", action="append", default=[], dest="operator_args", metavar="ARG",
-        help="one more argument for the operator; repeatable",
+        help="additional argument for the operator. Repeatable",
     )  # fmt: skip
-    up.add_argument("--ready-file", type=Path, help="written when all is ready, with the kubeconfig's path")
-    up.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help="limit for each step of the start")
+    up.add_argument("--ready-file", type=Path, help="file that receives the kubeconfig's path when startup is complete")
+    up.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help="timeout of each startup step")
     up.add_argument(
         "--restart-backoff", type=float, default=1.0, metavar="SECONDS",
-        help="delay before the second restart in a row of a container; it doubles",
+        help="delay before a container's second consecutive restart. It doubles with each further restart",
     )  # fmt: skip
-    up.add_argument("--restart-backoff-limit", type=float, default=30.0, metavar="SECONDS", help="where it ends")
+    up.add_argument(
+        "--restart-backoff-limit", type=float, default=30.0, metavar="SECONDS", help="maximum restart delay"
+    )
     up.add_argument(
         "--node-grace",
         type=float,
         default=40.0,
         metavar="SECONDS",
-        help="a node that is silent for so long is not ready",
+        help="time without a heartbeat after which a node is marked not ready",
     )
     up.add_argument(
         "--page", type=int, default=0, metavar="PORT",
-        help="port of the page that shows the cluster, on 127.0.0.1; 0 takes a free one, -1 none",
+        help="web page port on 127.0.0.1. 0 selects a free port, and -1 disables the page",
     )  # fmt: skip
-    up.add_argument("--log-level", default="INFO", help="of the parts' logs")
+    up.add_argument("--log-level", default="INFO", help="log level of the controllers and kubelets")
     for name in COMPONENTS:
         commands.add_parser(name, help=f"run only the {name}", add_help=False)
     return root
@@ -113,7 +120,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if options.operator and not options.apply:
         options.apply = [DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml", DEPLOY / "rbac.yaml"]
     if not 1 <= options.nodes <= 9:
-        parser().error("--nodes must be 1 to 9")
+        parser().error("--nodes must be between 1 and 9")
     missing = [str(path) for path in [*options.apply, *options.samples] if not path.exists()]
     if missing:
         known = "" if all(path.exists() for path in options.samples) else f"; the samples are {_samples()}"

@@ -597,7 +597,7 @@ class Informer:
             try:
                 handler(type, item)
             except Exception:
-                log.exception("a handler of %s failed on %s", self.resource.plural, _key(item))
+                log.exception("an event handler of the %s informer failed on %s", self.resource.plural, _key(item))
 
 
 def _key(item: Object) -> tuple[str, str]:

@@ -45,7 +45,7 @@ class EventRecorder:
         try:
             self._pending.put_nowait((object_reference(item), type, reason, message))
         except asyncio.QueueFull:
-            log.warning("event dropped, too many wait to be written: %s %s", reason, message)
+            log.warning("dropped an Event because the queue is full: %s %s", reason, message)
 
     async def run(self) -> None:
         while True:
@@ -54,7 +54,7 @@ class EventRecorder:
                 await self._write(reference, type, reason, message)
             except api.ApiError as error:
                 # A terminating namespace rejects new Events, which is harmless.
-                log.debug("event not written: %s", error)
+                log.debug("failed to write an Event: %s", error)
             finally:
                 self._pending.task_done()
 

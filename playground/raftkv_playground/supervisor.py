@@ -173,7 +173,7 @@ class Supervisor:
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
-            raise StartError(f"another playground uses {self.state}") from error
+            raise StartError(f"another playground uses {self.state}. Stop it, or set another --state-dir.") from error
 
     # -- processes
 
@@ -219,16 +219,16 @@ class Supervisor:
                 else f"exit code {exit_status.code}"
             )
             if child.essential:
-                what = "with it the playground's state is gone" if self._started else "its log says why"
+                what = "The playground's state is lost." if self._started else "See its log below."
                 self._request_shutdown(
-                    f"{'' if self._started else 'cannot start: '}the {child.name} ended ({cause}); {what}"
+                    f"{'' if self._started else 'cannot start: '}the {child.name} exited ({cause}). {what}"
                 )
                 return
             if (exit_status.finished - exit_status.started).total_seconds() > RESTART_RESET_SECONDS:
                 delay = RESTART_FIRST_SECONDS
             child.restarts += 1
             self.progress.print_line(
-                f"the {child.name} ended ({cause}); starting it again in {delay:g} s; its log: {child.log}"
+                f"the {child.name} exited ({cause}). Restarting it in {delay:g} s. Log: {child.log}"
             )
             await asyncio.sleep(delay)
             delay = min(delay * 2, RESTART_LIMIT_SECONDS)
@@ -275,7 +275,7 @@ class Supervisor:
                 starting.result()
                 await self._shutdown
             reason = self._shutdown.result()
-            self.progress.print_line(reason or "ending")
+            self.progress.print_line(reason or "shutting down")
             if reason:
                 self._show_logs()
             return 1 if reason else 0
@@ -299,7 +299,7 @@ class Supervisor:
                     print(f"--- {child.name}", *lines, sep="\n", file=self._out, flush=True)
 
     async def _start_all(self) -> None:
-        self.progress.print_line(f"state: {self.state}")
+        self.progress.print_line(f"state directory: {self.state}")
         if self.options.ready_file is not None:
             self.options.ready_file.unlink(missing_ok=True)
         self._lock_state()
@@ -340,7 +340,7 @@ class Supervisor:
             except ApiError as error:
                 last = f": {error}"
             await asyncio.sleep(POLL_SECONDS)
-        raise StartError(f"{what} did not come within {self.options.timeout_seconds:g} s{last}")
+        raise StartError(f"timed out after {self.options.timeout_seconds:g} s waiting for {what}{last}")
 
     async def _start_apiserver(self) -> None:
         """Starts the API server and writes the kubeconfigs of the controllers, the kubelets and the admin.
@@ -419,7 +419,7 @@ class Supervisor:
             if condition_true(live, "Ready") and status_of(live).get("observedGeneration"):
                 return
             await asyncio.sleep(POLL_SECONDS)
-        self.progress.print_line(f"cluster {name} is not ready yet; look at `kubectl describe rkv {name}`")
+        self.progress.print_line(f"cluster {name} is not ready yet. For details, run `kubectl describe rkv {name}`")
 
     async def _start_operator(self, client: ApiClient) -> None:
         """Starts the operator with its ServiceAccount's token, so it has exactly the permissions in the manifests."""
@@ -461,13 +461,13 @@ class Supervisor:
         try:
             address = await self._page.start(self.options.page_port)
         except OSError as error:
-            return f"    no page: {error}\n"
+            return f"    cannot serve the web page: {error}\n"
         (self.state / "page").write_text(f"{address}\n")
-        return f"    {address}    in a browser: the cluster, live\n"
+        return f"    {address}    (web page with a live view of the cluster)\n"
 
     async def _print_instructions(self, client: ApiClient) -> None:
         stamp = datetime.datetime.now().strftime("%H:%M:%S")
-        self.progress.print_line(f"ready at {stamp}; Ctrl-C ends it. In another terminal:")
+        self.progress.print_line(f"ready at {stamp}. Press Ctrl-C to stop. In another terminal:")
         addresses = await self._client_addresses(client)
         etcdctl = "".join(f"    etcdctl --endpoints={address} put hello world\n" for address in addresses)
         text = f"""
@@ -477,7 +477,7 @@ class Supervisor:
     kubectl get rkv,pods
     kubectl get events --watch
 {etcdctl}
-  logs of the playground itself: {self.state / "logs"}
+  playground component logs:     {self.state / "logs"}
   node file systems (hostPath):  {self.state / "nodes"}
 """
         print(text, file=self._out, flush=True)

@@ -13,12 +13,20 @@ from raftkv_playground.apiserver.server import REPORTED_VERSION, SERVICE_NETWORK
 
 
 def options_from(arguments: list[str]) -> tuple[ServerOptions, bool]:
-    parser = argparse.ArgumentParser(prog="raftkv_playground.apiserver", description="A local Kubernetes API server.")
-    parser.add_argument("--state-dir", type=Path, required=True, help="gets kubeconfig, ca.crt, endpoint and tokens/")
+    parser = argparse.ArgumentParser(
+        prog="raftkv_playground.apiserver", description="Run a local Kubernetes API server."
+    )
+    parser.add_argument(
+        "--state-dir", type=Path, required=True, help="directory to write kubeconfig, ca.crt, endpoint and tokens/ to"
+    )
     parser.add_argument("--host", default="127.0.0.1", help="address to listen on (default %(default)s)")
     parser.add_argument("--port", type=int, default=0, help="port to listen on (default: a free one)")
-    parser.add_argument("--reported-version", default=REPORTED_VERSION, help="what /version says (default %(default)s)")
-    parser.add_argument("--service-network", default=SERVICE_NETWORK, help="cluster IPs (default %(default)s)")
+    parser.add_argument(
+        "--reported-version", default=REPORTED_VERSION, help="version that /version reports (default %(default)s)"
+    )
+    parser.add_argument(
+        "--service-network", default=SERVICE_NETWORK, help="CIDR for Service cluster IPs (default %(default)s)"
+    )
     parser.add_argument(
         "--identity",
         action="append",

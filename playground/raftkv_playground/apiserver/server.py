@@ -188,9 +188,7 @@ def parse_identity(text: str) -> tuple[str, User]:
     name, _, rest = text.partition("=")
     kind, _, who = rest.partition(":")
     if not name or "/" in name or not who:
-        raise ValueError(
-            f"cannot read the identity {text!r}: want NAME=serviceaccount:NAMESPACE:ACCOUNT or NAME=user:USER"
-        )
+        raise ValueError(f"invalid identity {text!r}: expected NAME=serviceaccount:NAMESPACE:ACCOUNT or NAME=user:USER")
     match kind:
         case "serviceaccount":
             namespace, _, account = who.partition(":")
@@ -199,4 +197,4 @@ def parse_identity(text: str) -> tuple[str, User]:
             return name, User(who, ("system:authenticated",))
         case "masters":
             return name, User(who, (MASTERS, "system:authenticated"))
-    raise ValueError(f"cannot read the identity {text!r}: unknown kind {kind!r}")
+    raise ValueError(f"invalid identity {text!r}: unknown kind {kind!r}")

@@ -187,7 +187,7 @@ class GarbageCollector:
                     await self._process(key[1])
                 except ApiError as error:
                     delay = self._queue.failed(key)
-                    log.debug("garbage collection of %s: %s; again in %.2f s", key[1], error, delay)
+                    log.debug("garbage collection of %s: %s; retrying in %.2f s", key[1], error, delay)
                 except Exception:
                     self._queue.failed(key)
                     log.exception("garbage collection of %s failed", key[1])

@@ -89,10 +89,10 @@ class Manager:
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="raftkv playground controllers", description="All controllers in one process."
+        prog="raftkv playground controllers", description="Run all controllers in one process."
     )
     parser.add_argument("--kubeconfig", type=Path, required=True)
-    parser.add_argument("--volumes-dir", type=Path, required=True, help="where network disks are directories")
+    parser.add_argument("--volumes-dir", type=Path, required=True, help="directory for simulated network disks")
     parser.add_argument("--node-grace", type=float, default=GRACE_SECONDS, metavar="SECONDS")
     parser.add_argument("--log-level", default="INFO")
     options = parser.parse_args(argv)

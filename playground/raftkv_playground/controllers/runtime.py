@@ -203,11 +203,11 @@ class Controller:
         except ApiError as error:
             delay = self.queue.failed(key)
             level = logging.DEBUG if error.conflict or error.not_found or error.already_exists else logging.WARNING
-            log.log(level, "%s %s: %s; again in %.2f s", self.name, "/".join(key), error, delay)
+            log.log(level, "%s %s: %s; retrying in %.2f s", self.name, "/".join(key), error, delay)
         except Exception:
             # A bug or a malformed object must not stop the reconciliation of other objects.
             delay = self.queue.failed(key)
-            log.exception("%s %s failed; again in %.2f s", self.name, "/".join(key), delay)
+            log.exception("%s %s failed; retrying in %.2f s", self.name, "/".join(key), delay)
         else:
             self.queue.done(key, again)
 

@@ -42,7 +42,7 @@ class AddressPool:
             if address not in self._holders:
                 self._holders[address] = uid
                 return address
-        raise RuntimeError(f"all addresses of {self._network} are taken")
+        raise RuntimeError(f"no free pod address in {self._network}")
 
     def release(self, uid: str) -> None:
         for address in [address for address, holder in self._holders.items() if holder == uid]:

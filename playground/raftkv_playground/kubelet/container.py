@@ -126,7 +126,7 @@ class Container:
                 )
                 break
             image = f'image "{self.spec["image"]}"'
-            text = f"failed to pull and unpack {image}: {pull_error or 'not among the images that this playground may run'}"
+            text = f"failed to pull and unpack {image}: {pull_error or 'not in the image allowlist (see --image)'}"
             self.worker.event("Warning", "Failed", f"Failed to pull {image}: {text}")
             self.worker.event("Warning", "Failed", "Error: ErrImagePull")
             self._wait_for("ErrImagePull", text)

@@ -73,7 +73,7 @@ def parse_rule(rule: str) -> tuple[str, Image]:
     name, separator, command = rule.partition("=")
     words = tuple(shlex.split(command))
     if not separator or not name or not words:
-        raise ValueError(f"--image wants NAME=COMMAND, not {rule!r}")
+        raise ValueError(f"--image must have the form NAME=COMMAND, got {rule!r}")
     return name, Image(entrypoint=words, programs={name.split(":", 1)[0]: words}, env={"PYTHONUNBUFFERED": "1"})
 
 

@@ -107,7 +107,7 @@ class Kubelets:
         self.settings = settings or Settings()
         self._addresses = AddressPool(pod_block)
         if len(nodes) >= AddressPool.RESERVED:
-            raise ValueError(f"at most {AddressPool.RESERVED - 1} nodes")
+            raise ValueError(f"too many nodes: the maximum is {AddressPool.RESERVED - 1}")
         self._ca_certificate = ca_certificate
         self._server_token = server_token
         self._pods = Informer(client, api.PODS)
@@ -182,7 +182,7 @@ class Kubelets:
     def _on_worker_exit(self, uid: str, task: asyncio.Task[None]) -> None:
         worker, _ = self._workers.pop(uid)
         if not task.cancelled() and (error := task.exception()):
-            log.error("pod %s: its worker failed", worker.label, exc_info=error)
+            log.error("the worker of pod %s failed", worker.label, exc_info=error)
 
     def _forget(self, node: str, uid: str) -> None:
         """Releases the volumes and address of a pod that was force-deleted while its node was powered off.
@@ -203,8 +203,8 @@ class Kubelets:
             for pod in list(self._pods.store.values()):
                 if pod["spec"].get("nodeName") == agent.name:
                     self._pod_changed("ADDED", pod)
-            reporting = asyncio.create_task(agent.run(), name=f"reports of {agent.name}")
-            cut = asyncio.create_task(switch.wait_for(off=True), name=f"switch of {agent.name}")
+            reporting = asyncio.create_task(agent.run(), name=f"heartbeats of {agent.name}")
+            cut = asyncio.create_task(switch.wait_for(off=True), name=f"power switch of {agent.name}")
             try:
                 await asyncio.wait({reporting, cut}, return_when=asyncio.FIRST_COMPLETED)
                 if reporting.done():
@@ -217,7 +217,7 @@ class Kubelets:
 
     async def _cut_power(self, node: str) -> None:
         """Simulates a power failure by killing all of the node's pods immediately, without updating the API."""
-        log.info("node %s has no power", node)
+        log.info("node %s is powered off", node)
         self._powered_off.add(node)
         tasks = [task for worker, task in self._workers.values() if worker.kubelet.node == node]
         for task in tasks:
@@ -290,16 +290,18 @@ class Kubelets:
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="raftkv playground kubelet", description="The kubelets of several nodes in one process."
+        prog="raftkv playground kubelet", description="Run the kubelets of several nodes in one process."
     )
     parser.add_argument("--kubeconfig", type=Path, required=True)
     parser.add_argument("--state-dir", type=Path, required=True)
-    parser.add_argument("--memory-dir", type=Path, help="on tmpfs; for pmem folders and memory volumes")
-    parser.add_argument("--node", action="append", required=True, dest="nodes", help="name of a node; repeatable")
-    parser.add_argument("--pod-cidr", default="127.77.0.0/20", help="loopback block for nodes and pods")
-    parser.add_argument("--image", action="append", default=[], metavar="NAME=COMMAND", help="allow one more image")
-    parser.add_argument("--ca-file", type=Path, required=True, help="certificate that pods shall trust")
-    parser.add_argument("--server-token-file", type=Path, help="token that requests for logs must carry")
+    parser.add_argument("--memory-dir", type=Path, help="tmpfs directory for simulated persistent memory")
+    parser.add_argument("--node", action="append", required=True, dest="nodes", help="name of a node. Repeatable")
+    parser.add_argument("--pod-cidr", default="127.77.0.0/20", help="loopback CIDR for nodes and pods")
+    parser.add_argument(
+        "--image", action="append", default=[], metavar="NAME=COMMAND", help="allow pods to use another image"
+    )
+    parser.add_argument("--ca-file", type=Path, required=True, help="CA certificate that pods trust")
+    parser.add_argument("--server-token-file", type=Path, help="bearer token that log requests require")
     parser.add_argument("--restart-backoff", type=float, default=Settings().backoff_first_seconds, metavar="SECONDS")
     parser.add_argument(
         "--restart-backoff-limit", type=float, default=Settings().backoff_limit_seconds, metavar="SECONDS"

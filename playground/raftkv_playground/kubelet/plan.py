@@ -218,12 +218,12 @@ def mounts_of(
     result: dict[str, str] = {}
     for mount in container.get("volumeMounts") or []:
         if mount["name"] not in volumes:
-            raise ConfigError(f'volume "{mount["name"]}" of a mount is not in the pod')
+            raise ConfigError(f'volume "{mount["name"]}" is mounted but is not in spec.volumes')
         host = volumes[mount["name"]]
         below = mount.get("subPath") or expand(mount.get("subPathExpr") or "", env)
         if below:
             if below.startswith("/") or ".." in below.split("/"):
-                raise ConfigError(f"subPath {below!r} leaves its volume")
+                raise ConfigError(f"subPath {below!r} points outside its volume")
             host = f"{host}/{below}"
         result[mount["mountPath"]] = host
     return result

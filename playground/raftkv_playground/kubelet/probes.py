@@ -68,7 +68,7 @@ async def check(action: Mapping[str, Any], target: Target, timeout_seconds: floa
         return False, f"{address}: {os.strerror(number) if number else error.os_error}"
     except (OSError, ValueError, LookupError, aiohttp.ClientError) as error:
         return False, str(error) or type(error).__name__
-    return False, "no action that this kubelet knows"
+    return False, "the probe has no supported handler"
 
 
 async def _exec(action: Mapping[str, Any], target: Target, timeout_seconds: float) -> tuple[bool, str]:

@@ -104,7 +104,7 @@ class Resolver:
                 try:
                     self._write(namespace)
                 except OSError as error:
-                    log.warning("names of %s not written: %s", namespace, error)
+                    log.warning("failed to write the hosts file of namespace %s: %s", namespace, error)
 
 
 def addresses_of(hosts: str) -> Mapping[str, list[str]]:

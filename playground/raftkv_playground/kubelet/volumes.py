@@ -42,7 +42,7 @@ class NodeRoot:
         """Returns the real location of a hostPath. Raises MountError if it is relative or contains ``..``."""
         pure = PurePosixPath(host_path)
         if not pure.is_absolute() or ".." in pure.parts:
-            raise MountError(f"hostPath {host_path!r} must be absolute and free of '..'")
+            raise MountError(f"hostPath {host_path!r} must be absolute and must not contain '..'")
         return self.root.joinpath(*pure.parts[1:])
 
     def mount(self, host_path: str, kind: str) -> Path:
@@ -215,7 +215,7 @@ class VolumeMounter:
             await asyncio.to_thread(write_files, place, files)
             return place
         kinds = ", ".join(sorted(volume.keys() - {"name"}))
-        raise MountError(f"this kubelet knows no volume of type {kinds}")
+        raise MountError(f"the playground does not support volumes of type {kinds}")
 
     async def _claim(self, context: PodContext, name: str) -> Path:
         metadata = context.pod["metadata"]
@@ -232,7 +232,7 @@ class VolumeMounter:
         if (disk := spec.get("csi")) and disk["driver"] == DISK_DRIVER:
             path = self._disks / str(disk["volumeHandle"])
             if not path.is_dir():
-                raise MountError(f"network disk {disk['volumeHandle']} is gone")
+                raise MountError(f"network disk {disk['volumeHandle']} does not exist")
             modes = list(spec.get("accessModes") or [])
             self._attachments.attach(volume["metadata"]["name"], self._node, metadata["uid"], modes)
             return path
@@ -240,7 +240,7 @@ class VolumeMounter:
             return self._root.mount(local["path"], "Directory")
         if host := spec.get("hostPath"):
             return self._root.mount(host["path"], host.get("type") or "")
-        raise MountError(f"this kubelet cannot mount PersistentVolume {volume['metadata']['name']}")
+        raise MountError(f"the playground cannot mount PersistentVolume {volume['metadata']['name']}")
 
     async def _files(self, context: PodContext, volume: Object) -> dict[str, tuple[bytes, int]]:
         if "projected" in volume:
@@ -276,7 +276,7 @@ class VolumeMounter:
             seconds = int(entry.get("expirationSeconds") or TOKEN_SECONDS)
             token = await self.service_account_token(context.pod, seconds, entry.get("audience"))
             return {entry["path"]: (token.encode(), 0o600)}
-        raise MountError(f"this kubelet knows no projected source of type {', '.join(source)}")
+        raise MountError(f"the playground does not support projected sources of type {', '.join(source)}")
 
     async def service_account_token(
         self, pod: Object, seconds: int = TOKEN_SECONDS, audience: str | None = None

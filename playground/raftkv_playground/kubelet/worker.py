@@ -214,7 +214,7 @@ class PodWorker:
             lost = {
                 "exitCode": LOST_EXIT_CODE,
                 "reason": "Error",
-                "message": "The kubelet ended, and its containers with it",
+                "message": "The container was killed when the kubelet exited",
                 "startedAt": started,
                 "finishedAt": now(),
                 "containerID": state.container_id,
@@ -368,7 +368,7 @@ class PodWorker:
             try:
                 await self.kubelet.mounter.refresh(self._context(), self.directory)
             except (MountError, ApiError) as error:
-                log.info("%s: volumes not refreshed: %s", self.label, error)
+                log.info("pod %s: failed to refresh volumes: %s", self.label, error)
 
     async def _index_logs(self) -> None:
         while True:
@@ -420,7 +420,7 @@ class PodWorker:
             except ApiError as error:
                 if error.not_found or error.conflict:
                     return
-                log.info("%s: not removed yet: %s", self.label, error)
+                log.info("pod %s: failed to delete: %s", self.label, error)
             await backoff.wait()
 
     # -- status
@@ -436,7 +436,7 @@ class PodWorker:
             except ApiError as error:
                 if error.not_found or error.conflict:
                     continue
-                log.info("%s: status not written: %s", self.label, error)
+                log.info("pod %s: failed to update status: %s", self.label, error)
                 self._dirty.set()
                 await backoff.wait()
 

@@ -47,7 +47,7 @@ class Page:
         """Starts the server and returns its URL. Raises OSError if the port is in use."""
         app = web.Application(middlewares=[self._guard])
         app.add_routes(
-            [web.get("/", self._page), web.get("/live", self._live), web.post("/do/{what}", self._run_action)]
+            [web.get("/", self._page), web.get("/live", self._live), web.post("/do/{action}", self._run_action)]
         )
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
@@ -65,11 +65,11 @@ class Page:
     @web.middleware
     async def _guard(self, request: web.Request, handler: Any) -> web.StreamResponse:
         if request.host not in (f"{HOST}:{self._port}", f"localhost:{self._port}"):
-            raise web.HTTPForbidden(text=f"this is http://{HOST}:{self._port}/\n")
+            raise web.HTTPForbidden(text=f"Unexpected Host header. Open http://{HOST}:{self._port}/\n")
         if request.path != "/" and request.headers.get("Sec-Fetch-Site") == "cross-site":
-            raise web.HTTPForbidden(text="open the page itself\n")
+            raise web.HTTPForbidden(text="Cross-site requests are not allowed. Open the page directly.\n")
         if request.method == "POST" and request.headers.get("X-Playground") != self._secret:
-            raise web.HTTPForbidden(text="reload the page\n")
+            raise web.HTTPForbidden(text="The request token is invalid. Reload the page.\n")
         response: web.StreamResponse = await handler(request)
         return response
 
@@ -81,7 +81,7 @@ class Page:
     async def _live(self, request: web.Request) -> web.StreamResponse:
         """Streams the state as server-sent events until the browser disconnects."""
         if self._viewers >= MAX_VIEWERS:
-            raise web.HTTPServiceUnavailable(text=f"{MAX_VIEWERS} pages are open already\n")
+            raise web.HTTPServiceUnavailable(text=f"The maximum of {MAX_VIEWERS} pages is open. Close one.\n")
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         await response.prepare(request)
         self._viewers += 1
@@ -126,7 +126,7 @@ class Page:
     ) -> None:
         try:
             self._cluster = await observe(client, metrics_session)
-            self._problem = "" if self._cluster else "no RaftKVCluster yet: kubectl apply one"
+            self._problem = "" if self._cluster else "No RaftKVCluster exists. Create one with kubectl apply."
         except ApiError as error:
             self._problem = str(error)
         cluster = self._cluster
@@ -150,8 +150,8 @@ class Page:
 
     async def _run_action(self, request: web.Request) -> web.Response:
         if not self._viewers:  # Without a viewer, nothing would clear a disk stall.
-            raise web.HTTPConflict(text="nobody looks at the page\n")
-        action, members = request.match_info["what"], self._cluster.members if self._cluster else []
+            raise web.HTTPConflict(text="The page is not connected to the playground. Reload it.\n")
+        action, members = request.match_info["action"], self._cluster.members if self._cluster else []
         if action == "kill":
             kill(member for member in members if member.pod == request.query.get("pod"))
         elif action == "kill-all":

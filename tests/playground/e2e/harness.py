@@ -58,7 +58,7 @@ class Playground:
         eventually("the start", lambda: ready.exists() or self.process.poll() is not None)
         assert self.process.poll() is None, self.output.read_text()
         first = self.output.read_text().splitlines()[0]
-        self.state = Path(first.split("state: ")[1])
+        self.state = Path(first.split("state directory: ")[1])
 
     def kubectl(self, *args: str, input: str | None = None, check: bool = True) -> str:
         env = {**os.environ, "KUBECONFIG": str(self.kubeconfig), "HOME": str(self.directory)}

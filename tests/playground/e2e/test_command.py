@@ -19,8 +19,8 @@ def up(*args: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize(
     ("args", "message"),
     [
-        (["--nodes=0"], "--nodes must be 1 to 9"),
-        (["--nodes=10"], "--nodes must be 1 to 9"),
+        (["--nodes=0"], "--nodes must be between 1 and 9"),
+        (["--nodes=10"], "--nodes must be between 1 and 9"),
         (["--apply=/no/such.yaml"], "no such file: /no/such.yaml\n"),
         (["--sample=two-nodes"], "no such file: two-nodes; the samples are "),
     ],
@@ -51,7 +51,9 @@ def test_a_folder_that_cannot_be(tmp_path: Path) -> None:
 def test_a_port_in_use_is_told(playground: Playground, tmp_path: Path) -> None:
     port = playground.kubectl("config", "view", "-o", "jsonpath={.clusters[0].cluster.server}").rsplit(":", 1)[1]
     done = up(f"--port={port}", f"--state-dir={tmp_path}")
-    assert done.returncode == 1 and "cannot start: the apiserver ended (exit code 1); its log says why" in done.stdout
+    assert (
+        done.returncode == 1 and "cannot start: the apiserver exited (exit code 1). See its log below." in done.stdout
+    )
     assert "address already in use" in done.stdout
 
 

@@ -245,7 +245,7 @@ def test_the_kubelet_is_started_again_and_its_pods_with_it(playground: Playgroun
     status = eventually("it runs again", lambda: _restarted(play, "survivor"))
     assert status["restartCount"] == 1
     assert play.get("pod", "survivor")["status"]["podIP"] == ip
-    assert "the kubelet ended (killed by SIGKILL); starting it again" in play.output.read_text()
+    assert "the kubelet exited (killed by SIGKILL). Restarting it" in play.output.read_text()
     play.kubectl("delete", "pod", "survivor", "--timeout=60s")
 
 

@@ -165,7 +165,7 @@ def test_missing_references_say_what_is_missing() -> None:
         plan_of(pod, Sources({("Secret", "s"): {}}))
     pod["spec"]["containers"][0]["env"][0]["valueFrom"]["secretKeyRef"]["optional"] = True
     assert "V" not in plan_of(pod).env
-    with pytest.raises(ConfigError, match="leaves its volume"):
+    with pytest.raises(ConfigError, match="points outside its volume"):
         plan_of(a_pod(volumeMounts=[{"name": "d", "mountPath": "/d", "subPath": "../x"}]), volumes={"d": "/H"})
 
 

@@ -77,7 +77,7 @@ def test_host_paths_lie_under_their_node(tmp_path: Path) -> None:
         ("/mnt/none", "Directory", "is not a directory"),
         ("/mnt/x/f", "Directory", "is not a directory"),
         ("/mnt/x", "File", "is not a file"),
-        ("/mnt/../../etc", "Directory", "free of '..'"),
+        ("/mnt/../../etc", "Directory", "must not contain '..'"),
         ("relative", "", "must be absolute"),
     ):
         with pytest.raises(MountError, match=message):
@@ -151,7 +151,7 @@ def test_network_disks_are_on_one_node_at_a_time(tmp_path: Path) -> None:
     one, two = Bench(tmp_path, "n1", attachments), Bench(tmp_path, "n2", attachments)
     volume = a_claim(one, "ReadWriteOnce")
     a_claim(two, "ReadWriteOnce")
-    with pytest.raises(MountError, match="is gone"):
+    with pytest.raises(MountError, match="does not exist"):
         one.mount(volume)
     (tmp_path / "disks/d").mkdir(parents=True)
     assert one.mount(volume, uid="a")["v"] == one.mount(volume, uid="b")["v"] == tmp_path / "disks/d"
