@@ -295,8 +295,8 @@ def fetch(
 ) -> bool:
     """Downloads a member's snapshot to `path`, syncs the file, and returns whether the member had a quorum.
 
-    If `without_quorum` is false, a member without a quorum raises `NoQuorumError`. After `grpc.RpcError` or `OSError`, the file is
-    incomplete.
+    If `without_quorum` is false, a member without a quorum raises `NoQuorumError`. After `grpc.RpcError` or
+    `OSError`, the file is incomplete.
     """
     maintenance, credentials = stub("Maintenance", channel), Credentials(token_file, user, password)
 

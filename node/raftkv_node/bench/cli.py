@@ -277,7 +277,7 @@ def _run_nodes(target: Target, args: argparse.Namespace, progress: Progress | No
         call_timeout_seconds=min(args.timeout, nodes.CALL_SECONDS),
         seed=args.seed,
     )
-    watch: dict[str, Any] = {"watching": progress, "look_seconds": args.interval}
+    watch: dict[str, Any] = {"on_interval": progress, "interval_seconds": args.interval}
     if args.nodes:
         result = nodes.run_heartbeats(target, beats, size, compactor=nodes.Compactor(target, beats.prefix), **watch)
     else:

@@ -199,7 +199,7 @@ def run_heartbeats(
         if put := grow(target, size, shape):
             print(f"created {put:,} objects under {shape.prefix.decode(errors='replace')}...", file=sys.stderr)
 
-    def compact_if_due(snapshot: LoadSnapshot, interval: Interval) -> None:
+    def after_interval(snapshot: LoadSnapshot, interval: Interval) -> None:
         compactor.compact_if_due()
         if on_interval is not None:
             on_interval(snapshot, interval)
@@ -209,7 +209,7 @@ def run_heartbeats(
         heartbeats.plan(),
         size,
         heartbeats.leases,
-        on_interval=compact_if_due,
+        on_interval=after_interval,
         interval_seconds=interval_seconds,
     )
     return HeartbeatResult(heartbeats, outcome)

@@ -114,9 +114,9 @@ def as_text(outcome: Outcome, *, precise: bool) -> str:
                 continue
             title = f"Operation {operation.label}"
             lines += ["", *_section(title, measured.latency, snapshot.elapsed_seconds, digits, "Requests")]
-    for candidate, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
-        if candidate.verdict and measured.missed:
-            lines += ["", f"{candidate.label}: {measured.missed:,} of {measured.latency.count:,} {candidate.missed}"]
+    for operation, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
+        if operation.verdict and measured.missed:
+            lines += ["", f"{operation.label}: {measured.missed:,} of {measured.latency.count:,} {operation.missed}"]
     if snapshot.events_expected or snapshot.events.count:
         title = "Events, from the intended time of the write to their arrival"
         lines += ["", *_section(title, snapshot.events, snapshot.events_elapsed_seconds, digits, "Events")]

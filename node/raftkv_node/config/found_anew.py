@@ -14,7 +14,7 @@ _TEXT = re.compile(r"from=([0-9a-f]{1,16}),cluster=([0-9a-f]{1,16}),member=([0-9
 
 @dataclass(frozen=True, slots=True)
 class FoundAnew:
-    """The parsed value of ``--found-anew``. `abandoned_cluster_id` is the abandoned cluster's ID. The rest is the new identity."""
+    """The parsed value of ``--found-anew``: the abandoned cluster's ID, and the new identity."""
 
     abandoned_cluster_id: int
     cluster_id: int

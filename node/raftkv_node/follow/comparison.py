@@ -70,11 +70,15 @@ def compare_keys(source: Remote, replica: Remote, revision: int, since: int = 0)
 
 
 def compare_leases(source: Source, replica: Source) -> int:
-    """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases. Raises `ClustersDiffer`."""
+    """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases.
+
+    Raises `ClustersDiffer` if they differ.
+    """
     in_source, in_replica = set(source.leases()), set(replica.leases())
     if in_source != in_replica:
         raise ClustersDiffer(
-            f"the lease IDs differ: the source has {len(in_source)} leases and the replica cluster has {len(in_replica)}"
+            f"the lease IDs differ: the source has {len(in_source)} leases and the replica cluster has "
+            f"{len(in_replica)}"
         )
     if len(in_source) <= MAX_TTLS_COMPARED:
         granted = [dict(side.granted_seconds(sorted(in_source))) for side in (source, replica)]

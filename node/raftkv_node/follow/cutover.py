@@ -76,10 +76,12 @@ class Cutover:
         self._target.source = self._target.state.source_cluster_id
         if not is_closed:
             self._shutdown.open_reasons()
-            self._log("now stop the source, or close its client ports; until then no lease expires in this cluster")
+            self._log(
+                "now close the client ports of the source by stopping it; until then no lease expires in this cluster"
+            )
             self._shutdown.wait()
         self._target.step(OPENED)
-        self._log("cutover complete: all leases restart with their full TTL")
+        self._log("done: all leases restart with their full TTL")
 
     def _take_over(self) -> None:
         self._check_endpoints()
@@ -154,9 +156,9 @@ class Cutover:
             return
         try:
             active = fences(self._source.remote)
-            for candidate in active:
-                if candidate in self._fences:
-                    lift_fence(self._source.remote, candidate)
+            for fence in active:
+                if fence in self._fences:
+                    lift_fence(self._source.remote, fence)
         except RemoteError as error:
             raise Unfinished(
                 f"{error}. The source may still reject writes: run this command again, or run `etcdctl alarm "

@@ -240,16 +240,16 @@ class Replicator:
     def _run_periodic_checks(self) -> None:
         """Runs the periodic checks that are due, for state that the watch does not report."""
         now = time.monotonic()
-        for fetch_state, seconds in (
+        for check, seconds in (
             (self._request_progress, PROGRESS_SECONDS),
             (self._check_replica, LEASES_SECONDS),
             (self.follow_leases, LEASES_SECONDS),
             (self.follow_users, SLOW_CHECK_SECONDS),
             (self._follow_compaction, SLOW_CHECK_SECONDS),
         ):
-            if now >= self._next.get(fetch_state, 0.0):
-                fetch_state()
-                self._next[fetch_state] = time.monotonic() + seconds
+            if now >= self._next.get(check, 0.0):
+                check()
+                self._next[check] = time.monotonic() + seconds
 
     def _request_progress(self) -> None:
         assert self._watch is not None

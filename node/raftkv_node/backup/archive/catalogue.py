@@ -101,7 +101,10 @@ class Chain:
         return max([self.complete, self.base.time, *(segment.time for segment in self.segments)])
 
     def __str__(self) -> str:
-        return f"revisions {self.base.revision} to {self.revision} ({format_time(self.base.time)} to {format_time(self.time)})"
+        return (
+            f"revisions {self.base.revision} to {self.revision} ({format_time(self.base.time)} to "
+            f"{format_time(self.time)})"
+        )
 
 
 class Catalogue:
@@ -137,8 +140,8 @@ class Catalogue:
         found: list[Segment] = []
         index, term = base.index, base.term
         follows: dict[int, list[Segment]] = {}
-        for candidate in self.segments:
-            follows.setdefault(candidate.first, []).append(candidate)
+        for segment in self.segments:
+            follows.setdefault(segment.first, []).append(segment)
         firsts = sorted(follows)
         while True:
             fitting = [segment for segment in follows.get(index + 1, ()) if segment.previous_term == term]

@@ -24,10 +24,10 @@ _FILES = Files()
 class DirectoryStorage(Storage):
     """A `Storage` in a local directory. Files are replaced atomically and durably."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Does not create the directory. The first `put` creates it."""
-        self.folder = folder
-        self.place = str(folder)
+        self.directory = directory
+        self.place = str(directory)
 
     def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
         path = self._path(name)
@@ -58,8 +58,8 @@ class DirectoryStorage(Storage):
         return None
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
-        with _converted_errors(self.folder):
-            found = sorted(_walk(self.folder, "", prefix), key=lambda file: file.name.encode())
+        with _converted_errors(self.directory):
+            found = sorted(_walk(self.directory, "", prefix), key=lambda file: file.name.encode())
         yield from found
 
     def delete(self, name: str) -> None:
@@ -70,8 +70,8 @@ class DirectoryStorage(Storage):
                 _FILES.sync_folder(path.parent)
 
     def clear(self, older_than_seconds: float) -> None:
-        with _converted_errors(self.folder):
-            for path in self.folder.rglob(f"{_UNFINISHED}*"):
+        with _converted_errors(self.directory):
+            for path in self.directory.rglob(f"{_UNFINISHED}*"):
                 with suppress(FileNotFoundError):
                     if time() - path.stat().st_mtime >= older_than_seconds:
                         path.unlink()
@@ -79,16 +79,16 @@ class DirectoryStorage(Storage):
     def _path(self, name: str) -> Path:
         if not name or any(part in ("", ".", "..") or part.startswith(_UNFINISHED) for part in name.split("/")):
             raise StorageError(f"{name!r} is not a valid file name in {self.place}")
-        return self.folder / name
+        return self.directory / name
 
 
-def _walk(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
-    """Recursively yields the files under `folder` whose names start with `prefix`.
+def _walk(directory: Path, before: str, prefix: str) -> Iterator[Stored]:
+    """Recursively yields the files under `directory` whose names start with `prefix`.
 
     `before` is prepended to each name. Files that are deleted during the listing are omitted.
     """
     try:
-        entries = list(os.scandir(folder))
+        entries = list(os.scandir(directory))
     except FileNotFoundError:
         return
     for entry in entries:
@@ -101,7 +101,7 @@ def _walk(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
             continue
         if stat.S_ISDIR(found.st_mode):
             if f"{name}/".startswith(prefix) or prefix.startswith(f"{name}/"):
-                yield from _walk(folder / entry.name, f"{name}/", prefix)
+                yield from _walk(directory / entry.name, f"{name}/", prefix)
         elif stat.S_ISREG(found.st_mode) and name.startswith(prefix):
             yield Stored(name, found.st_size, found.st_mtime)
 
@@ -109,9 +109,9 @@ def _walk(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
 def make_folder(folder: Path) -> None:
     """Durably creates a directory and its missing parents."""
     missing = [path for path in (folder, *folder.parents) if not path.exists()]
-    for candidate in reversed(missing):
-        candidate.mkdir(mode=0o700, exist_ok=True)
-        _FILES.sync_folder(candidate.parent)
+    for path in reversed(missing):
+        path.mkdir(mode=0o700, exist_ok=True)
+        _FILES.sync_folder(path.parent)
 
 
 @contextmanager

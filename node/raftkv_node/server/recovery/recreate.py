@@ -45,7 +45,7 @@ from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.member.member import log_options, resolve_snapshot_install
+from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.peers import generations as openings
 from raftkv_node.server.recovery.force_new_cluster import configurations, single_member_configuration
 from raftkv_node.store.backend import install
@@ -79,7 +79,7 @@ def found_anew(config: NodeConfig, identity: Identity, report: Callable[[str], N
             requested.disk_uuid,
         ):
             return identity
-        _check(config, identity, requested.given_up)
+        _check(config, identity, requested.abandoned_cluster_id)
         identity = replace(
             identity, forcing=(requested.cluster_id, requested.member_id), forcing_disk=requested.disk_uuid
         )
