@@ -105,7 +105,7 @@ def test_a_transaction_takes_one_branch_and_tells_all(client: Client) -> None:
 
 
 def test_a_comparison_by_python_itself_is_a_mistake() -> None:
-    with pytest.raises(TypeError, match="by the cluster"):
+    with pytest.raises(TypeError, match="no local truth value"):
         assert Key("a").value == "1"
 
 
