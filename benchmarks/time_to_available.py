@@ -78,7 +78,7 @@ def starts(count: int) -> list[dict[str, float]]:
         with playground(folder, "--nodes", str(NODES), "--ready-file", str(folder / "ready")) as kubectl:
             wait_until("the playground", (folder / "ready").exists, START_SECONDS)
             log = folder / "state" / "logs" / "operator.log"
-            wait_until("the operator", lambda: "looking after" in log.read_text(), START_SECONDS)
+            wait_until("the operator", lambda: "watching all namespaces" in log.read_text(), START_SECONDS)
             time.sleep(_WARM_SECONDS)
             return [start(kubectl, f"first-{i}", folder) for i in range(count)]
 

@@ -30,7 +30,7 @@ from raftkv_operator.observe.interfaces import CLUSTERS, Kube, Resource
 log = logging.getLogger(__name__)
 
 DELETION_RETRY_SECONDS: Final = 1.0
-STILL_DELETING: Final = "the cluster is still being taken away"
+STILL_DELETING: Final = "the cluster is still being deleted"
 LAG_PERIOD_SECONDS: Final = 1.0
 LOOP_LAG_LIMIT_SECONDS: Final = 30.0
 """The liveness probe fails if the event loop lags by more than this."""
@@ -136,9 +136,9 @@ class Health:
 
     def problem(self) -> str:
         """Returns the reason why the liveness probe should fail, or an empty string if the operator is healthy."""
-        stalled = time.monotonic() - self._measured
-        if max(self.lag_seconds, stalled) > LOOP_LAG_LIMIT_SECONDS:
-            return f"the event loop is {max(self.lag_seconds, stalled):.0f} s late"
+        unmeasured = time.monotonic() - self._measured
+        if max(self.lag_seconds, unmeasured) > LOOP_LAG_LIMIT_SECONDS:
+            return f"the event loop is lagging by {max(self.lag_seconds, unmeasured):.0f} s"
         return "" if self.waiting else self.stalled
 
     def message(self) -> str:
@@ -198,7 +198,7 @@ async def logged_in(registry: kopf.OperatorRegistry, connection: ApiConnection) 
 
     @kopf.on.login(registry=registry)
     async def login(**_: Any) -> kopf.AiohttpSession | None:
-        # kopf logs in again without a pause after each 401. With no session it exits, and ``serving`` waits instead.
+        # kopf logs in again without a pause after each 401. With no session it exits, and ``watches`` waits instead.
         if connection.rejected:
             return None
         borrowed = cast(aiohttp.ClientSession, _BorrowedSession(session))
@@ -228,7 +228,7 @@ def is_api_error(error: BaseException | None) -> bool:
 
 
 def drop_watch_tracebacks(record: logging.LogRecord) -> bool:
-    """A log filter that drops kopf's tracebacks for failed watches, because ``serving`` logs the cause in one line."""
+    """A log filter that drops kopf's tracebacks for failed watches, because ``watches`` logs the cause in one line."""
     return record.exc_info is None or not is_api_error(record.exc_info[1])
 
 
@@ -249,7 +249,7 @@ def configure(settings: kopf.OperatorSettings) -> None:
     settings.peering.standalone = True
     settings.background.cancellation_polling = 1
     settings.background.instant_exit_timeout = 1
-    # The process keeps running after its watches stop (``serving``). By default, kopf would kill it ten minutes later.
+    # The process keeps running after its watches stop (``watches``). By default, kopf would kill it ten minutes later.
     settings.process.ultimate_exiting_timeout = None
     selector = f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY}"
     for resource in CHILDREN:

@@ -31,10 +31,12 @@ async def lead(serve: Serve, lease: Lease, guard: WriteGuard, health: handlers.H
         install_signal_handlers(stop)
         if not await run_until_stopped(stop, _acquire(lease, guard, health)):
             return
-        log.info("leading: %s", lease)
+        log.info("acquired the Lease %s", lease)
         metrics.LEADER.set(1)
         ended = asyncio.Event()
-        helpers = [asyncio.create_task(one) for one in (_renew(lease, guard, ended), forward_stop(stop, ended))]
+        helpers = [
+            asyncio.create_task(coroutine) for coroutine in (_renew(lease, guard, ended), forward_stop(stop, ended))
+        ]
         try:
             await serve(ended)
         finally:
@@ -48,7 +50,7 @@ async def lead(serve: Serve, lease: Lease, guard: WriteGuard, health: handlers.H
         if kept:  # the Lease was still held, so `serve` returned because of a shutdown request
             return
         metrics.forget_clusters()
-        log.warning("the Lease %s is lost: waiting for it", lease)
+        log.warning("lost the Lease %s; waiting to acquire it again", lease)
 
 
 async def _acquire(lease: Lease, guard: WriteGuard, health: handlers.Health) -> None:
@@ -64,7 +66,9 @@ async def _acquire(lease: Lease, guard: WriteGuard, health: handlers.Health) -> 
             if str(error) != health.waiting:
                 log.warning("waiting for the Lease %s: %s", lease, error)
             held, health.waiting = False, str(error)
-        health.standby = "" if held or health.waiting else f"standing by: {lease.leader or 'another one'} leads"
+        health.standby = (
+            "" if held or health.waiting else f"standing by: {lease.leader or 'another operator'} holds the Lease"
+        )
         if held:
             guard.extend(began + RENEWAL_DEADLINE_SECONDS)
             return
@@ -80,7 +84,7 @@ async def _renew(lease: Lease, guard: WriteGuard, ended: asyncio.Event) -> None:
             async with asyncio.timeout(RENEWAL_DEADLINE_SECONDS / 2):
                 held = await lease.hold()
         except (KubeError, TimeoutError) as error:
-            log.warning("the Lease %s is not renewed: %s", lease, str(error) or "no answer")
+            log.warning("cannot renew the Lease %s: %s", lease, str(error) or "timed out")
             continue
         if held:
             guard.extend(began + RENEWAL_DEADLINE_SECONDS)
@@ -93,4 +97,4 @@ async def _release(lease: Lease) -> None:
     try:
         await lease.release()
     except KubeError as error:
-        log.info("the Lease %s runs out by itself: %s", lease, error)
+        log.info("cannot release the Lease %s, so it will expire instead: %s", lease, error)

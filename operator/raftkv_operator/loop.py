@@ -8,11 +8,11 @@ objects from the API server and decides again. Only that second decision is repo
 pass performs at most one action before the next pass starts. A stale cache can therefore cause an extra read, but never
 an action.
 
-A failed action backs off while other actions proceed (``act.setbacks``).
+A failed action backs off while other actions proceed (``act.backoff``).
 
 No required state is kept only in memory. Everything that a pass needs from earlier passes is stored in the status, on
 the Kubernetes objects, or in the Raft configuration. For example, the status holds the cluster identity
-(``cluster_identity``) and the times at which a member became unready or was removed. The loop may be killed at any
+and the times at which a member became unready or was removed. The loop may be killed at any
 await and restarted, even while another instance is still running. That is safe because every side effect is either
 idempotent or conditional on the observed state (resourceVersion, UID, configuration index).
 """
@@ -162,7 +162,7 @@ class ClusterLoop:
             result = self._failed(str(error))
         except Exception as error:
             # An operator bug that affects one cluster must be logged and must not stop that cluster's loop.
-            log.exception("%s/%s: pass failed", *self.key)
+            log.exception("%s/%s: the reconcile pass failed", *self.key)
             result = self._failed(repr(error))
         if self._errors > MAX_TRANSIENT_FAILURES:
             await self._reporter.report_failure(result.error, self.clock())
@@ -299,9 +299,11 @@ class ClusterLoop:
         if self.cache is None or observed.cluster_identity is None or spec is None:
             return frozenset()
         owner = Owner(Names(*self.key), observed.uid, observed.cluster_identity.cluster_id)
-        watched = [one for one in shared_objects(owner, "", spec.service) if one.resource is not SECRETS]
+        watched = [shared for shared in shared_objects(owner, "", spec.service) if shared.resource is not SECRETS]
         return frozenset(
-            one.key for one in watched if not in_place(self.cache.child(self.key, one.resource, one.name), one)
+            shared.key
+            for shared in watched
+            if not in_place(self.cache.child(self.key, shared.resource, shared.name), shared)
         )
 
     async def _fresh_objects(self) -> Objects | None:
@@ -411,11 +413,14 @@ class ClusterLoop:
                 await self._users.observe(spec.auth, owner, self._members(), leader, by_tls=by_tls)
             except (KubeError, MemberError) as error:
                 # This failure must not block the reconciliation of members.
-                self._users.due, self._users.problem = (), f"waiting to see users and roles: {error}"
+                self._users.due, self._users.problem = (
+                    (),
+                    f"cannot read the cluster's users and roles, retrying: {error}",
+                )
 
     def _owner(self, observed: Observed) -> Owner:
         if observed.cluster_identity is None:
-            raise AssertionError("only a cluster with an identity has objects")
+            raise AssertionError("a cluster without an identity cannot own objects")
         return Owner(Names(*self.key), observed.uid, observed.cluster_identity.cluster_id)
 
     def _members(self) -> Members:
@@ -460,15 +465,18 @@ class ClusterLoop:
             zones=extras.zones,
         )
 
-    # --- telling ---
+    # --- reporting ---
 
     async def _report_invalid_spec(self, objects: Objects, observed: Observed) -> Pass:
-        decision = Stall("InvalidSpec", "the spec cannot be read: apply this version's CRD, then this object again")
+        decision = Stall(
+            "InvalidSpec",
+            "the spec cannot be parsed. Apply the CRD of this operator version, and then apply this object again",
+        )
         await self._reporter.report(None, observed, objects.cluster.get("status") or {}, self._summarize(decision))
         return Pass(decision, RESYNC_SECONDS)
 
     def _log_decision(self, decision: Decision) -> None:
-        message = "as wished" if isinstance(decision, Rest) else decision.describe()
+        message = "the cluster matches its spec" if isinstance(decision, Rest) else decision.describe()
         if message != self._last_message:
             log.info("%s/%s: %s", *self.key, message)
             self._last_message = message

@@ -34,7 +34,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Runs the operator until SIGTERM or SIGINT. Returns 0 after a signal and 1 after a failure."""
     options = parser().parse_args(argv)
     if options.check and len(options.namespace) != 1:
-        parser().error("--check needs one --namespace")
+        parser().error("--check requires exactly one --namespace")
     if options.kubeconfig and not Path(options.kubeconfig).is_file():
         parser().error(f"no such file: {options.kubeconfig}")
     try:
@@ -51,7 +51,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         if options.check:
             return asyncio.run(check(options))
-        log.info("starts %s", " ".join((f"version={version('raftkv')}", *_non_default_options(options))))
+        log.info("starting %s", " ".join((f"version={version('raftkv')}", *_non_default_options(options))))
         asyncio.run(run(options))
     except KeyboardInterrupt:
         pass

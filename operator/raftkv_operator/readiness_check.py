@@ -19,7 +19,10 @@ _PORT_NAME = "http"
 def address(pod: Object) -> str:
     """Returns the ``HOST:PORT`` of a pod's probe endpoint, or an empty string if it has none or is terminating."""
     ports = [
-        port for one in pod["spec"]["containers"] for port in one.get("ports") or () if port.get("name") == _PORT_NAME
+        port
+        for container in pod["spec"]["containers"]
+        for port in container.get("ports") or ()
+        if port.get("name") == _PORT_NAME
     ]
     host = (pod.get("status") or {}).get("podIP") or ""
     if not host or not ports or pod["metadata"].get("deletionTimestamp"):
@@ -33,7 +36,7 @@ async def _probe(session: aiohttp.ClientSession, endpoint: str) -> str:
             text = (await answer.text()).strip()
             return "" if answer.status == 200 else text
     except (aiohttp.ClientError, TimeoutError) as error:
-        return str(error) or "no answer"
+        return str(error) or "timed out"
 
 
 async def problem(kube: KubeClient, namespace: str, selector: str, timeout_seconds: float = TIMEOUT_SECONDS) -> str:
@@ -47,7 +50,7 @@ async def problem(kube: KubeClient, namespace: str, selector: str, timeout_secon
         while True:
             endpoints = {pod["metadata"]["name"]: address(pod) for pod in await kube.select(PODS, namespace, selector)}
             errors = {
-                name: await _probe(session, endpoint) if endpoint else "does not run"
+                name: await _probe(session, endpoint) if endpoint else "the pod is not running"
                 for name, endpoint in endpoints.items()
             }
             problems = "; ".join(f"{name}: {text}" for name, text in errors.items() if text)

@@ -65,7 +65,7 @@ class WatchSupervisor:
             started, ended, backups = time.monotonic(), asyncio.Event(), Backups(self._kube, self._namespaces)
             await backups.look()
             work = (self._compare(clusters, ended), forward_stop(stop, ended), backups.run(ended))
-            helpers = [asyncio.create_task(one) for one in work]
+            helpers = [asyncio.create_task(coroutine) for coroutine in work]
             try:
                 await self._watch(clusters, backups, ended)
             except Exception as error:
@@ -73,9 +73,9 @@ class WatchSupervisor:
                     raise
                 quick_failures = quick_failures + 1 if time.monotonic() - started < COMPARE_SECONDS else 1
                 message = error.args[0] if error.args else type(error).__name__
-                log.warning("the watches have ended: %s", message)
+                log.warning("the watches failed: %s", message)
                 if quick_failures >= MAX_QUICK_FAILURES:
-                    raise WatchFailureError(f"the watches end again and again: {message}") from error
+                    raise WatchFailureError(f"the watches keep failing: {message}") from error
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             finally:
@@ -88,7 +88,7 @@ class WatchSupervisor:
         registry = kopf.OperatorRegistry()
         handlers.register(registry, clusters, handlers.configure)
         backups.register(registry)
-        log.info("looking after %s", ", ".join(self._namespaces) if self._namespaces else "all namespaces")
+        log.info("watching %s", ", ".join(self._namespaces) if self._namespaces else "all namespaces")
         async with handlers.logged_in(registry, self._kube.connection):
             await kopf.operator(
                 registry=registry,
@@ -108,15 +108,15 @@ class WatchSupervisor:
         while True:
             await asyncio.sleep(COMPARE_SECONDS)
             try:
-                lists = [await self._kube.versions(CLUSTERS, one) for one in self._namespaces or ("",)]
+                lists = [await self._kube.versions(CLUSTERS, namespace) for namespace in self._namespaces or ("",)]
             except KubeError:
                 continue
             listed = {key: version for found in lists for key, version in found.items()}
             missed = {key: version for key, version in listed.items() if clusters.cache.version(key) != version}
             stalled = sorted(key for key, version in missed.items() if before.get(key) == version)
-            self._health.stalled = f"the watch does not show {'/'.join(stalled[0])} as it is" if stalled else ""
+            self._health.stalled = f"the watch has missed a change to {'/'.join(stalled[0])}" if stalled else ""
             if stalled:
-                log.warning("%s: watching anew", self._health.stalled)
+                log.warning("%s; restarting the watches", self._health.stalled)
                 ended.set()
             before = missed
 
@@ -159,7 +159,7 @@ class WatchSupervisor:
                 if not await self._is_being_deleted(key) or not await clusters.delete(key):
                     continue
                 meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
-                rest = [one for one in meta.get("finalizers") or [] if one != constants.FINALIZER]
+                rest = [finalizer for finalizer in meta.get("finalizers") or [] if finalizer != constants.FINALIZER]
                 if meta:
                     patch = {"metadata": {"resourceVersion": meta["resourceVersion"], "finalizers": rest}}
                     await self._kube.merge(CLUSTERS, *key, patch)

@@ -44,7 +44,7 @@ def test_disks_that_cannot_grow_are_replaced_member_by_member(new_cluster: NewCl
     with trial.under_writes():
         before = set(trial.claims())
         trial.patch({"storage": {"size": "2Gi"}})
-        trial.wait("the reason", lambda: trial.says("does not let its disk grow from 1Gi to 2Gi"))
+        trial.wait("the reason", lambda: trial.says("does not allow expanding its disk from 1Gi to 2Gi"))
         trial.wait("other disks", lambda: not before & set(trial.claims()) and trial.as_wished())
     trial.kubectl.run("delete", "storageclass", "rigid")
 

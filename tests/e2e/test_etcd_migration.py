@@ -53,7 +53,7 @@ def test_an_etcd_moves_in_under_writes(
         assert trial.status()["phase"] == "Following"
         trial.patch({"bootstrap": {"follow": {"cutover": True}}})
         trial.wait("the cluster to take writes", lambda: phase() == "TakingOver", START_SECONDS)
-        assert "close the client ports" in trial.status()["message"]
+        assert "close its client ports" in trial.status()["message"]
     finally:
         history = before.stop()
     assert any("corrupt cluster" in error for error in history.errors), "etcd went on taking writes"

@@ -31,7 +31,7 @@ def test_a_member_is_given_the_lead_and_then_replaced_while_it_runs(new_cluster:
         _ask(trial, "move-leader", member)
         trial.wait("the move", lambda: trial.status()["leader"] == member)
         _ask(trial, "replace", member)
-        trial.wait("the reason", lambda: "spec.replaceMembers names it" in trial.events())
+        trial.wait("the reason", lambda: "it is listed in spec.replaceMembers" in trial.events())
         trial.wait("another member", lambda: f"data-{member}" not in trial.claims() and trial.as_wished())
         assert others.items() <= trial.pods().items(), "nobody else restarts"
     assert trial.status()["identity"]["nextNumber"] == 5, "the id that stays in the spec names nobody"

@@ -69,7 +69,7 @@ def test_members_get_disks_of_another_storage_class(placed: Trial) -> None:
     with placed.under_more_writes(prefix=_load()):
         before = set(placed.claims())
         placed.patch({"storage": {"storageClassName": "other"}})
-        placed.wait("the reason", lambda: placed.says("its disk is of storage class standard, not other"))
+        placed.wait("the reason", lambda: placed.says("storage class standard, but the spec requires other"))
         placed.wait("other disks", lambda: not before & set(placed.claims()) and placed.as_wished())
     claims = placed.kubectl.get("pvc", "-l", f"raftkv.dev/cluster={placed.name}")["items"]
     assert {claim["spec"]["storageClassName"] for claim in claims} == {"other"}

@@ -156,12 +156,12 @@ async def test_one_works_and_the_other_takes_over_at_a_clean_end(quick: None) ->
         await _until(lambda: first.active)
         async with _operator(api, "two", second) as (guard, health, _):
             await _until(lambda: health.standby)
-            assert (health.words(), health.waiting, guard.holds()) == ("standing by: one leads", "", False)
+            assert (health.message(), health.waiting, guard.holds()) == ("standing by: one holds the Lease", "", False)
             assert (first.active, second.times) == (1, 0)
             stop.set()
             await _until(lambda: second.active)
             assert first.active == 0
-            assert (health.words(), guard.holds()) == ("ok", True)
+            assert (health.message(), guard.holds()) == ("ok", True)
 
 
 @run
@@ -201,9 +201,9 @@ async def test_without_permission_nothing_is_changed() -> None:
     guard.extend(clock.now + RENEWAL_DEADLINE_SECONDS)
     assert guard.holds()
     clock.now += 3600  # a process that was stopped meanwhile
-    with pytest.raises(KubeError, match="does not lead"):
+    with pytest.raises(KubeError, match="no longer holds"):
         await kube.delete(PODS, "default", "demo-1-0", "uid")
-    with pytest.raises(KubeError, match="does not lead"):
+    with pytest.raises(KubeError, match="no longer holds"):
         await kube.evict("default", "demo-1-0", "uid")
-    with pytest.raises(MemberError, match="does not lead"):
+    with pytest.raises(MemberError, match="no longer holds"):
         await channels.for_cluster("token").remove_member("127.0.0.1:1", 1, 2)

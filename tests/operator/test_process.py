@@ -116,7 +116,7 @@ def test_without_access_to_a_cluster_one_sentence_says_what_to_do(tmp_path: Path
     )
     assert done.returncode == 1
     start, line = (done.stdout + done.stderr).splitlines()
-    assert start.endswith(f" starts version={version('raftkv')}")
+    assert start.endswith(f" starting version={version('raftkv')}")
     assert "--kubeconfig" in line
 
 
@@ -131,7 +131,7 @@ def test_the_operator_says_once_how_it_was_started(
     monkeypatch.setenv(LEASE_VARIABLE, "here/it")
     with caplog.at_level("INFO"):
         assert main.main(["--namespace", "a", "--namespace=b", "--log-format=json", "--log-level=info"]) == 0
-    assert caplog.messages == [f"starts version={version('raftkv')} namespace=a,b lease=here/it log_format=json"]
+    assert caplog.messages == [f"starting version={version('raftkv')} namespace=a,b lease=here/it log_format=json"]
 
 
 class Discovered(FakeKube):

@@ -51,7 +51,7 @@ def test_an_operator_that_is_ready_is_well() -> None:
 
 def test_what_an_operator_waits_for_is_said() -> None:
     assert _probe((503, "waiting: the CRD")) == "it: waiting: the CRD"
-    assert _probe((200, "ok"), runs=False) == "it: does not run"
+    assert _probe((200, "ok"), runs=False) == "it: the pod is not running"
 
 
 def test_no_operator_is_no_success() -> None:

@@ -88,7 +88,9 @@ class Backoff:
         """Resets all backoffs if the spec's generation has changed, because the actions may now succeed."""
         if generation != self._generation:
             self._generation = generation
-            self._failures = {task: replace(one, pause_seconds=0.0, attempts=0) for task, one in self._failures.items()}
+            self._failures = {
+                task: replace(failure, pause_seconds=0.0, attempts=0) for task, failure in self._failures.items()
+            }
 
     def failed(self, action: Action, error: Exception, now: datetime) -> Failure:
         """Records a failure, and returns the resulting backoff state, including whether the action is deferred."""
@@ -125,16 +127,18 @@ class Backoff:
         An action that was eligible for a retry but was not chosen is no longer needed. Nothing is dropped while a
         deferred action has ``founding`` set, because it blocks all later actions, so those were not evaluated.
         """
-        waiting = {task: one for task, one in self._failures.items() if one.deferred and one.is_waiting(now)}
-        if not any(one.action.founding for one in waiting.values()):
+        waiting = {
+            task: failure for task, failure in self._failures.items() if failure.deferred and failure.is_waiting(now)
+        }
+        if not any(failure.action.founding for failure in waiting.values()):
             self._failures = waiting
 
     def deferred(self, now: datetime) -> Mapping[str, str]:
         """Returns a status message for each deferred action that is still backing off, keyed by ``Action.task``."""
         return {
-            task: f"waiting for leave, {one.message}" if one.denied else one.action.describe()
-            for task, one in self._failures.items()
-            if one.deferred and one.is_waiting(now)
+            task: f"waiting for permission, {failure.message}" if failure.denied else failure.action.describe()
+            for task, failure in self._failures.items()
+            if failure.deferred and failure.is_waiting(now)
         }
 
     def repeats(self, action: Action) -> bool:
@@ -144,10 +148,10 @@ class Backoff:
     def errors(self) -> tuple[str, ...]:
         """Returns the errors to report. An error that affects several members is reported only for the first."""
         found: dict[str, str] = {}
-        for one in self._failures.values():
-            if one.deferred and not one.denied:
-                subject = one.action.subject
-                found.setdefault(one.error.replace(subject, "") if subject else one.error, one.message)
+        for failure in self._failures.values():
+            if failure.deferred and not failure.denied:
+                subject = failure.action.subject
+                found.setdefault(failure.error.replace(subject, "") if subject else failure.error, failure.message)
         return tuple(found.values())[:MAX_REPORTED_ERRORS]
 
     def _before(self, action: Action, *, denied: bool) -> Failure | None:

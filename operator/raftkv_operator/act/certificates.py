@@ -45,7 +45,7 @@ class CertificateWriter:
             name = desired.external(change.role) or desired.secret("authority")
             source = await self._read(name, change.source)
             if source is None:
-                raise KubeError(409, "Conflict", f"Secret {name} is gone")
+                raise KubeError(409, "Conflict", f"Secret {name} no longer exists")
             content = self._leaf(desired, change, stored, source)
         annotations = dict(change.annotations)
         if stored is None:
@@ -68,7 +68,9 @@ class CertificateWriter:
         before = stored.cross_signed if stored is not None else ()
         # A client that trusts only an earlier CA reaches the new CA through the cross-signed certificates in between.
         intermediates = tuple(
-            one for one in (cross_signed, *before) if one is not None and one.not_valid_after_utc > self.now
+            certificate
+            for certificate in (cross_signed, *before)
+            if certificate is not None and certificate.not_valid_after_utc > self.now
         )
         return data((certificate,), key, cross_signed=intermediates[:MAX_CROSS_SIGNED])
 
@@ -115,5 +117,8 @@ class CertificateWriter:
         except KubeError as error:
             if error.code != 404:
                 raise
-            text = "spec.tls.issuerRef needs cert-manager, and this cluster does not know its Certificates"
+            text = (
+                "spec.tls.issuerRef requires cert-manager, but the Certificate CRD is not installed. "
+                "Install cert-manager, or remove spec.tls.issuerRef"
+            )
             raise KubeError(404, "NotFound", text) from error

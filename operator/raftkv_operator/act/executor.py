@@ -165,12 +165,12 @@ class Executor:
     async def _certificate(self, action: WriteCertificate | AskForCertificate) -> None:
         tls, found = self.spec.tls, self.observed.certificates
         if tls is None or found is None:
-            raise AssertionError("certificates are written only for a cluster that is to have them")
+            raise AssertionError("a certificate action requires spec.tls")
         writer = CertificateWriter(self.kube, self._owner(), tls, self.observed.now)
         if isinstance(action, AskForCertificate):
             await writer.ask(action.role)
         else:
-            await writer.write(next(one for one in found.changes if one.secret == action.secret))
+            await writer.write(next(change for change in found.changes if change.secret == action.secret))
 
     async def _on_kubernetes(self, action: MemberAction) -> bool:
         """Executes an action on a Kubernetes object. Returns False, and does nothing, for any other action."""
@@ -260,8 +260,8 @@ class Executor:
         The decision may be stale. An eviction therefore requires a restart ticket from the leader, and a disruption
         budget may still reject it. Either denial raises ``ActionDeniedError``.
 
-        An action without ``ticket_request`` needs no ticket, for example because the member is not running. Its pod is deleted
-        only if the pod's resourceVersion is unchanged since the decision.
+        An action without ``ticket_request`` needs no ticket, for example because the member is not running. Its pod is
+        deleted only if the pod's resourceVersion is unchanged since the decision.
         """
         namespace = self.observed.namespace
         name = Names(namespace, self.observed.name).pod(action.number)
@@ -277,13 +277,13 @@ class Executor:
         if not ticket.granted:
             raise ActionDeniedError(ticket.reason)
         if time.monotonic() - requested_at >= ticket.valid_seconds:
-            raise ActionDeniedError("the leader's leave came too late")
+            raise ActionDeniedError("the leader's restart ticket expired before the pod could be evicted")
         try:
             await self.kube.evict(namespace, name, action.pod_uid)
         except KubeError as error:
             if error.code != 429:
                 raise
-            raise ActionDeniedError(f"a disruption budget forbids it: {error.message}") from error
+            raise ActionDeniedError(f"a PodDisruptionBudget does not allow the eviction: {error.message}") from error
 
     async def _create_claim(self, number: int, body: Object) -> None:
         try:
@@ -358,7 +358,7 @@ class Executor:
     def _owner(self) -> Owner:
         cluster_identity = self.observed.cluster_identity
         if cluster_identity is None:
-            raise AssertionError("objects are made only for a cluster with an identity")
+            raise AssertionError("a cluster without an identity cannot own objects")
         return Owner(Names(self.observed.namespace, self.observed.name), self.observed.uid, cluster_identity.cluster_id)
 
 

@@ -129,8 +129,10 @@ def _is_upgrade(actual: Object, desired: Object) -> bool:
 
     That is the case if the flags match, and ``actual`` either was written by operator 0.2.0 or has another image.
     """
-    old, new = (container_spec(one["spec"], CONTAINER) for one in (actual, desired))
-    old_flags, new_flags = ([flag for flag in one.get("args", ()) if "--listen=" not in flag] for one in (old, new))
+    old, new = (container_spec(template["spec"], CONTAINER) for template in (actual, desired))
+    old_flags, new_flags = (
+        [flag for flag in container.get("args", ()) if "--listen=" not in flag] for container in (old, new)
+    )
     older_operator = constants.ANNOTATION_FOLLOWER not in (actual["metadata"].get("annotations") or {})
     return old_flags == new_flags and (older_operator or old["image"] != new["image"])
 
@@ -146,8 +148,8 @@ def _newest(pods: Sequence[Object], plan: FollowerPlan) -> Object:
         recorded = (meta.get("annotations") or {}).get(constants.ANNOTATION_FOLLOWER)
         return "deletionTimestamp" not in meta and (recorded is None or FollowerPlan.decode(recorded) == plan)
 
-    current = [one for one in pods if is_current(one["metadata"])]
-    return max(current, key=lambda one: str(one["metadata"].get("creationTimestamp", "")), default={})
+    current = [pod for pod in pods if is_current(pod["metadata"])]
+    return max(current, key=lambda pod: str(pod["metadata"].get("creationTimestamp", "")), default={})
 
 
 def _pod_error(pod: Object) -> str:

@@ -41,9 +41,9 @@ class Reporter:
     ) -> Observed | None:
         """Writes the changed status fields, and records an Event for each notable change.
 
-        The response to the write is as current as a fresh read. Returns ``observed`` with the response's resourceVersion,
-        for use in a compare-and-swap. Returns None if the object is gone, or if its cluster identity, spec or deletion
-        state no longer match those that the decision was based on.
+        The response to the write is as current as a fresh read. Returns ``observed`` with the response's
+        resourceVersion, for use in a compare-and-swap. Returns None if the object is gone, or if its cluster identity,
+        spec or deletion state no longer match those that the decision was based on.
         """
         status = build_status(spec, observed, summary, old)
         if spec is not None:
@@ -59,7 +59,7 @@ class Reporter:
             if not record_rejection(error):
                 raise
             # A rejected status write need not block the action. The observed state is still valid.
-            log.warning("%s/%s: the status is refused: %s", *self._key, error)
+            log.warning("%s/%s: the API server rejected the status update: %s", *self._key, error)
             self._pruned.record_rejection(status, patch, old)
             return observed
         self._pruned.record_write(status, patch, answer.get("status") or {})
@@ -90,7 +90,7 @@ class Reporter:
                     await self.record(event, observed)
         except Exception:
             # The original failure is already logged. An error in reporting it must not stop the loop.
-            log.debug("%s/%s: not told", *self._key, exc_info=True)
+            log.debug("%s/%s: cannot report the failure in the status", *self._key, exc_info=True)
 
     async def record(self, event: Event, observed: Observed) -> None:
         """Creates an Event. An API error is logged and not raised."""
@@ -98,7 +98,7 @@ class Reporter:
             await self._kube.create(EVENTS, observed.namespace, event_object(event, observed, observed.now))
         except KubeError as error:
             if error.code != 409:
-                log.warning("%s/%s: event %s not recorded: %s", *self._key, event.reason, error)
+                log.warning("%s/%s: cannot record Event %s: %s", *self._key, event.reason, error)
 
     def update_metrics(self, spec: ClusterSpec, observed: Observed, status: Mapping[str, Any]) -> None:
         """Updates the cluster's metrics."""

@@ -70,7 +70,7 @@ class UserReconciler:
         ready = {name for name, problem in problems.items() if not problem and name not in self._writes}
         if ROOT in ready:
             wanted = steps(auth, await self._accounts(ready, owner.cluster_id, members, leader))
-            self.due += tuple(one for one in wanted if one.kind not in _WITH_PASSWORD or one.name in ready)
+            self.due += tuple(step for step in wanted if step.kind not in _WITH_PASSWORD or step.name in ready)
 
     async def probe(self, members: Members, leader: str) -> None:
         """Detects without a password whether authentication is enabled, and stores the result in ``enabled``.
@@ -92,7 +92,10 @@ class UserReconciler:
         if user.password_secret:
             password = password_in(await self.kube.get(SECRETS, namespace, user.password_secret))
             if not password:
-                return f"waiting for Secret {user.password_secret} with the key password, for user {user.name}"
+                return (
+                    f"waiting for Secret {user.password_secret}, whose key 'password' must hold the password of "
+                    f"user {user.name}"
+                )
         desired: Object = connection(owner, user.name, password, tls)
         if present is None or not covers(present.get("data"), desired["data"]):
             self._writes[user.name] = (present, desired)
@@ -128,7 +131,10 @@ class UserReconciler:
             users[name] = frozenset((await ask("UserGet", rpc_pb2.AuthUserGetRequest(name=name))).roles)
         for name in (await ask("RoleList", rpc_pb2.AuthRoleListRequest())).roles:
             granted = (await ask("RoleGet", rpc_pb2.AuthRoleGetRequest(role=name))).perm
-            roles[name] = frozenset(Permission(one.key, one.range_end, ACCESSES[one.permType]) for one in granted)
+            roles[name] = frozenset(
+                Permission(permission.key, permission.range_end, ACCESSES[permission.permType])
+                for permission in granted
+            )
         wrong = []
         others = sorted(users.keys() & ready - {ROOT})
         for name in self._passwords_to_check(others, cluster_id) if token else ():
@@ -142,8 +148,8 @@ class UserReconciler:
     def _passwords_to_check(self, names: Collection[str], cluster_id: int) -> list[str]:
         """Returns the users whose passwords to check now.
 
-        These are all users with an unverified password, plus up to ``MAX_PASSWORD_RECHECKS`` of those whose last check has
-        expired.
+        These are all users with an unverified password, plus up to ``MAX_PASSWORD_RECHECKS`` of those whose last check
+        has expired.
         """
         worked = {
             name: self._verified[name][2]
@@ -199,4 +205,4 @@ def _call(step: Step, password: str) -> tuple[str, Any]:
         case "Disable":
             return "AuthDisable", rpc_pb2.AuthDisableRequest()
         case "WriteSecret":
-            raise AssertionError("a Secret is no account")
+            raise AssertionError("WriteSecret is not a call of the Auth service")

@@ -60,7 +60,10 @@ class ApiConnection:
 
     @classmethod
     async def open(cls, kubeconfig: str | None, context: str | None) -> Self:
-        """Reads the given kubeconfig, else ``KUBECONFIG``, else the pod's service account. Raises ``KubeconfigError``."""
+        """Reads the given kubeconfig, else ``KUBECONFIG``, else the pod's service account.
+
+        Raises ``KubeconfigError`` if none of them is usable.
+        """
         return cls(await _load(kubeconfig, context), kubeconfig, context)
 
     def session(self, max_connections: int) -> aiohttp.ClientSession:
@@ -118,16 +121,21 @@ async def _load(kubeconfig: str | None, context: str | None) -> _Credentials:
     if not named and context is None and _load_service_account(settings):
         return _Credentials(settings, _tls_context(settings))
     named = named or HOME_CONFIG
-    files = [str(Path(one).expanduser()) for one in named.split(os.pathsep)]
-    if not any(Path(one).is_file() for one in files):
-        raise KubeconfigError(f"no kubeconfig ({', '.join(files)}), and not in a pod: name one by --kubeconfig FILE")
+    files = [str(Path(path).expanduser()) for path in named.split(os.pathsep)]
+    if not any(Path(path).is_file() for path in files):
+        raise KubeconfigError(
+            f"no kubeconfig found ({', '.join(files)}), and this process is not running in a pod. "
+            "Specify a file with --kubeconfig FILE"
+        )
     try:
         merged = config.kube_config.KubeConfigMerger(named).config
         await _Loader(config_dict=merged, active_context=context, config_base_path=None).load_and_set(settings)
         return _Credentials(settings, _tls_context(settings))
     except _UNUSABLE as error:
         message = " ".join(str(error).split())
-        raise KubeconfigError(f"cannot use {', '.join(files)}: {message}; name another by --kubeconfig FILE") from error
+        raise KubeconfigError(
+            f"cannot use {', '.join(files)}: {message}. Specify another file with --kubeconfig FILE"
+        ) from error
 
 
 def _load_service_account(settings: Any) -> bool:

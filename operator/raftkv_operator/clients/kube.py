@@ -73,7 +73,7 @@ class KubeClient:
         """Returns the verbs that API discovery lists for a resource. The set is empty if the resource is not served."""
         version = f"{resource.group}/{resource.version}"
         groups = (await self._request("GET", resource, "/apis")).get("groups") or ()
-        if not any(one["groupVersion"] == version for group in groups for one in group["versions"]):
+        if not any(entry["groupVersion"] == version for group in groups for entry in group["versions"]):
             return frozenset()
         try:
             listed = (await self._request("GET", resource, f"/apis/{version}")).get("resources") or ()
@@ -81,7 +81,7 @@ class KubeClient:
             if error.code == 404:
                 return frozenset()
             raise
-        return frozenset(verb for one in listed if one["name"] == resource.plural for verb in one["verbs"])
+        return frozenset(verb for entry in listed if entry["name"] == resource.plural for verb in entry["verbs"])
 
     async def versions(self, resource: Resource, namespace: str, limit: int = 0) -> dict[tuple[str, str], str]:
         """Returns the resourceVersion of each object by (namespace, name), reading only metadata.
@@ -91,7 +91,7 @@ class KubeClient:
         query = f"?{urlencode({'limit': limit})}" if limit else ""
         path = _path(resource, namespace) + query
         found = (await self._request("GET", resource, path, accept=METADATA_ONLY)).get("items") or ()
-        names = (one["metadata"] for one in found)
+        names = (item["metadata"] for item in found)
         return {(meta.get("namespace", ""), meta["name"]): meta["resourceVersion"] for meta in names}
 
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:

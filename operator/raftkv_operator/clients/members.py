@@ -301,7 +301,9 @@ class MemberClient:
     async def _call(self, rpc: str, address: str, invoke: Callable[[Channel], Awaitable[T]]) -> T:
         secure = address.startswith(_SECURE)
         if secure and self._tls is None:
-            raise MemberError("UNAVAILABLE", "there is no certificate to show to members")
+            raise MemberError(
+                "UNAVAILABLE", "the member requires TLS, but the operator has no client certificate for this cluster"
+            )
         async with self._slots:
             return await self._channels.call(rpc, address.removeprefix(_SECURE), invoke, self._tls if secure else None)
 
@@ -312,7 +314,7 @@ def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
     An alarm that names no member applies to the member that responded.
     """
     found = filter(None, map(_ALARM.match, answer.alarms))
-    return frozenset((one[1], int(one[2], 16) if one[2] else answer.identity.member_id) for one in found)
+    return frozenset((match[1], int(match[2], 16) if match[2] else answer.identity.member_id) for match in found)
 
 
 def _role(value: int) -> Role | None:

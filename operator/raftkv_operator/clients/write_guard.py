@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Callable
 
-NOT_LEADING = "this operator does not lead any more: nothing is changed"
+NOT_LEADING = "request not sent: this operator no longer holds the leader election Lease"
 
 
 class WriteGuard:

@@ -152,7 +152,9 @@ class ClusterView:
     @cached_property
     def _voters(self) -> frozenset[int]:
         claims = [c for c in self.observed.claims.values() if c.cluster_id == self.cluster_identity.cluster_id]
-        recorded = max((c.configuration for c in claims if c.configuration), key=lambda one: one.index, default=None)
+        recorded = max(
+            (c.configuration for c in claims if c.configuration), key=lambda recorded: recorded.index, default=None
+        )
         reported = [
             node.voters for node in self.observed.nodes.values() if node.cluster_id == self.cluster_identity.cluster_id
         ]

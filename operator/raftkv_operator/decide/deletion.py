@@ -100,8 +100,8 @@ def _stop(names: Names, observed: Observed, ours: Mapping[int, StatefulSetView])
         message = f"waiting for {names.member(number)} to stop"
         if late and number in observed.pods:
             message += (
-                f"; if its host is switched off for good: kubectl delete pod {names.pod(number)} "
-                f"--namespace {names.namespace} --force"
+                f". If its host is permanently powered off, run: kubectl delete pod {names.pod(number)} --namespace "
+                f"{names.namespace} --force"
             )
         yield Wait("Stop", message, names.member(number))
 
@@ -118,6 +118,6 @@ def _delete_claims(names: Names, observed: Observed, *, destroy: bool) -> Iterat
         if kept or not (empty or unwanted):
             continue
         if claim.deleting:
-            yield Wait("DeleteClaim", f"waiting for the disk of {names.member(number)} to be deleted")
+            yield Wait("DeleteClaim", f"waiting for the claim of {names.member(number)} to be deleted")
         else:
             yield DeleteClaim(number, names.member(number), claim.name, claim.uid)

@@ -33,7 +33,7 @@ def mark(view: ClusterView) -> Action | None:
     if view.cluster_identity.hibernated:
         return None
     return WriteIdentity(
-        "Hibernate", replace(view.cluster_identity, hibernated=True), "hibernating: every member is stopped"
+        "Hibernate", replace(view.cluster_identity, hibernated=True), "hibernating: stopping all members"
     )
 
 
@@ -50,7 +50,10 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
             continue
         why = stop_objection(view, member, pause=True)
         if why:
-            text = f"{member.name} is not put to sleep: {why}; set spec.replicas again, and it is replaced first"
+            text = (
+                f"{member.name} cannot be stopped for hibernation: {why}. "
+                "Set spec.replicas above 0 so that the member is replaced first"
+            )
             yield Stall("DiskVanishing", text)
             continue
         yield UpdateStatefulSet(
@@ -60,7 +63,7 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
             0,
             workload.host,
             workload.halted,
-            "putting to sleep",
+            f"stopping {member.name} for hibernation",
             pinned=bool(workload.pinned_to),
         )
     for number in sorted(view.observed.pods):
@@ -73,8 +76,10 @@ def awake(view: ClusterView) -> Action | Wait | None:
     being_replaced = view.due_for_replacement if view.configuration is not None else ()
     for member in view.unmarked:
         if member.number not in being_replaced and not _is_awake(view, member):
-            return Wait("Wake", f"waking all members, waiting for {member.name}", member.name)
-    return WriteIdentity("Wake", replace(view.cluster_identity, hibernated=False), "all members are awake")
+            return Wait("Wake", f"waking from hibernation: waiting for {member.name}", member.name)
+    return WriteIdentity(
+        "Wake", replace(view.cluster_identity, hibernated=False), "all members are running again after hibernation"
+    )
 
 
 def _is_awake(view: ClusterView, member: MemberView) -> bool:
@@ -87,7 +92,7 @@ def _is_awake(view: ClusterView, member: MemberView) -> bool:
     return member.runs_with_identity and view.configuration is not None and (member.state is None or member.active)
 
 
-ASLEEP: Final = (
+HIBERNATED_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
     claims.protect,
@@ -98,7 +103,7 @@ ASLEEP: Final = (
     replica_cluster.hibernated,
     stop,
 )
-WAKING: Final = (
+WAKING_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
     maintenance.token,

@@ -27,8 +27,8 @@ def token(view: ClusterView) -> Wait | None:
         return None
     names = ", ".join(map(view.names.member, sorted(view.observed.rejecting_token)))
     text = (
-        f"waiting for members that have yet to read the token in Secret {view.names.admin_secret}, which their "
-        f"kubelets bring within a minute or two: {names}"
+        f"waiting for members to load the current admin token from Secret {view.names.admin_secret}, which the "
+        f"kubelet delivers within a minute or two: {names}"
     )
     return Wait(constants.REASON_TOKEN, text)
 
@@ -107,7 +107,7 @@ def failing(view: ClusterView) -> Wait | None:
         pod = member.pod
         if pod is not None and pod.exit_code and not member.runs_with_identity:
             reported = f": {pod.exit_message}" if pod.exit_message else ""
-            text = f"waiting for {member.name}, whose node last exited with code {pod.exit_code}{reported}"
+            text = f"waiting for {member.name}, which last exited with code {pod.exit_code}{reported}"
             return Wait("Recovery", text, member.name)
     return None
 

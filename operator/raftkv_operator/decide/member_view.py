@@ -100,7 +100,7 @@ def join(observed: Observed, cluster_identity: ClusterIdentity) -> tuple[MemberV
             state=conf.member(entry.member_id) if conf is not None and entry.bound else None,
             removed=conf is not None and entry.bound and entry.member_id in conf.removed,
         )
-        for entry in sorted(cluster_identity.members, key=lambda one: one.number)
+        for entry in sorted(cluster_identity.members, key=lambda entry: entry.number)
     )
 
 

@@ -8,9 +8,9 @@ order and then observes the cluster again, so no rule acts on state that an earl
 has an action, the first stall is the decision, and otherwise the first wait. If there is neither, the cluster matches
 its spec. A member that cannot start therefore never blocks the reconciliation of the others.
 
-A failing action does not block the others either. While it is backing off (``Observed.deferred_actions``), it is skipped and
-the next action runs. The exception is an action marked ``founding``, which writes the cluster identity or records it on
-a claim. Its failure ends the search, because all later steps depend on that write.
+A failing action does not block the others either. While it is backing off (``Observed.deferred_actions``), it is
+skipped and the next action runs. The exception is an action marked ``founding``, which writes the cluster identity or
+records it on a claim. Its failure ends the search, because all later steps depend on that write.
 
 Safety depends on each rule's preconditions and not on the order of the rules. Each rule states what must be observed
 before its side effect. Each side effect is either idempotent or conditional on the observed state (a resourceVersion, a
@@ -102,23 +102,25 @@ RULES: Final[tuple[Rule, ...]] = (
 )
 
 
-def decide(spec: ClusterSpec, observed: Observed) -> Decision:
-    """Returns the next step for a cluster. This function is pure."""
-    if observed.deleting_since is not None:
-        return deletion.decide_deletion(spec, observed)
+def decide(spec: ClusterSpec, seen: Observed) -> Decision:
+    """Returns the next step for a cluster, given its spec and its observed state ``seen``. This function is pure."""
+    if seen.deleting_since is not None:
+        return deletion.decide_deletion(spec, seen)
     if spec.paused:
-        return Wait("Paused", "paused by spec.paused")
-    stalled = identity.conflict(observed)
+        return Wait("Paused", "reconciliation is paused by spec.paused")
+    stalled = identity.conflict(seen)
     if stalled is not None:
         return stalled
-    if observed.cluster_identity is None:
-        return Rest() if spec.hibernates else first(observed, [identity.establish(spec, observed)])
-    view = ClusterView(spec, observed, observed.cluster_identity)
+    if seen.cluster_identity is None:
+        return Rest() if spec.hibernates else first(seen, [identity.establish(spec, seen)])
+    view = ClusterView(spec, seen, seen.cluster_identity)
     if spec.hibernates:
-        return first(observed, rule_results(view, (secret_owners.adopt, *hibernation.ASLEEP, secret_owners.retain)))
+        return first(
+            seen, rule_results(view, (secret_owners.adopt, *hibernation.HIBERNATED_RULES, secret_owners.retain))
+        )
     if quorum_loss.is_requested(view):
-        return first(observed, rule_results(view, quorum_loss.RULES))
-    return first(observed, rule_results(view, hibernation.WAKING if observed.cluster_identity.hibernated else RULES))
+        return first(seen, rule_results(view, quorum_loss.RULES))
+    return first(seen, rule_results(view, hibernation.WAKING_RULES if seen.cluster_identity.hibernated else RULES))
 
 
 def rule_results(view: ClusterView, rules: Sequence[Rule]) -> Iterator[RuleResult]:

@@ -95,15 +95,16 @@ def _change(
     ) == (replicas, halted, host, host if pinned else "", title):
         return None
     if replicas < workload.replicas:
-        why = "making room for another member, stopping" if yielding else "halting" if halted else "stopping"
+        reason = " to free a host for another member" if yielding else " because it cannot start" if halted else ""
+        why = f"stopping {member.name}{reason}"
     elif host != workload.host:
-        why = f"pinning to host {host} the member"
+        why = f"pinning {member.name} to host {host}"
     elif not pinned and workload.pinned_to:
-        why = f"letting go from host {host}"
+        why = f"unpinning {member.name} from host {host}"
     elif title and title != workload.preparation:
-        why = f"making of {title} the disk of"
+        why = f"preparing the disk of {member.name} ({title})"
     else:
-        why = "updating"
+        why = f"updating the StatefulSet of {member.name}"
     return UpdateStatefulSet(
         member.number,
         member.name,
@@ -124,7 +125,7 @@ def _startup_error(view: ClusterView, member: MemberView) -> str:
         return ""
     if view.observed.template.outdates(pod.template):
         return ""  # the current template may already fix the error
-    return f"{HALT_REASONS[pod.exit_code]}: {pod.exit_message or f'its node exited with code {pod.exit_code}'}"
+    return f"{HALT_REASONS[pod.exit_code]}: {pod.exit_message or f'the process exited with code {pod.exit_code}'}"
 
 
 def _placement(view: ClusterView, member: MemberView, workload: StatefulSetView) -> tuple[str, bool]:
@@ -164,11 +165,15 @@ def misplaced(view: ClusterView) -> Iterator[Action]:
         pod, workload = member.pod, member.set
         if pod is None or workload is None or pod.deleting or member.node is not None or not workload.replicas:
             continue
-        desired_preparation, elsewhere = workload.pinned_to, workload.pinned_to not in ("", pod.host)
+        desired_host, elsewhere = workload.pinned_to, workload.pinned_to not in ("", pod.host)
         if pod.host:
             wrong = elsewhere and (pod.exit_code is not None or not pod.running)
         else:
-            wrong = (pod.pinned_to, pod.excluded_hosts) != (desired_preparation, workload.excluded_hosts)
+            wrong = (pod.pinned_to, pod.excluded_hosts) != (desired_host, workload.excluded_hosts)
         if wrong and not stop_objection(view, member, pause=True):
-            why = f"it is to run on host {desired_preparation}" if desired_preparation else "it may run on another host"
+            why = (
+                f"it must run on host {desired_host}"
+                if desired_host
+                else "its pod must be re-created so that it can run on another host"
+            )
             yield RestartMember(member.number, member.name, pod.uid, why)

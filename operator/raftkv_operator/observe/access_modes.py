@@ -50,7 +50,7 @@ class AccessModes:
                 if any(_could_bind(volume, claim, observed.namespace) for claim in claims)
                 for mode in volume["spec"].get("accessModes") or ()
             }
-            self._offered = next((one for one in (READ_WRITE_ONCE, READ_WRITE_ONCE_POD) if one in modes), "")
+            self._offered = next((mode for mode in (READ_WRITE_ONCE, READ_WRITE_ONCE_POD) if mode in modes), "")
         return replace(observed, offered_access_mode=self._offered)
 
 

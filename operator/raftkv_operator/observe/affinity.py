@@ -18,7 +18,7 @@ _ZONE_KEY: Final = re.compile(r"(.*/)?[^/]*(zone|region|location|datacenter|rack
 def selects(terms: Iterable[Mapping[str, Any]], labels: Mapping[str, str]) -> bool:
     """Whether any of the ``nodeSelectorTerms`` matches a Node's labels. A term with ``matchFields`` matches none."""
     return any(
-        all(_satisfies(one, labels) for one in term["matchExpressions"])
+        all(_satisfies(expression, labels) for expression in term["matchExpressions"])
         for term in terms
         if term.get("matchExpressions") and not term.get("matchFields")
     )
@@ -39,10 +39,14 @@ def locating_labels(volume: Object) -> tuple[tuple[str, str], ...]:
     found: list[tuple[str, str]] = []
     for term in _volume_terms(volume):
         expressions = term.get("matchExpressions") or ()
-        narrow = [one for one in expressions if one.get("operator") == "In" and not _ZONE_KEY.fullmatch(one["key"])]
+        narrow = [
+            expression
+            for expression in expressions
+            if expression.get("operator") == "In" and not _ZONE_KEY.fullmatch(expression["key"])
+        ]
         if not narrow:
             return ()
-        chosen = next((one for one in narrow if is_node_key(one["key"])), narrow[0])
+        chosen = next((expression for expression in narrow if is_node_key(expression["key"])), narrow[0])
         found += [(chosen["key"], value) for value in chosen.get("values") or ()]
     return tuple(dict.fromkeys(found)) if len(found) <= MAX_VOLUME_LABELS else ()
 

@@ -44,8 +44,8 @@ class CertificateReader:
         managed = {role: await self._secret(desired.secret(role), uid) for role in everything}
         external = {role: await self._secret(desired.external(role), "") for role in LEAVES if desired.external(role)}
         own = {
-            role: replace(one, foreign=False) if one.name in inherited else one
-            for role, one in _existing(managed).items()
+            role: replace(secret, foreign=False) if secret.name in inherited else secret
+            for role, secret in _existing(managed).items()
         }
         self._secrets = ObservedSecrets(own, _existing(external), requests)
 
@@ -58,7 +58,7 @@ class CertificateReader:
         requested = (annotations.get(name, "") for name in (constants.ANNOTATION_ROTATE, constants.ANNOTATION_RENEW))
         return DesiredTls(spec.tls or Tls(), self.names, *requested)
 
-    def look(self, spec: ClusterSpec, cluster: Object, now: datetime) -> Certificates | None:
+    def observe(self, spec: ClusterSpec, cluster: Object, now: datetime) -> Certificates | None:
         """Returns the certificates' state and the changes that are due, or None if ``spec.tls`` is unset."""
         return look(self._desired(spec, cluster), self._secrets, now) if spec.tls is not None else None
 
@@ -76,4 +76,4 @@ def _uses_tls(pod: Object) -> bool:
 
 
 def _existing(found: Mapping[Role, CertificateSecret | None]) -> dict[Role, CertificateSecret]:
-    return {role: one for role, one in found.items() if one is not None}
+    return {role: secret for role, secret in found.items() if secret is not None}

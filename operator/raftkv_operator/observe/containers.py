@@ -24,20 +24,20 @@ _OWN_EXIT_CODES: Final = frozenset({1, 2, *range(64, 77)})
 _RUNTIME_FAILURES: Final = ("StartError", "ContainerCannotRun", "ContainerStatusUnknown")
 """Termination reasons whose message comes from the container runtime or the kubelet."""
 _SIGNAL_EXIT_BASE: Final = 128
-_SIGNAL_NAMES: Final = {one.value: one.name for one in signal.Signals}
+_SIGNAL_NAMES: Final = {member.value: member.name for member in signal.Signals}
 
 
 def container_spec(pod_spec: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     """Returns the container or init container with this name in a pod spec, or an empty mapping if there is none."""
     containers = (*(pod_spec.get("containers") or ()), *(pod_spec.get("initContainers") or ()))
-    return next((one for one in containers if one.get("name") == name), {})
+    return next((container for container in containers if container.get("name") == name), {})
 
 
 def container_status(pod: Object, name: str) -> Mapping[str, Any]:
     """Returns the status of the named container or init container. It is empty until the kubelet reports it."""
     status = pod.get("status") or {}
     statuses = (*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ()))
-    return next((one for one in statuses if one.get("name") == name), {})
+    return next((entry for entry in statuses if entry.get("name") == name), {})
 
 
 def current_termination(status: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -77,9 +77,13 @@ def _host_path_note(pod_spec: Mapping[str, Any], name: str, line: str) -> str:
 
     Returns an empty string unless the mount is a hostPath volume.
     """
-    host_paths = {one["name"]: one["hostPath"]["path"] for one in pod_spec.get("volumes") or () if "hostPath" in one}
+    host_paths = {
+        volume["name"]: volume["hostPath"]["path"] for volume in pod_spec.get("volumes") or () if "hostPath" in volume
+    }
     mounts = container_spec(pod_spec, name).get("volumeMounts") or ()
-    mount = next((one for one in mounts if one["name"] in host_paths and one["mountPath"] in line), None)
+    mount = next(
+        (candidate for candidate in mounts if candidate["name"] in host_paths and candidate["mountPath"] in line), None
+    )
     if mount is None:
         return ""
     path, user = host_paths[mount["name"]], (pod_spec.get("securityContext") or {}).get("runAsUser")

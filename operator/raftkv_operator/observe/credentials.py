@@ -19,10 +19,10 @@ ANNOTATION_CREDENTIALS: Final = f"{constants.GROUP}/credentials"
 
 def secret_names(pod_spec: Object) -> list[str]:
     """Returns the names of the Secrets that a pod mounts or reads into environment variables."""
-    names = {one["secret"]["secretName"] for one in pod_spec.get("volumes", ()) if "secret" in one}
+    names = {volume["secret"]["secretName"] for volume in pod_spec.get("volumes", ()) if "secret" in volume}
     for container in pod_spec["containers"]:
-        references = (one.get("valueFrom", {}).get("secretKeyRef") for one in container.get("env", ()))
-        names.update(one["name"] for one in references if one)
+        references = (variable.get("valueFrom", {}).get("secretKeyRef") for variable in container.get("env", ()))
+        names.update(reference["name"] for reference in references if reference)
     return sorted(names)
 
 

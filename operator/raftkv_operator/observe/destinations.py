@@ -77,13 +77,13 @@ class Destinations:
         """
         members = Counter(pod.host for pod in observed.pods.values())
         hosts = await self._list(spec, observed, SPREAD_CACHE_TTL)
-        better = [one for one in hosts if members[one["metadata"]["name"]] < members[crowded] - 1]
-        better = [one for one in better if _is_open(spec, one)]
+        better = [node for node in hosts if members[node["metadata"]["name"]] < members[crowded] - 1]
+        better = [node for node in better if _is_open(spec, node)]
         found = set()
         for number, host in voter_hosts(observed).items():
             claim = observed.claims.get(number) if better and host == crowded else None
             volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
-            if volume is not None and any(reaches(volume, one) for one in better):
+            if volume is not None and any(reaches(volume, node) for node in better):
                 found.add(number)
         return frozenset(found)
 
@@ -95,7 +95,7 @@ class Destinations:
         # A host in leaveHosts is left even for a host that has another member, if anti-affinity allows it. A drain may
         # end soon, so it does not justify putting two members on one host.
         shares = spec.anti_affinity != "Required" and _is_named(spec, observed, number)
-        taken = {pod.host for one, pod in observed.pods.items() if one != number and not shares}
+        taken = {pod.host for other, pod in observed.pods.items() if other != number and not shares}
         hosts = await self._list(spec, observed, CACHE_TTL)
         return frozenset(
             host["metadata"]["name"]

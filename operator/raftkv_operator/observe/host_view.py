@@ -39,22 +39,22 @@ class HostView:
         if self.cordoned:
             return "is cordoned"
         if any(self.labels.get(name) != value for name, value in spec.node_selector.items()):
-            return "lacks labels that scheduling.nodeSelector wishes"
+            return "lacks a label that scheduling.nodeSelector requires"
         if spec.pod.required_node_terms and not selects(spec.pod.required_node_terms, self.labels):
             return "does not match scheduling.nodeAffinity"
         taints = (
-            one
-            for one in self.taints
-            if one.get("effect") in _BLOCKING_EFFECTS and not _is_tolerated(one, spec.tolerations)
+            taint
+            for taint in self.taints
+            if taint.get("effect") in _BLOCKING_EFFECTS and not _is_tolerated(taint, spec.tolerations)
         )
-        return next((f"has the taint {one['key']}" for one in taints), "")
+        return next((f"has the taint {taint['key']}" for taint in taints), "")
 
 
 def _is_tolerated(taint: Mapping[str, Any], tolerations: Iterable[Mapping[str, Any]]) -> bool:
     """Returns whether any of the tolerations matches the taint, by the rules of Kubernetes."""
     return any(
-        one.get("effect") in (None, "", taint["effect"])
-        and one.get("key") in (None, "", taint["key"])
-        and (one.get("operator") == "Exists" or (one.get("value") or "") == (taint.get("value") or ""))
-        for one in tolerations
+        toleration.get("effect") in (None, "", taint["effect"])
+        and toleration.get("key") in (None, "", taint["key"])
+        and (toleration.get("operator") == "Exists" or (toleration.get("value") or "") == (taint.get("value") or ""))
+        for toleration in tolerations
     )

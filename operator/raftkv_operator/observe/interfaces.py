@@ -1,7 +1,8 @@
 """The operator's two external interfaces: the Kubernetes API and the members' admin API.
 
-The reconcile loop is written against these protocols. ``act`` implements them over HTTP and gRPC. The tests implement
-them in memory, so a cluster's whole lifecycle, with a crash at every side effect, runs in one thread without a network.
+The reconcile loop is written against these protocols. ``clients`` implements them over HTTP and gRPC. The tests
+implement them in memory, so a cluster's whole lifecycle, with a crash at every side effect, runs in one thread without
+a network.
 """
 
 from __future__ import annotations

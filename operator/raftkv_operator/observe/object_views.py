@@ -49,7 +49,7 @@ class RecordedConfiguration:
     def encode(self) -> str:
         """Encodes the value of the annotation. An empty list of IDs is written as ``-``."""
         groups = (self.voters, self.members - self.voters)
-        ids = (",".join(hex_id(one) for one in sorted(group)) or "-" for group in groups)
+        ids = (",".join(hex_id(item) for item in sorted(group)) or "-" for group in groups)
         return " ".join([str(self.next_number), str(self.index), *ids])
 
     @classmethod
@@ -57,8 +57,8 @@ class RecordedConfiguration:
         """Parses the output of ``encode``. Returns None for any other text, because the annotation can be edited."""
         try:
             number, index, voters, others = text.split(" ")
-            first = frozenset(int(one, 16) for one in voters.split(","))
-            second = frozenset(int(one, 16) for one in others.split(",")) if others != "-" else frozenset()
+            first = frozenset(int(item, 16) for item in voters.split(","))
+            second = frozenset(int(item, 16) for item in others.split(",")) if others != "-" else frozenset()
             return cls(int(number), int(index), first, first | second)
         except ValueError:
             return None
@@ -163,7 +163,7 @@ class ClaimView:
             disk_uuid=annotations.get(constants.ANNOTATION_DISK_UUID, ""),
             issued_for=annotations.get(constants.ANNOTATION_ISSUED_FOR, ""),
             supersedes=frozenset(
-                int(one, 16) for one in annotations.get(constants.ANNOTATION_SUPERSEDES, "").split(",") if one
+                int(item, 16) for item in annotations.get(constants.ANNOTATION_SUPERSEDES, "").split(",") if item
             ),
             declined=annotations.get(constants.ANNOTATION_DECLINED, ""),
             abandoned=annotations.get(constants.ANNOTATION_ABANDONED, "")
@@ -180,7 +180,9 @@ class ClaimView:
             storage_class=spec.get("storageClassName") or "",
             class_named=constants.ANNOTATION_CLASS_NAMED in annotations,
             denied_size=annotations.get(constants.ANNOTATION_CANNOT_GROW, ""),
-            resize="; ".join(one["message"] for one in status.get("conditions") or () if one.get("message")),
+            resize="; ".join(
+                condition["message"] for condition in status.get("conditions") or () if condition.get("message")
+            ),
             access_mode=next(iter(spec.get("accessModes") or ()), ""),
             missing_protection=missing_protection(annotations),
             resource_version=meta.get("resourceVersion", ""),
@@ -368,9 +370,9 @@ def _named_hosts(pod: Mapping[str, Any], operator: str) -> frozenset[str]:
     return frozenset(
         str(host)
         for term in required.get("nodeSelectorTerms") or ()
-        for one in term.get("matchFields") or ()
-        if one.get("operator", "In") == operator
-        for host in one.get("values") or ()
+        for expression in term.get("matchFields") or ()
+        if expression.get("operator", "In") == operator
+        for host in expression.get("values") or ()
     )
 
 
@@ -387,7 +389,7 @@ def blocked_reason(status: Mapping[str, Any]) -> str:
     """Returns why a pod cannot run according to its status, or an empty string if nothing blocks it."""
     for condition in status.get("conditions") or ():
         if condition.get("type") == "PodScheduled" and condition.get("status") == "False":
-            return one_line(condition.get("message") or condition.get("reason") or "no host was found for it")
+            return one_line(condition.get("message") or condition.get("reason") or "the pod cannot be scheduled")
     for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
         waiting = (container.get("state") or {}).get("waiting") or {}
         reason, message = waiting.get("reason") or "", waiting.get("message") or ""
@@ -420,7 +422,10 @@ def _preparation_error(pod: Object) -> str:
     )
     if not terminated or not terminated.get("exitCode"):
         return ""
-    return exit_message(pod, constants.PREPARE, terminated) or f"it ended with code {terminated['exitCode']}"
+    return (
+        exit_message(pod, constants.PREPARE, terminated)
+        or f"the init container exited with code {terminated['exitCode']}"
+    )
 
 
 def one_line(text: str) -> str:

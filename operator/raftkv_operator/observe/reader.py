@@ -151,9 +151,9 @@ async def describe_all(
     peers = {names.host(number): pod.ip for number, pod in pods.items() if pod.ip}
     answers = await prober.describe(members, pods, peers)
     rejecting_token = frozenset(
-        n for n, one in answers.items() if isinstance(one, MemberError) and one.code == TOKEN_REJECTED
+        n for n, answer in answers.items() if isinstance(answer, MemberError) and answer.code == TOKEN_REJECTED
     )
-    return {n: one for n, one in answers.items() if isinstance(one, NodeView)}, rejecting_token
+    return {n: answer for n, answer in answers.items() if isinstance(answer, NodeView)}, rejecting_token
 
 
 async def read_configuration(

@@ -116,7 +116,7 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
         return Stage("Waiting", f"{follow.source} cannot be followed: {problem}") if follow and problem else None
     state, source = found.state, follow.source if follow is not None else "its source"
     if state.has_own_data:
-        text = "spec.bootstrap.follow is without effect: only an empty cluster can follow another one"
+        text = "spec.bootstrap.follow is ignored: only an empty cluster can follow another cluster"
         return Stage("Ignored", text, steady=True) if follow is not None else None
     pod_error = found.follower.pod_error if found.follower is not None else ""
     silent = state.silent_seconds > PROGRESS_TIMEOUT_SECONDS
@@ -125,10 +125,10 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
             text = f"this cluster has no data to promote: remove spec.bootstrap.follow.promote to follow {source}"
             return Stage("PromotionFailed", text)
         case FollowPhase.NONE:
-            text = f"a snapshot of {source} is awaited"
+            text = f"waiting for a snapshot of {source}"
             return Stage("Waiting", _with_pod_error(text, pod_error)) if follow is not None else None
         case FollowPhase.LOADING:
-            text = f"a snapshot of {source} is taken in, and no member serves until that is done"
+            text = f"loading a snapshot of {source}. Members do not serve clients until it is loaded"
             if follow is not None and follow.promote:
                 text += ". The promotion waits for the complete snapshot"
             return Stage("Loading", _with_pod_error(text, pod_error if silent else ""))
@@ -138,19 +138,22 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
             return _following(follow, found, source, pod_error, silent)
         case FollowPhase.TAKING_OVER:
             text = (
-                f"this cluster takes writes and {source} refuses them: send the clients here, then close the client "
-                "ports of the source (stop it); no lease ends until then"
+                f"this cluster accepts writes, and {source} rejects them. Point the clients to this cluster, and "
+                "then stop the source or close its client ports. Leases do not expire until then"
             )
             if follow is not None and not follow.source_is_closed:
                 text += (
-                    ". A name that no longer resolves or a timeout is no proof that the source is closed. When no "
-                    "client can reach it any more, set spec.bootstrap.follow.sourceIsClosed to true"
+                    ". A DNS failure or a timeout does not prove that the source is closed. "
+                    "When no client can reach it any more, set spec.bootstrap.follow.sourceIsClosed to true"
                 )
             if follow is None and found.follower is None:
-                text = "this cluster takes writes, but no lease ends: put spec.bootstrap.follow back to end the cutover"
+                text = (
+                    "this cluster accepts writes, but leases do not expire. "
+                    "Add spec.bootstrap.follow again to complete the cutover"
+                )
             return Stage("TakingOver", _with_pod_error(text, pod_error))
         case FollowPhase.OPENED:
-            return Stage("Done", f"this cluster has taken the place of {source}", steady=True)
+            return Stage("Done", f"this cluster has replaced {source}", steady=True)
 
 
 def _promoting(follower: FollowerView | None, source: str, pod_error: str) -> Stage:
@@ -167,34 +170,39 @@ def _following(follow: Follow | None, found: Following, source: str, pod_error: 
     plan = found.follower.plan if found.follower is not None else FollowerPlan()
     if follow is None:
         text = (
-            "this cluster goes on refusing writes, since it follows another one: put spec.bootstrap.follow back, "
-            "with promote: true if it is to accept writes"
+            "this cluster still rejects writes because it is a replica cluster. "
+            "Add spec.bootstrap.follow again, with promote: true if the cluster should accept writes"
         )
         return Stage("Following", text, steady=True)
     if follow.cutover and plan.failed:
         text = (
-            f"the cutover has failed {MAX_CUTOVER_ATTEMPTS} times, and this cluster follows {source} as before ({plan.failed}): set "
-            "spec.bootstrap.follow.cutover to false, and to true for another try"
+            f"the cutover failed {MAX_CUTOVER_ATTEMPTS} times ({plan.failed}), and this cluster still follows "
+            f"{source}. To retry, set spec.bootstrap.follow.cutover to false and then to true"
         )
         return Stage("CutoverFailed", text)
     if follow.cutover:
-        text = f"all keys are compared, then {source} refuses writes for a moment"
+        text = f"cutting over: comparing all keys, after which {source} is fenced and writes pause briefly"
         if silent:
-            text = f"the cutover begins when {source} answers, of which nothing has been heard. {_IF_LOST}"
+            text = f"the cutover is waiting for {source}, which is not responding. {_IF_LOST}"
         return Stage("CuttingOver", _with_pod_error(text, pod_error))
     if silent:
-        text = f"nothing has been heard of {source}: see the log of the follower. {_IF_LOST}"
+        text = (
+            f"no replication progress from {source} has been reported recently. Check the log of the follower pod. "
+            f"{_IF_LOST}"
+        )
         return Stage("Following", _with_pod_error(text, pod_error))
-    disarm_hint = "; should that refuse writes since a cutover was given up, run etcdctl alarm disarm there"
+    disarm_hint = (
+        ". If the source still rejects writes after a canceled cutover, run etcdctl alarm disarm on the source"
+    )
     text = (
-        f"it follows {source} and refuses writes: set spec.bootstrap.follow.cutover to true to take its place"
-        f"{disarm_hint if found.state is not None and found.state.claims else ''}"
+        f"this cluster follows {source} and rejects writes. To switch over to it, set spec.bootstrap.follow.cutover "
+        f"to true{disarm_hint if found.state is not None and found.state.claims else ''}"
     )
     return Stage("Following", text, steady=True)
 
 
 def _with_pod_error(text: str, pod_error: str) -> str:
-    return f"{text}; the follower says: {pod_error}" if pod_error else text
+    return f"{text}. The follower pod reports: {pod_error}" if pod_error else text
 
 
 def done(status: Mapping[str, Any]) -> bool:

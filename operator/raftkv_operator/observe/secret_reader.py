@@ -37,7 +37,7 @@ class SecretReader:
         wanted, root = _written(spec, self.names), self.names.user_secret(ROOT)
         polled = (*wanted, *_sources(spec, self.names))
         found = {name: await self._get(name) for name in dict.fromkeys((*polled, root))}
-        kept = [one["metadata"] for one in claims if "deletionTimestamp" not in one["metadata"]]
+        kept = [claim["metadata"] for claim in claims if "deletionTimestamp" not in claim["metadata"]]
         self.views = {
             name: self._view(raw, cluster["metadata"]["uid"], kept)
             for name in (*wanted, root)
@@ -69,25 +69,25 @@ class SecretReader:
     def _view(self, raw: Object, cluster_uid: str, claims: list[Object]) -> SecretView:
         meta = raw["metadata"]
         owners, labels = meta.get("ownerReferences") or (), meta.get("labels") or {}
-        claim_uids = frozenset(one["uid"] for one in owners if one.get("kind") == CLAIMS.kind)
+        claim_uids = frozenset(owner["uid"] for owner in owners if owner.get("kind") == CLAIMS.kind)
         others = tuple(
-            one
-            for one in owners
-            if one.get("kind") != CLAIMS.kind
-            and (one.get("kind"), one.get("name")) != (constants.KIND, self.names.cluster)
+            owner
+            for owner in owners
+            if owner.get("kind") != CLAIMS.kind
+            and (owner.get("kind"), owner.get("name")) != (constants.KIND, self.names.cluster)
         )
-        controlled = any(one.get("controller") and one.get("uid") == cluster_uid for one in owners)
+        controlled = any(owner.get("controller") and owner.get("uid") == cluster_uid for owner in owners)
         ours = (
             labels.get(constants.LABEL_MANAGED_BY) == constants.MANAGED_BY
             and labels.get(constants.LABEL_CLUSTER) == self.names.cluster
-            and not any(one.get("controller") for one in others)
+            and not any(owner.get("controller") for owner in others)
         )
         # Backup tools such as Velero drop owner references, so the cluster ID also links a Secret to its claims.
         cluster_id = labels.get(constants.LABEL_CLUSTER_ID)
         has_disks = any(
-            one["uid"] in claim_uids
-            or (cluster_id and (one.get("annotations") or {}).get(constants.ANNOTATION_CLUSTER_ID) == cluster_id)
-            for one in claims
+            claim["uid"] in claim_uids
+            or (cluster_id and (claim.get("annotations") or {}).get(constants.ANNOTATION_CLUSTER_ID) == cluster_id)
+            for claim in claims
         )
         inherited = ours and has_disks and not controlled
         return SecretView(meta["name"], meta["resourceVersion"], controlled, inherited, claim_uids, others)

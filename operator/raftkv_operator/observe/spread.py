@@ -10,7 +10,7 @@ from raftkv_operator.observe.state import Observed
 def voter_hosts(observed: Observed) -> dict[int, str]:
     """Returns each voter's host by member number. The host is empty if the voter has no scheduled pod."""
     voters = observed.configuration.voters if observed.configuration is not None else ()
-    return {one.number: observed.pods[one.number].host if one.number in observed.pods else "" for one in voters}
+    return {voter.number: observed.pods[voter.number].host if voter.number in observed.pods else "" for voter in voters}
 
 
 def critical_host(observed: Observed) -> str:

@@ -125,9 +125,9 @@ class Observed:
         if cluster_identity is None:
             return []
         return [
-            one
-            for one in self.claims.values()
-            if one.cluster_id == cluster_identity.cluster_id and cluster_identity.member(one.number)
+            claim
+            for claim in self.claims.values()
+            if claim.cluster_id == cluster_identity.cluster_id and cluster_identity.member(claim.number)
         ]
 
     @property
@@ -147,8 +147,8 @@ class Observed:
         oldest = self.oldest_version
         if not older(version, oldest):
             return False
-        shown = [one.version for one in self.sets.values() if leads_to(one.version, oldest)]
-        return not leads_to(version, oldest) or all(older(version, one) for one in shown)
+        shown = [workload.version for workload in self.sets.values() if leads_to(workload.version, oldest)]
+        return not leads_to(version, oldest) or all(older(version, running) for running in shown)
 
     def last_exit(self, pod: PodView) -> int | None:
         """Returns the exit code of the pod's member process, or None if there is none or the pod's release is too old.

@@ -76,7 +76,7 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
 def _latest(events: list[Object]) -> str:
     # The pod's status already has the scheduler's result. A FailedScheduling Event can be stale, for example while the
     # image is being pulled.
-    newest = max((one for one in events if one.get("reason") != "FailedScheduling"), key=_when, default=None)
+    newest = max((event for event in events if event.get("reason") != "FailedScheduling"), key=_when, default=None)
     if newest is None:
         return ""
     # Keeps only the cause from a message such as:
@@ -88,4 +88,4 @@ def _when(event: Object) -> str:
     series = event.get("series") or {}
     meta = event["metadata"]
     times = (series.get("lastObservedTime"), event.get("lastTimestamp"), event.get("eventTime"))
-    return max((one for one in times if one), default=meta.get("creationTimestamp") or "")
+    return max((timestamp for timestamp in times if timestamp), default=meta.get("creationTimestamp") or "")

@@ -217,4 +217,4 @@ def test_a_password_that_is_not_there_is_waited_for() -> None:
     group = {"rootPasswordSecretName": "missing"}
     members = Channels().for_cluster("")
     asyncio.run(keeper.observe(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))
-    assert "Secret missing with the key password, for user root" in keeper.problem
+    assert "Secret missing, whose key 'password' must hold the password of user root" in keeper.problem

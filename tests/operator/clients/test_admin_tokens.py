@@ -100,7 +100,7 @@ def test_an_operator_that_never_knew_the_old_token_says_who_has_yet_to_read_the_
             assert world.condition("Available")["status"] != "False"
             assert (world.status["phase"], world.status.get("recovery")) == ("Running", None)
             assert world.status["quorum"] != "Lost"
-        assert "yet to read the token in Secret demo-admin" in world.status["message"]
+        assert "load the current admin token from Secret demo-admin" in world.status["message"]
         assert f"demo-{number}" in world.status["message"]
         labels = {"namespace": NAMESPACE, "cluster": "demo"}
         margin = metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_quorum_margin", labels)

@@ -123,6 +123,6 @@ def test_m17_a_cluster_can_be_deleted_in_its_sleep() -> None:
 
 def test_m17_planted_waking_without_the_mark_scales_among_the_sleeping(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the mark the members that wake last look unhealthy, and go first."""
-    monkeypatch.setattr(hibernation, "ASLEEP", (hibernation.stop,))
+    monkeypatch.setattr(hibernation, "HIBERNATED_RULES", (hibernation.stop,))
     with pytest.raises(AssertionError):
         test_m17_waking_wakes_all_members_first_and_then_scales(1)

@@ -19,7 +19,7 @@ class StopWrites(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return "stopping writes: this cluster is to go back"
+        return "blocking client writes for the restore in place"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class LetWrite(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return "letting clients write again"
+        return "allowing client writes again"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class Join(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"letting {self.member} join"
+        return f"sending {self.member} its identity so that it joins the cluster"
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,8 +103,11 @@ class SetSettings(Action):
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
         settings = self.settings
-        leaving = f", taking the vote of {', '.join(hex_id(i) for i in settings.leaving)}" if settings.leaving else ""
-        return f"setting {settings.replicas} members with at most {settings.max_voters} voters{leaving}"
+        leaving = f", demoting {', '.join(hex_id(i) for i in settings.leaving)} for removal" if settings.leaving else ""
+        return (
+            f"setting the cluster size to {settings.replicas} members with at most {settings.max_voters} "
+            f"voters{leaving}"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +120,7 @@ class MoveLeader(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"moving the leadership to {self.member}"
+        return f"transferring leadership to {self.member}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ class ApplyShared(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"putting {self.key} in place"
+        return f"applying {self.key}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class SetSecretOwners(Action):
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
         verb = "adopting" if self.secret.inherited else "retaining"
-        return f"{verb} Secret {self.secret.name} together with the disks"
+        return f"{verb} Secret {self.secret.name}, which is kept as long as the members' claims exist"
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class AskForCertificate(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"asking cert-manager for a certificate for {self.role}"
+        return f"requesting the {self.role} certificate from cert-manager"
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,11 @@ class AllowEvictions(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return "allowing one eviction at a time" if self.number else "allowing no eviction while a member is stopped"
+        return (
+            "setting the PodDisruptionBudget to allow one eviction at a time"
+            if self.number
+            else "setting the PodDisruptionBudget to block evictions while a member is stopped"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +121,7 @@ class CreateClaim(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"claiming the disk of {self.member}"
+        return f"creating the claim of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +138,7 @@ class StampClaim(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"writing the identity of {self.member} on its claim"
+        return f"recording the identity of {self.member} on its claim"
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,8 +153,10 @@ class NoteRecovery(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        what = f"that cluster {hex_id(self.abandoned)} was given up" if self.abandoned else "the state of spec.recovery"
-        return f"writing {what} on the claim of {self.member}"
+        what = (
+            f"that cluster {hex_id(self.abandoned)} was abandoned" if self.abandoned else "the outcome of spec.recovery"
+        )
+        return f"recording {what} on the claim of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +188,7 @@ class NoteConfiguration(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"writing the configuration on the claim of {self.member}"
+        return f"recording the cluster membership on the claim of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +205,10 @@ class GrowDisk(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"growing the disk of {self.member} from {self.before} to {self.size}, if its storage class lets it"
+        return (
+            f"expanding the disk of {self.member} from {self.before} to {self.size}, if its storage class allows "
+            "expansion"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +235,7 @@ class UpdateStatefulSet(MemberAction):
     replicas: int
     host: str
     halted: str
-    why: str
+    message: str
     pinned: bool = True
     """Whether the member may run only on ``host``."""
     preparation: Preparation | None = None
@@ -234,7 +243,7 @@ class UpdateStatefulSet(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"{self.why} {self.member}"
+        return self.message
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,8 +259,8 @@ class TicketRequest:
 class RestartMember(MemberAction):
     """Terminates the pod with ``pod_uid``, so that it is re-created from the current template.
 
-    If ``ticket_request`` is set, the member is live, and its pod is evicted after the leader grants a restart ticket. Otherwise,
-    as for a member that is not running, the pod is deleted.
+    If ``ticket_request`` is set, the member is live, and its pod is evicted after the leader grants a restart ticket.
+    Otherwise, as for a member that is not running, the pod is deleted.
     """
 
     event: ClassVar[str] = "MemberRestarted"
@@ -275,7 +284,7 @@ class DeleteStatefulSet(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"stopping {self.member} for good"
+        return f"deleting the StatefulSet of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,7 +296,7 @@ class DeleteClaim(MemberAction):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"deleting the disk of {self.member}"
+        return f"deleting the claim of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,4 +314,4 @@ class MakeLastBackup(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return f"making the last backup {self.name} before this cluster goes back"
+        return f"taking the final backup {self.name} before the restore in place"

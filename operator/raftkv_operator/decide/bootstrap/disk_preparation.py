@@ -45,20 +45,29 @@ def prepare(view: ClusterView) -> Iterator[RuleResult]:
             yield conflict
         elif passed_over(view, member):
             if pod.preparation != title:
-                yield RestartMember(member.number, member.name, pod.uid, "it cannot run where the backup's volume is")
+                yield RestartMember(
+                    member.number, member.name, pod.uid, "it cannot run on a host that can mount the backup's volume"
+                )
         elif title and not changes_disk(title):
             if pod.preparation != title and not member.entry.bound:
-                yield RestartMember(member.number, member.name, pod.uid, "it must run where the backup's volume is")
+                yield RestartMember(
+                    member.number, member.name, pod.uid, "it must run on a host that can mount the backup's volume"
+                )
         elif pod.preparing and pod.preparation != title:
-            why = f"its disk is to be made of {title}" if title else "its disk is to be left as it is"
+            why = f"its disk must now be restored from {title}" if title else "its disk no longer needs to be restored"
             yield RestartMember(member.number, member.name, pod.uid, why)
         elif preparation is None:
             if pod.mounts_other_claim and not pod.preparing and view.cluster_identity.phase == "Latched":
-                yield RestartMember(member.number, member.name, pod.uid, "it gives back the volume of the backup")
+                yield RestartMember(
+                    member.number,
+                    member.name,
+                    pod.uid,
+                    "the restore is complete, and its pod must release the backup's volume",
+                )
         elif pod.preparation_error:
-            text = f"{member.name} cannot be made of {title}: {pod.preparation_error}; {preparation.remedy}"
+            text = f"{member.name} cannot be restored from {title}: {pod.preparation_error}. {preparation.remedy}"
             yield Stall("PreparationFailed", text)
         elif member.empty and not changes_disk(pod.preparation):
-            yield RestartMember(member.number, member.name, pod.uid, f"its disk is made of {title}")
+            yield RestartMember(member.number, member.name, pod.uid, f"its disk must be restored from {title}")
         else:
-            yield Wait("Preparing", f"making the disk of {member.name} of {title}", member.name)
+            yield Wait("Preparing", f"restoring the disk of {member.name} from {title}", member.name)

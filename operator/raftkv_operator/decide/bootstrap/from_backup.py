@@ -74,12 +74,12 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
 def _remedy(cluster_identity: ClusterIdentity) -> str:
     if cluster_identity.restoring_in_place:
         back = (
-            f"; the backup {cluster_identity.last_backup} has all that there was"
+            f". The backup {cluster_identity.last_backup} contains all data from before the restore"
             if cluster_identity.last_backup
             else ""
         )
-        return f"correct spec.recovery.backTo{back}"
-    return "correct spec.bootstrap.restore, or remove it to begin without data"
+        return f"Correct spec.recovery.backTo{back}"
+    return "Correct spec.bootstrap.restore, or remove it to start without data"
 
 
 def _revised(restore: Restore, cluster_identity: ClusterIdentity) -> Restore:
@@ -120,7 +120,9 @@ def record_revision_steps(view: ClusterView) -> Action | None:
         return None
     steps = leader.node.revision // REVISION_STEP
     return WriteIdentity(
-        "NoteRevision", replace(cluster_identity, revision_steps=steps), f"revisions have come to step {steps}"
+        "NoteRevision",
+        replace(cluster_identity, revision_steps=steps),
+        f"recording that the revision has reached {steps * REVISION_STEP}",
     )
 
 
@@ -133,8 +135,8 @@ def await_backup(view: ClusterView) -> Wait | Stall | None:
     if restore is None or restore.location is not None:
         return None
     if restore.problem:
-        return Stall("PreparationFailed", f"{restore.problem}: {_remedy(view.cluster_identity)}")
-    text = f"waiting for the RaftKVBackup {restore.backup} of this namespace to be there and completed"
+        return Stall("PreparationFailed", f"{restore.problem}. {_remedy(view.cluster_identity)}")
+    text = f"waiting for the RaftKVBackup {restore.backup} to exist in this namespace and to complete"
     return Wait("Preparing", text)
 
 
@@ -155,7 +157,7 @@ def record_origin(view: ClusterView) -> Action | None:
     return WriteIdentity(
         "NoteOrigin",
         replace(cluster_identity, origin=origin),
-        f"{first_member.name} was made of {origin}",
+        f"{first_member.name} was restored from {origin}",
         first_member.name,
     )
 

@@ -13,7 +13,7 @@ in ``spec.bootstrap.identity``:
 ``New``
     Creates a new cluster and leaves the existing claims untouched. It is applied once per custom resource. A claim that
     was issued for this custom resource shows that it has been applied. If the claims came from the same request in an
-    earlier custom resource, the cluster stalls (``reapplied``).
+    earlier custom resource, the cluster stalls (``repeated_requests``).
 ``Supersede CLUSTER-ID``
     Like ``New``, but valid only while that cluster is the most recent one on the claims. It confirms a repeated
     request.
@@ -39,7 +39,8 @@ from raftkv_operator.observe.state import Observed
 
 IDENTITY_CONFLICT = "IdentityConflict"
 _REMEDY = (
-    "set spec.bootstrap.identity to 'Adopt CLUSTER-ID' to go on with that data, or to 'New' to begin anew beside it"
+    "Set spec.bootstrap.identity to 'Adopt CLUSTER-ID' to continue with that data, or to 'New' to create a new "
+    "cluster and leave that data unused"
 )
 
 
@@ -51,17 +52,16 @@ def conflict(observed: Observed) -> Stall | None:
     if cluster_identity is None:
         return None
     foreign = {
-        holder: one
-        for holder, one in _identity_holders(observed)
-        if one not in (cluster_identity.cluster_id, *cluster_identity.superseded)
+        holder: candidate_id
+        for holder, candidate_id in _identity_holders(observed)
+        if candidate_id not in (cluster_identity.cluster_id, *cluster_identity.superseded)
     }
     if not foreign:
         return None
     return Stall(
         IDENTITY_CONFLICT,
-        f"{_describe(foreign)}, and this cluster is {hex_id(cluster_identity.cluster_id)}: delete what is no "
-        "longer needed, or give "
-        f"this cluster another name",
+        f"{_describe(foreign)}, but this cluster's ID is {hex_id(cluster_identity.cluster_id)}. "
+        "Delete the objects that are no longer needed, or give this cluster another name",
     )
 
 
@@ -95,8 +95,8 @@ def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
             return _adopt(observed, spec.adopt)
         return Stall(
             IDENTITY_CONFLICT,
-            f"spec.bootstrap.identity wants cluster {hex_id(spec.adopt)} adopted, but no claim carries it; "
-            f"{_describe(holders)}",
+            f"spec.bootstrap.identity requests the adoption of cluster {hex_id(spec.adopt)}, but no claim has "
+            f"that cluster ID. Found instead: {_describe(holders)}",
         )
     if (
         (spec.bootstrap_identity == "New" or superseded_id(spec) is not None)
@@ -106,13 +106,17 @@ def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
         stop_objection = _reason_against_new(spec, observed, ids)
         return Stall(IDENTITY_CONFLICT, stop_objection) if stop_objection else _issue(observed, tuple(sorted(all_ids)))
     if not ids:
-        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, which was given up for another: {_REMEDY}")
+        return Stall(
+            IDENTITY_CONFLICT, f"{_describe(holders)}, which was abandoned in favor of another cluster. {_REMEDY}"
+        )
     chosen = ids if len(ids) == 1 else own
     if len(chosen) != 1:
-        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, and they do not agree on one cluster: {_REMEDY}")
+        return Stall(
+            IDENTITY_CONFLICT, f"{_describe(holders)}, but these objects do not all have the same cluster ID. {_REMEDY}"
+        )
     why = _no_quorum(observed, chosen[0])
     if why:
-        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, and {why}: {_REMEDY}")
+        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, but {why}. {_REMEDY}")
     return _adopt(observed, chosen[0])
 
 
@@ -138,7 +142,7 @@ def _identity_holders(observed: Observed) -> Iterable[tuple[str, int]]:
             yield f"StatefulSet {workload.name}", workload.cluster_id
     for number, node in observed.nodes.items():
         if node.cluster_id:
-            yield f"the node of number {number}", node.cluster_id
+            yield f"running member number {number}", node.cluster_id
 
 
 def _annotated_claims(observed: Observed) -> list[ClaimView]:
@@ -157,8 +161,8 @@ def _has_workloads(observed: Observed) -> bool:
 
 def _describe(holders: dict[str, int]) -> str:
     holder, cluster_id = next(iter(holders.items()))
-    others = f" and {len(holders) - 1} more" if len(holders) > 1 else ""
-    return f"{holder}{others} carries the identity of cluster {hex_id(cluster_id)}"
+    others = f" (and {len(holders) - 1} more)" if len(holders) > 1 else ""
+    return f"{holder}{others} holds the identity of cluster {hex_id(cluster_id)}"
 
 
 def _no_quorum(observed: Observed, cluster_id: int) -> str:
@@ -166,20 +170,20 @@ def _no_quorum(observed: Observed, cluster_id: int) -> str:
     claims = [claim for claim in _annotated_claims(observed) if claim.cluster_id == cluster_id and not claim.deleting]
     recorded = [claim.configuration for claim in claims if claim.configuration is not None]
     if not recorded:
-        return "no claim says how many members make a quorum"
-    voters = max(recorded, key=lambda one: one.index).voters
+        return "no claim records the voters, so the operator cannot check that a quorum of disks exists"
+    voters = max(recorded, key=lambda recorded: recorded.index).voters
     found_disks = len(voters & {claim.member_id for claim in claims})
     needed = len(voters) // 2 + 1
     return (
         ""
         if found_disks >= needed
-        else f"only {found_disks} of its {len(voters)} voters' disks are here, {needed} are needed"
+        else f"only {found_disks} of its {len(voters)} voters' disks exist, and a quorum requires {needed}"
     )
 
 
 def _issue(observed: Observed, superseded: tuple[int, ...]) -> Action:
     """Returns the action that issues a new cluster ID. Member numbers start above every observed number (M3)."""
-    cluster_id = next(one for one in observed.fresh_ids if one not in superseded)
+    cluster_id = next(candidate_id for candidate_id in observed.fresh_ids if candidate_id not in superseded)
     cluster_identity = ClusterIdentity(
         cluster_id=cluster_id,
         phase="Latched",
@@ -187,7 +191,7 @@ def _issue(observed: Observed, superseded: tuple[int, ...]) -> Action:
         superseded=superseded,
         defaults=observed.defaults,
     )
-    return WriteIdentity("IssueIdentity", cluster_identity, f"issuing cluster id {hex_id(cluster_id)}")
+    return WriteIdentity("IssueIdentity", cluster_identity, f"assigning cluster ID {hex_id(cluster_id)}")
 
 
 def _adopt(observed: Observed, cluster_id: int) -> Action:
@@ -198,10 +202,10 @@ def _adopt(observed: Observed, cluster_id: int) -> Action:
     """
     claims = [claim for claim in _annotated_claims(observed) if claim.cluster_id == cluster_id]
     recorded = [claim.configuration for claim in claims if claim.configuration is not None]
-    newest = max(recorded, key=lambda one: one.index, default=None)
+    newest = max(recorded, key=lambda recorded: recorded.index, default=None)
     members = tuple(
         MemberIdentity(claim.number, claim.member_id, claim.disk_uuid)
-        for claim in sorted(claims, key=lambda one: one.number)
+        for claim in sorted(claims, key=lambda claim: claim.number)
         if claim.configuration is None or newest is None or claim.member_id in newest.members
     )
     cluster_identity = ClusterIdentity(

@@ -35,11 +35,15 @@ def numbers(view: ClusterView) -> Action | Stall | None:
             return WriteIdentity(
                 "ReleaseNumber",
                 cluster_identity.without(member.number),
-                f"skipping {member.name}: an object of that name belongs to another owner",
+                f"skipping the member name {member.name}: an object with that name belongs to another owner",
                 member.name,
             )
         if taken:
-            return Stall("NameConflict", f"an object of the name {member.name} belongs to another owner")
+            return Stall(
+                "NameConflict",
+                f"an object named {member.name} belongs to another owner. "
+                "Delete that object so that the member can run",
+            )
     if cluster_identity.phase == "Opened" and view.configuration is None:
         return None  # the membership is unknown, and a new member could not join
     allowed = member_limit(view) - len(view.counted)
@@ -50,7 +54,7 @@ def numbers(view: ClusterView) -> Action | Stall | None:
     unusable = [m for m in unbound if _is_unusable(view, m)]
     if unusable or (missing < 0 and unbound):
         spare = (unusable or unbound)[-1]
-        message = f"giving up {spare.name}, which has no identity"
+        message = f"removing {spare.name}, which never joined the cluster"
         return WriteIdentity("ReleaseNumber", cluster_identity.without(spare.number), message, spare.name)
     return None
 
@@ -127,7 +131,7 @@ def _bind(view: ClusterView, member: MemberView, disk_uuid: str) -> Action:
     bound = cluster_identity.with_member(replace(member.entry, member_id=member_id, disk_uuid=disk_uuid))
     if not bound.first_member:
         bound = replace(bound, first_member=member.number)
-    return WriteIdentity("BindMember", bound, f"binding {member.name} to member id {hex_id(member_id)}", member.name)
+    return WriteIdentity("BindMember", bound, f"assigning member ID {hex_id(member_id)} to {member.name}", member.name)
 
 
 def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
@@ -140,7 +144,7 @@ def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
         return None
     first_member = next((m for m in view.present if m.number == cluster_identity.first_member), None)
     if first_member is None or not first_member.entry.bound:
-        return await_backup(view) or Wait("Starting", "waiting for the first node to start")
+        return await_backup(view) or Wait("Starting", "waiting for the first member to start")
     pod = first_member.pod
     lost = (
         first_member.other_disk
@@ -148,14 +152,13 @@ def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
         or (pod is not None and view.observed.last_exit(pod) in (constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT))
     )
     if lost:
-        remedy = "delete this cluster with its claims and create it again"
+        remedy = "Delete this cluster and its claims, and create it again"
         if cluster_identity.abandoned:
-            remedy = f"set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)}"
+            remedy = f"Set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)} to repeat the recovery"
         return Stall(
             "BootstrapFailed",
-            f"the first member, {first_member.name}, was lost before the cluster was opened; no write was ever "
-            "accepted: "
-            f"{remedy}",
+            f"the first member, {first_member.name}, was lost before bootstrap completed. "
+            f"The cluster never accepted a write. {remedy}",
         )
     if any(m.runs_with_identity for m in view.present):
         return None
@@ -174,7 +177,8 @@ def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
         )
         return Stall(
             "RecoveryImpossible",
-            f"cluster {hex_id(cluster_identity.abandoned)} was given up for a backup, and spec.{field} names none now",
+            f"cluster {hex_id(cluster_identity.abandoned)} was abandoned in order to restore a backup, but "
+            f"spec.{field} no longer names a backup. Set the field again",
         )
     settings = first_settings(view.spec)
     return Bootstrap(
@@ -191,5 +195,5 @@ def open_cluster(view: ClusterView) -> Action | None:
     desired = 1 if cluster_identity.abandoned else view.spec.desired_voters
     if len(conf.voters) < desired or conf.live_voters < len(conf.voters):
         return None
-    message = f"opening the cluster with {len(conf.voters)} voters"
+    message = f"opening the cluster to clients with {len(conf.voters)} voters"
     return WriteIdentity("OpenCluster", replace(cluster_identity, phase="Opened", restoring_in_place=False), message)

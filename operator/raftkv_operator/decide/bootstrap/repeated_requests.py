@@ -83,7 +83,9 @@ def repeated_new(spec: ClusterSpec, observed: Observed, current: Collection[int]
     earlier = [claim for claim in _claims(observed) if claim.issued_for]
     if any(key in (claim.bootstrap_requests or ()) for claim in earlier):
         certainty = "came"
-    elif any(one.cluster_id in current and one.supersedes and one.bootstrap_requests is None for one in earlier):
+    elif any(
+        claim.cluster_id in current and claim.supersedes and claim.bootstrap_requests is None for claim in earlier
+    ):
         certainty = "may have come"  # release 0.2.0 recorded only that the cluster superseded another one
     else:
         return ""

@@ -44,7 +44,7 @@ class StopFollower(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return "removing the follower, which has nothing more to do"
+        return "deleting the follower Deployment, which is no longer needed"
 
 
 def follower(view: ClusterView) -> Iterator[RuleResult]:
@@ -94,7 +94,7 @@ def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
     if follow.cutover and not takes_over and deployment is not None:
         failed = deployment.plan.failed
         if deployment.plan.cutover and deployment.failures >= MAX_CUTOVER_ATTEMPTS:
-            failed = deployment.last_failure or "it has not said why"
+            failed = deployment.last_failure or "the follower reported no reason"
     return FollowerPlan(takes_over or (follow.cutover and not failed), _members(view, present), failed)
 
 

@@ -52,7 +52,7 @@ def replacement_cause(observed: Observed, member: MemberView) -> ReplacementCaus
     if not member.entry.bound or member.removed:
         return None
     if disk_being_deleted(member):
-        gone = _volume_gone(member) or ReplacementCause("Gone", "the claim of its disk is being deleted")
+        gone = _volume_gone(member) or ReplacementCause("Gone", "its claim is being deleted")
         return replace(gone, urgent=True)
     if member.runs_with_identity:
         return None
@@ -60,9 +60,9 @@ def replacement_cause(observed: Observed, member: MemberView) -> ReplacementCaus
     # A member that is running again may have been repaired. Its earlier exit code must not cause an irreversible step.
     final = code if pod is not None and not pod.running else None
     if final == constants.EXIT_PROVEN_LOST:
-        return ReplacementCause("ProvenLost", "acknowledged entries of its log buffer are lost")
+        return ReplacementCause("ProvenLost", "its log buffer has lost acknowledged entries")
     if final == constants.EXIT_CORRUPT:
-        return ReplacementCause("Corrupt", "its files are corrupt; they are kept")
+        return ReplacementCause("Corrupt", "its data files are corrupt (they are kept for inspection)")
     if member.active:
         return None
     if member.other_disk or (code == constants.EXIT_ABSENT and not _away_from_buffer(observed, member)):
@@ -82,26 +82,28 @@ def needs_new_disk(spec: ClusterSpec, observed: Observed, member: MemberView) ->
     class, or cannot be resized. No data is at risk, because the member is removed only when its replacement is serving.
     """
     if named(spec, member):
-        return ReplacementCause("OtherDisk", "spec.replaceMembers names it")
+        return ReplacementCause("OtherDisk", "it is listed in spec.replaceMembers")
     claim = member.claim
     if claim is None or not claim.volume or not claim.size or not member.entry.bound:
         return None
     host = observed.disk_hosts.get(member.number, "")
     if host in spec.leave_hosts:
-        return ReplacementCause("OtherDisk", f"its disk lies on host {host}, which scheduling.leaveHosts names")
+        return ReplacementCause("OtherDisk", f"its disk is on host {host}, which is listed in scheduling.leaveHosts")
     if spec.storage_class is not None and claim.storage_class != spec.storage_class:
         return ReplacementCause(
-            "OtherDisk", f"its disk is of storage class {claim.storage_class}, not {spec.storage_class}"
+            "OtherDisk", f"its disk has storage class {claim.storage_class}, but the spec requires {spec.storage_class}"
         )
     if claim.denied_size != spec.storage_size or not claim.needs_resize_to(spec.storage_size):
         return None
     if quantity(claim.size) > quantity(spec.storage_size):
         text = (
-            f"its claim asks for {claim.size}, and the API server does not let it ask for {claim.denied_size} instead"
+            f"its claim requests {claim.size}, and the API server does not allow lowering the request to "
+            f"{claim.denied_size}"
         )
     else:
         text = (
-            f"storage class {claim.storage_class} does not let its disk grow from {claim.size} to {claim.denied_size}"
+            f"storage class {claim.storage_class} does not allow expanding its disk from {claim.size} to "
+            f"{claim.denied_size}"
         )
     return ReplacementCause("OtherDisk", text)
 
@@ -126,9 +128,9 @@ def _away_from_buffer(observed: Observed, member: MemberView) -> bool:
 
 def _volume_gone(member: MemberView) -> ReplacementCause | None:
     if member.claim is None:
-        return ReplacementCause("Gone", "the claim of its disk was deleted")
+        return ReplacementCause("Gone", "its claim was deleted")
     if member.claim.lost:
-        return ReplacementCause("Gone", "the volume of its disk was deleted")
+        return ReplacementCause("Gone", "its PersistentVolume was deleted")
     return None
 
 
@@ -141,14 +143,14 @@ def host_lost(observed: Observed, member: MemberView) -> ReplacementCause | None
     """
     pod, workload = member.pod, member.set
     needs = (
-        (observed.disk_hosts.get(member.number, ""), "its disk lies there"),
-        (pod.host if pod is not None else "", "its pod hangs there"),
-        (workload.host if workload is not None else "", "its log buffer may lie there"),
+        (observed.disk_hosts.get(member.number, ""), "the member's disk is on that host"),
+        (pod.host if pod is not None else "", "the member's pod is stuck on that host"),
+        (workload.host if workload is not None else "", "the member's log buffer may be on that host"),
     )
     for host, why in needs:
         host_view = observed.hosts.get(host) if host else None
         if host_view is not None and not host_view.usable:
-            state = "is not ready" if host_view.exists else "is gone"
+            state = "is not ready" if host_view.exists else "no longer exists"
             return ReplacementCause(
                 "Gone", f"host {host} {state}, and {why}", host_view.since, open=why is needs[-1][1]
             )
@@ -159,7 +161,7 @@ def host_lost(observed: Observed, member: MemberView) -> ReplacementCause | None
         or observed.now <= pod.deletion_deadline
     ):
         return None
-    return ReplacementCause("Gone", f"its pod hangs on host {pod.host} and does not end", pod.deletion_deadline)
+    return ReplacementCause("Gone", f"its pod is stuck terminating on host {pod.host}", pod.deletion_deadline)
 
 
 def remember(spec: ClusterSpec, observed: Observed) -> Observed:

@@ -33,7 +33,7 @@ def settings(view: ClusterView) -> Action | Wait | None:
     if conf is None or request is None or conf.settings == request:
         return None
     if conf.changing:
-        return Wait("Configuration", "waiting for a change of the configuration to be committed")
+        return Wait("Configuration", "waiting for a membership change to be committed")
     return SetSettings(_leader_address(view), conf.index, request) if _leader_address(view) else None
 
 
@@ -44,7 +44,7 @@ def transfer_from_leaving_leader(view: ClusterView) -> Action | Wait | None:
         return None
     successors = [m for m in view.staying if may_lead(m)]
     if not successors:
-        return Wait("MoveLeader", f"waiting for a voter that can take over from {leader.name}", leader.name)
+        return Wait("MoveLeader", f"waiting for a voter that can take over leadership from {leader.name}", leader.name)
     successor = max(successors, key=lambda m: (m.state.match_index if m.state else 0, -m.number))
     return MoveLeader(successor.number, successor.name, leader.address, successor.entry.member_id)
 
@@ -68,7 +68,11 @@ def requested_leader(view: ClusterView) -> Action | Wait | None:
     if successor is None or successor.number in view.needs_new_disk:
         return None
     if conf.changing or not may_lead(successor) or successor.pod is None or successor.pod.deleting:
-        return Wait("MoveLeader", f"waiting for {successor.name} to be well enough to lead", successor.name)
+        return Wait(
+            "MoveLeader",
+            f"waiting for {successor.name} to be healthy and caught up before it becomes the leader",
+            successor.name,
+        )
     return MoveLeader(successor.number, successor.name, leader.address, successor.entry.member_id)
 
 
@@ -85,7 +89,7 @@ def add(view: ClusterView) -> Iterator[Action | Wait]:
             continue
         address = _leader_address(view)
         if conf.changing:
-            yield Wait("Configuration", "waiting for a change of the configuration to be committed")
+            yield Wait("Configuration", "waiting for a membership change to be committed")
         elif address:
             yield AddMember(member.number, member.name, address, conf.index, view.identity(member))
 
@@ -115,7 +119,7 @@ def remove(view: ClusterView) -> Iterator[Action | Wait]:
             continue
         address = _leader_address(view)
         if conf.changing:
-            yield Wait("Configuration", "waiting for a change of the configuration to be committed")
+            yield Wait("Configuration", "waiting for a membership change to be committed")
         elif address:
             yield RemoveMember(member.number, member.name, address, conf.index, member.entry.member_id)
 
@@ -139,10 +143,13 @@ def _clean_up_one(view: ClusterView, member: MemberView) -> Action | Wait:
         return Wait("Stop", f"waiting for {member.name} to stop", member.name)
     if destroy and member.claim is not None and member.annotated:
         if member.claim.deleting:
-            return Wait("DeleteClaim", f"waiting for the disk of {member.name} to be deleted", member.name)
+            return Wait("DeleteClaim", f"waiting for the claim of {member.name} to be deleted", member.name)
         return DeleteClaim(member.number, member.name, member.claim.name, member.claim.uid)
     return WriteIdentity(
-        "ForgetMember", view.cluster_identity.without(member.number), f"forgetting {member.name}", member.name
+        "ForgetMember",
+        view.cluster_identity.without(member.number),
+        f"deleting the removed member {member.name} from status.identity",
+        member.name,
     )
 
 
@@ -174,7 +181,9 @@ def restore_entries(view: ClusterView) -> Action | None:
         if 0 < entry.number < cluster_identity.next_number and cluster_identity.member(entry.number) is None:
             name = view.names.member(entry.number)
             extended = replace(cluster_identity, members=(*cluster_identity.members, entry))
-            return WriteIdentity("RecallMember", extended, f"recalling {name}, which lives on", name)
+            return WriteIdentity(
+                "RecallMember", extended, f"adding the existing member {name} back to status.identity", name
+            )
     return None
 
 
@@ -200,23 +209,26 @@ def roles_reached(view: ClusterView) -> Wait | None:
     conf = view.configuration
     if conf is None:
         if view.cluster_identity.phase == "Opened" or any(m.runs_with_identity for m in view.present):
-            return Wait("NoLeader", "waiting for a leader to answer")
+            return Wait("NoLeader", "waiting for a leader to respond")
         return None
     for member in view.leaving:
         if member.state is not None:
-            return Wait("RemoveMember", f"waiting for {member.name} to give up its vote", member.name)
+            return Wait("RemoveMember", f"waiting for {member.name} to be demoted before its removal", member.name)
     for member in view.staying:
         if member.state is not None and not member.state.caught_up:
             return Wait("CatchUp", f"waiting for {member.name} to catch up", member.name)
     if len(conf.voters) != view.spec.desired_voters:
-        text = f"waiting for the leader to reach {view.spec.desired_voters} voters, now {len(conf.voters)}"
+        text = (
+            f"waiting for the leader to change the number of voters from {len(conf.voters)} to "
+            f"{view.spec.desired_voters}"
+        )
         return Wait("Roles", text)
     if conf.changing:
-        return Wait("Configuration", "waiting for a change of the configuration to be committed")
+        return Wait("Configuration", "waiting for a membership change to be committed")
     unmanaged = [m for m in conf.members if not any(e.member_id == m.member_id for e in view.cluster_identity.members)]
     if unmanaged:
         ids = ", ".join(hex_id(m.member_id) for m in unmanaged)
-        return Wait("Strangers", f"members that the operator did not add are in the cluster: {ids}")
+        return Wait("Strangers", f"the cluster has members that the operator did not add: {ids}")
     return None
 
 

@@ -97,22 +97,29 @@ def _blocked_by_host(view: ClusterView, member: MemberView) -> str:
         return ""
     waits = f"waiting for host {home}, which {why}"
     return_hint = (
-        f"kubectl uncordon {home} lets it go back" if host_view.cordoned else "it goes back when that is put right"
+        f"To let the member return, run kubectl uncordon {home}"
+        if host_view.cordoned
+        else "The member returns when the host accepts its pod again"
     )
     # Suggest a replacement only if there is a leader. Without one it is impossible, and the quorum may need this disk.
     replace_hint = ""
     if misses_buffer(member, home):
         if view.configuration is not None:
             claim = view.names.claim(member.number)
-            replace_hint = f"; if that buffer is lost, kubectl delete pvc {claim} has another member take its place"
-        return f"{waits}: the log buffer of {name} there has what its disk has not. {return_hint}{replace_hint}"
+            replace_hint = f". If that log buffer is lost, run kubectl delete pvc {claim} to replace the member"
+        return (
+            f"{waits}: the log buffer of {name} on that host holds entries that are not on its disk. "
+            f"{return_hint}{replace_hint}"
+        )
     if local:
         if view.configuration is not None:
-            replace_hint = f"; {home} in scheduling.leaveHosts has another member take its place"
-        return f"{waits}: the disk of {name} lies there. {return_hint}{replace_hint}"
+            replace_hint = f". To replace the member instead, add {home} to scheduling.leaveHosts"
+        return f"{waits}: the disk of {name} is on that host. {return_hint}{replace_hint}"
     if recovery_preparation(view, member) is not None:
-        return f"{waits}: the log buffer of {name} there may have what its disk has not. {return_hint}"
-    return "" if observed.destinations.get(member.number) else f"{waits}, or for another one that could take {name}"
+        return (
+            f"{waits}: the log buffer of {name} on that host may hold entries that are not on its disk. {return_hint}"
+        )
+    return "" if observed.destinations.get(member.number) else f"{waits}, or for another host that can run {name}"
 
 
 def _blocked_leave_request(view: ClusterView, member: MemberView) -> str:
@@ -122,7 +129,8 @@ def _blocked_leave_request(view: ClusterView, member: MemberView) -> str:
     destinations = view.observed.destinations.get(number)
     if destinations is None:
         return (
-            f"{member.name} stays on host {pod.host}, which scheduling.leaveHosts names: the operator may not read "
-            f"Nodes and volumes, and does not know where else its disk can be used"
+            f"{member.name} stays on host {pod.host}, although scheduling.leaveHosts lists that host. The operator "
+            "lacks permission to read Nodes and PersistentVolumes, so it cannot determine which other hosts "
+            "can use the disk"
         )
-    return "" if destinations else f"a host is needed for {member.name}, which is to leave host {pod.host}"
+    return "" if destinations else f"{member.name} must leave host {pod.host}, but no other host can run it"

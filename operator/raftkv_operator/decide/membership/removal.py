@@ -68,6 +68,6 @@ def replaceable(
             return True
         if votes(m):
             return eligible >= spec.desired_voters
-        return not m.active or sum(1 for one in counted if one.active) >= spec.replicas
+        return not m.active or sum(1 for other in counted if other.active) >= spec.replicas
 
     return tuple(m for m in being_replaced if m.entry.bound and can_remove(m))

@@ -46,7 +46,7 @@ def mark(view: ClusterView) -> Action | None:
         if why.final:
             message = f"replacing {member.name}: {why.message}"
             return WriteIdentity("CondemnMember", cluster_identity, message, member.name, why.reason)
-        message = f"stopping {member.name}, whose host is needed to replace it: {why.message}"
+        message = f"stopping {member.name} to free its host for its replacement: {why.message}"
         return WriteIdentity("CondemnMember", cluster_identity, message, member.name)
     return None
 
@@ -76,17 +76,19 @@ def unmark(view: ClusterView) -> Action | None:
         why = _unmark_reason(view, member)
         if why:
             cluster_identity = view.cluster_identity.with_member(replace(member.entry, replacement_reason=""))
-            return WriteIdentity("PardonMember", cluster_identity, f"keeping {member.name}: {why}", member.name)
+            return WriteIdentity(
+                "PardonMember", cluster_identity, f"canceling the replacement of {member.name}: {why}", member.name
+            )
     return None
 
 
 def _unmark_reason(view: ClusterView, member: MemberView) -> str:
     if member.active or member.runs_with_identity:
-        return "it runs"
+        return "it is running again"
     if view.configuration is None:
-        return "no leader answers without it" if view.leaderless else ""
+        return "the cluster has no leader without this member" if view.leaderless else ""
     if member.entry.replacement_reason == "Gone" and replacement_cause(view.observed, member) is None:
-        return "its disk and its host are there"
+        return "its disk and its host are available again"
     return ""
 
 
@@ -106,7 +108,10 @@ def missing(view: ClusterView) -> Iterator[Wait]:
             continue
         new = next((m for m in view.counted if _finds_no_host(m)), None)
         if new is not None and new.pod is not None:
-            text = f"a host is needed for {new.name}, which is to replace {member.name} ({why.message}): {new.pod.blocked_reason}"
+            text = (
+                f"no host can run {new.name}, the replacement for {member.name} ({why.message}): "
+                f"{new.pod.blocked_reason}"
+            )
             yield Wait("Replace", text, new.name)
         else:
             yield Wait("Replace", f"replacing {member.name}: {why.message}", member.name)
@@ -117,14 +122,14 @@ def postponed(view: ClusterView) -> Wait | None:
     names = [m.name for m in view.unmarked if named(view.spec, m)]
     if not names or view.replaced or view.configuration is None:
         return None
-    return Wait("Replace", f"waiting until all other members are well to replace {', '.join(names)}", names[0])
+    return Wait("Replace", f"waiting for all other members to be healthy before replacing {', '.join(names)}", names[0])
 
 
 def _next_step(view: ClusterView, member: MemberView, why: ReplacementCause) -> str:
     if view.configuration is None:
-        return "no leader answers without it"
+        return "the cluster has no leader without this member"
     if why.open and member.pod is not None and member.pod.blocked_reason:
-        return f"it needs another host: {member.pod.blocked_reason}"
+        return f"the member needs another host: {member.pod.blocked_reason}"
     if member.number in view.due_for_replacement:
-        return "it is replaced after another one"
-    return "it is replaced if that lasts for nodeLossPolicy.replaceAfter"
+        return "the member will be replaced when the current replacement has finished"
+    return "the member will be replaced if this lasts for nodeLossPolicy.replaceAfter"

@@ -25,23 +25,24 @@ def stop_objection(view: ClusterView, member: MemberView, *, pause: bool = False
     member is down and is restarted immediately. The disk check always applies.
     """
     if disk_being_deleted(member):
-        return "the claim of its disk is being deleted, and the disk would go with its pod"
+        return "its claim is being deleted, so stopping its pod would delete its disk"
     if pause or not view.may_vote(member):
         return ""
     conf = view.configuration
     if conf is None:
-        return "it may have a vote, and no leader says that there is a quorum without it"
+        return "it may be a voter, and no leader can confirm that a quorum remains without it"
     if conf.changing:
-        return "the members are being changed"
+        return "a membership change is in progress"
     is_live = member.active or member.entry.member_id == conf.leader_id
-    return "there is no quorum without it" if conf.live_voters - is_live < conf.quorum else ""
+    return "the cluster would lose its quorum" if conf.live_voters - is_live < conf.quorum else ""
 
 
 def stays_stopped(view: ClusterView, member: MemberView, *, displaced: bool) -> bool:
     """Returns whether a member that should be stopped is to have no pod now.
 
-    A running member is stopped only if ``stop_objection`` allows it. A stopped member is started again if the quorum is lost
-    and it may be a voter, unless its loss is final (J4) or it was stopped to free another member's host (``displaced``).
+    A running member is stopped only if ``stop_objection`` allows it. A stopped member is started again if the quorum is
+    lost and it may be a voter, unless its loss is final (J4) or it was stopped to free another member's host
+    (``displaced``).
     """
     if member.set is not None and member.set.replicas:
         return not stop_objection(view, member, pause=displaced)

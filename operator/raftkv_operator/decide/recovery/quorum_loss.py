@@ -14,16 +14,16 @@ deliberately conservative:
    cluster. The old ID is recorded as superseded (M3), so its claims are never touched again. Those claims are marked as
    abandoned before the new cluster opens.
 4. The new identity is recorded on the claim of the chosen disk (M3). An init container then creates the new cluster in
-   place from the data on that disk, before the member starts (`preparing`). All other members join with empty disks.
-   The new cluster does not accept members of the old one.
+   place from the data on that disk, before the member starts (`disk_preparation`). All other members join with empty
+   disks. The new cluster does not accept members of the old one.
 
 The chosen disk may turn out to be unreadable only in step 4. Until the new cluster has been created, the same request
 may be changed to name another member of the abandoned cluster.
 
-A recovery from a backup bootstraps like any other restore (`founding`), but opens to clients as soon as its first
+A recovery from a backup bootstraps like any other restore (`from_backup`), but opens to clients as soon as its first
 member is the leader.
 
-A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `restoring_in_place`
+A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `restore_in_place`
 replaces step 1.
 
 A disk that was copied under another cluster name also counts as a member of a lost cluster, because the member refuses
@@ -52,8 +52,8 @@ from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.decide.recovery.stuck_pods import is_stuck, is_switched_off, remedy_for
 from raftkv_operator.observe.object_views import ClaimView, PodView
 
-_COPIED_DISK: Final = "the data folder belongs to cluster "
-"""Text in the exit message of a member whose disk was copied under another cluster name."""
+_COPIED_DISK: Final = ("the data directory belongs to cluster ", "the data folder belongs to cluster ")
+"""Text in the exit message of a member whose disk was copied under another cluster name, now and up to 0.2."""
 
 
 def is_requested(view: ClusterView) -> bool:
@@ -83,8 +83,8 @@ def decline(view: ClusterView) -> Action | None:
     if request is None or request.back_to is not None or view.configuration is None:
         return None
     message = (
-        "spec.recovery is declined, since a leader answers: remove it, and write it again if the quorum is ever lost; "
-        "a cluster that is well goes back by spec.recovery.backTo"
+        "spec.recovery is declined because the cluster has a leader. Remove the field, and set it again only if "
+        "the quorum is lost. To restore a healthy cluster from a backup, use spec.recovery.backTo"
     )
     return WriteIdentity("DeclineRecovery", replace(view.cluster_identity, declined=request.origin), message)
 
@@ -130,13 +130,13 @@ def record_first_start(view: ClusterView) -> Action | None:
     """
     if not view.cluster_identity.awaiting_first_start:
         return None
-    ran = view.configuration is not None or (view.leaderless and any(_ran(view, one) for one in view.members))
+    ran = view.configuration is not None or (view.leaderless and any(_ran(view, other) for other in view.members))
     if not ran and not any(map(_is_copy, view.members)):
         return None
     return WriteIdentity(
         "NoteTried",
         replace(view.cluster_identity, awaiting_first_start=False),
-        "the members that were adopted have run",
+        "recording that the members of the adopted cluster have started",
     )
 
 
@@ -147,7 +147,7 @@ def _ran(view: ClusterView, member: MemberView) -> bool:
 
 def _is_copy(member: MemberView) -> bool:
     reported = (member.pod.exit_message if member.pod is not None else "", member.set.halted if member.set else "")
-    return any(_COPIED_DISK in one for one in reported)
+    return any(marker in text for marker in _COPIED_DISK for text in reported)
 
 
 def clear_declined(view: ClusterView) -> Action | None:
@@ -158,7 +158,11 @@ def clear_declined(view: ClusterView) -> Action | None:
     cluster_identity = view.cluster_identity
     if not cluster_identity.declined or _declined_in_spec(view):
         return None
-    return WriteIdentity("ForgetDeclined", replace(cluster_identity, declined=""), "spec.recovery may be given anew")
+    return WriteIdentity(
+        "ForgetDeclined",
+        replace(cluster_identity, declined=""),
+        "the declined spec.recovery was removed, so a new recovery can be requested",
+    )
 
 
 def abandon(view: ClusterView) -> Iterator[RuleResult]:
@@ -184,7 +188,7 @@ def _stop(view: ClusterView) -> Iterator[RuleResult]:
                 0,
                 workload.host,
                 workload.halted,
-                "giving the cluster up, stopping",
+                f"stopping {view.names.member(number)} because the cluster is being abandoned",
                 pinned=bool(workload.pinned_to),
             )
 
@@ -200,14 +204,18 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
         return
     impossible = _impossible(view, request)
     if impossible:
-        yield Stall("RecoveryImpossible", f"nothing was given up: {impossible}")
+        yield Stall("RecoveryImpossible", f"the recovery has not started, and the cluster is unchanged: {impossible}")
         return
     if not has_served:
         return
     serving = next((m for m in view.members if m.pod is not None and m.pod.ready), None)
     if not view.leaderless or serving is not None:
-        evidence = f"{serving.name} says that it is served" if serving is not None else "it may only be electing one"
-        yield Wait("Recovery", f"waiting to be sure that the cluster has no leader: {evidence}")
+        evidence = (
+            f"{serving.name} still reports that it is ready"
+            if serving is not None
+            else "an election may be in progress"
+        )
+        yield Wait("Recovery", f"waiting to confirm that the cluster has no leader: {evidence}")
 
 
 def _impossible(view: ClusterView, request: Recovery) -> str:
@@ -216,31 +224,39 @@ def _impossible(view: ClusterView, request: Recovery) -> str:
         return restore_in_place.unavailable_reason(request.back_to)
     if not request.member:
         missing = view.spec.restore is None
-        return "spec.recovery names no member, and spec.bootstrap.restore no backup" if missing else ""
+        return (
+            "spec.recovery names no member, and spec.bootstrap.restore names no backup. Set one of them"
+            if missing
+            else ""
+        )
     claim = _chosen(view)
     if claim is None:
-        names = ", ".join(view.names.member(one.number) for one in _disks(view))
-        return f"spec.recovery names {request.member}, and members whose disk is there are {names or 'none'}"
+        names = ", ".join(view.names.member(claim.number) for claim in _disks(view))
+        return f"spec.recovery names {request.member}, which has no disk. Members that have a disk: {names or 'none'}"
     if claim.deleting:
-        return f"the claim of {request.member} is being deleted, and its disk would go with its pod"
+        return f"the claim of {request.member} is being deleted, so stopping its pod would delete its disk"
     return ""
 
 
 def _disks(view: ClusterView) -> list[ClaimView]:
     """Returns the claims of the cluster named in ``spec.recovery``, without retained claims of its removed members."""
     request, cluster_identity = view.spec.recovery, view.cluster_identity
-    found = [one for _, one in sorted(view.observed.claims.items()) if request and one.cluster_id == request.cluster_id]
+    found = [
+        claim for _, claim in sorted(view.observed.claims.items()) if request and claim.cluster_id == request.cluster_id
+    ]
     members = {entry.member_id for entry in cluster_identity.members}
     return [
-        one
-        for one in found
-        if not one.lost and (one.member_id in members or one.cluster_id != cluster_identity.cluster_id)
+        claim
+        for claim in found
+        if not claim.lost and (claim.member_id in members or claim.cluster_id != cluster_identity.cluster_id)
     ]
 
 
 def _chosen(view: ClusterView) -> ClaimView | None:
     request = view.spec.recovery
-    return next((one for one in _disks(view) if request and request.member == view.names.member(one.number)), None)
+    return next(
+        (claim for claim in _disks(view) if request and request.member == view.names.member(claim.number)), None
+    )
 
 
 def _await_stopped(view: ClusterView) -> Iterator[RuleResult]:
@@ -255,14 +271,14 @@ def _await_stopped(view: ClusterView) -> Iterator[RuleResult]:
         yield Wait("Recovery", f"waiting for {name} to stop{_stuck_hint(view, pod, is_chosen)}", name)
     for workload in view.observed.sets.values():
         if not workload.generation_observed:
-            yield Wait("Recovery", f"waiting for Kubernetes to take note that {workload.name} is to have no pod")
+            yield Wait("Recovery", f"waiting for Kubernetes to observe that StatefulSet {workload.name} is scaled to 0")
 
 
 def _stuck_hint(view: ClusterView, pod: PodView, is_chosen: bool) -> str:
     if not is_stuck(view, pod):
         return ""
     if is_chosen:
-        return f": host {pod.host} does not answer; if it is switched off, kubectl delete pod {pod.name} --force"
+        return f": host {pod.host} is not responding. If it is powered off, run: kubectl delete pod {pod.name} --force"
     return f": {remedy_for(pod)}"
 
 
@@ -275,7 +291,9 @@ def _issue_successor(view: ClusterView) -> Iterator[RuleResult]:
         request.back_to is not None or cluster_identity.phase == "Latched"
     )  # a cluster that never opened has served nothing
     known = {cluster_identity.cluster_id, *cluster_identity.superseded, *(m.entry.member_id for m in view.members)}
-    cluster_id, member_id, *disk = [one for one in view.observed.fresh_ids if one not in known][:4]
+    cluster_id, member_id, *disk = [
+        candidate_id for candidate_id in view.observed.fresh_ids if candidate_id not in known
+    ][:4]
     first_member = (MemberIdentity(chosen.number, member_id, "".join(map(hex_id, disk))),) if chosen is not None else ()
     successor_identity = replace(
         cluster_identity,
@@ -294,14 +312,15 @@ def _issue_successor(view: ClusterView) -> Iterator[RuleResult]:
         clients=view.spec.stage.clients if view.spec.tls is not None else "",
         superseded=(*cluster_identity.superseded, cluster_identity.cluster_id),
     )
-    data = f"what {request.member} has" if chosen is not None else restore.title if restore is not None else "nothing"
+    data = (
+        f"the data of {request.member}" if chosen is not None else restore.title if restore is not None else "nothing"
+    )
     message = (
-        f"giving up cluster {hex_id(cluster_identity.cluster_id)}: {hex_id(cluster_id)} goes on with {data}, "
-        "and all other disks "
-        "are kept"
+        f"abandoning cluster {hex_id(cluster_identity.cluster_id)}: the new cluster {hex_id(cluster_id)} starts "
+        f"from {data}, and all other disks are kept"
     )
     if successor_identity.last_backup:
-        message += f"; all that there was is in the last backup {successor_identity.last_backup}"
+        message += f". The final backup {successor_identity.last_backup} contains all data of the old cluster"
     yield WriteIdentity("RecoverCluster", successor_identity, message, request.member)
 
 
@@ -343,7 +362,7 @@ def recovery_preparation(view: ClusterView, member: MemberView) -> Preparation |
     quota = (f"--quota-backend-bytes={spec.quota_bytes}",) if spec.quota_bytes else ()
     return Preparation(
         title=f"the data of cluster {hex_id(cluster_identity.abandoned)}",
-        remedy="if that cannot be put right, name another member in spec.recovery",
+        remedy="If the error cannot be fixed, name another member in spec.recovery",
         arguments=(
             "node",
             "--operated",

@@ -2,13 +2,13 @@
 
 The restore discards all later writes, so they are saved first:
 
-1. A last backup is taken while clients continue to write. Its pod first verifies that the restore target can be opened.
-   Nothing else happens until both have succeeded.
+1. A final backup is taken while clients continue to write. Its pod first verifies that the restore target can be
+   opened. Nothing else happens until both have succeeded.
 2. An alarm stops writes. The revision of a member that reports the alarm no longer changes, so a backup at that
    revision is complete. If clients have written since the backup, another backup is taken, which is then complete.
 3. ``ClusterIdentity.restoring_in_place`` and the revision are recorded in the cluster identity. The remaining steps are
-   those of a recovery from quorum loss (`recovery`). Every member is stopped and observed to be gone, and a new cluster
-   is bootstrapped from the restore target.
+   those of a recovery from quorum loss (`quorum_loss`). Every member is stopped and observed to be gone, and a new
+   cluster is bootstrapped from the restore target.
 
 Until the cluster is abandoned in step 3, removing the request cancels the restore. The members then start again and
 accept writes. The restore is also canceled automatically if it could not finish without user action, because the backup
@@ -39,11 +39,11 @@ from raftkv_operator.decide.recovery.stuck_pods import stuck_message
 from raftkv_operator.observe.timestamps import parse_time
 
 MAX_BACKUPS: Final = 10
-"""Maximum number of last backups of one cluster. Repeats are needed only if someone re-enables writes in between."""
+"""Maximum number of final backups of one cluster. Repeats are needed only if someone re-enables writes in between."""
 START_LIMIT: Final = timedelta(minutes=5)
-"""Maximum time for a last backup's pod to start running. After that, writes are allowed again."""
+"""Maximum time for a final backup's pod to start running. After that, writes are allowed again."""
 DURATION_FACTOR: Final = 4
-"""Maximum duration of a last backup, as a multiple of the previous backup's duration, in addition to ``START_LIMIT``.
+"""Maximum duration of a final backup, as a multiple of the previous backup's duration, in addition to ``START_LIMIT``.
 
 The previous backup saved about the same data. After this time, writes are allowed again.
 """
@@ -77,7 +77,7 @@ def source(view: ClusterView) -> Restore | None:
 def unavailable_reason(back_to: Restore) -> str:
     """Returns the reason why the restore target is unavailable. Empty if no problem is known in advance."""
     if back_to.location is None:
-        return back_to.problem or f"there is no RaftKVBackup {back_to.backup} in this namespace that is completed"
+        return back_to.problem or f"this namespace has no completed RaftKVBackup named {back_to.backup}"
     return ""
 
 
@@ -88,18 +88,22 @@ def prepare(view: ClusterView) -> RuleResult | None:
         return _cancel_unrequested(view)
     leader = view.leader
     if leader is None or leader.node is None:
-        message = "no leader answers, and without one there is no last backup: spec.recovery.backTo waits"
+        message = "spec.recovery.backTo is waiting for a leader, which is required for the final backup"
         return (
-            Wait("Rewind", f"{message}. If the quorum is lost for good, name a member instead")
+            Wait("Rewind", f"{message}. If the quorum is permanently lost, name a member in spec.recovery instead")
             if view.leaderless
             else None
         )
     unavailable = unavailable_reason(request.back_to)
     if unavailable:
-        return _resume_writes(leader) or Stall("RecoveryImpossible", f"nothing was given up: {unavailable}")
+        return _resume_writes(leader) or Stall(
+            "RecoveryImpossible", f"the restore in place has not started: {unavailable}"
+        )
     stuck = stuck_message(view, request)
     if stuck:
-        return _resume_writes(leader) or Wait("Rewind", f"this cluster goes on, and does not go back yet: {stuck}")
+        return _resume_writes(leader) or Wait(
+            "Rewind", f"the restore in place is postponed, and the cluster keeps running: {stuck}"
+        )
     return _save(view, leader, request.back_to)
 
 
@@ -112,21 +116,21 @@ def _save(view: ClusterView, leader: MemberView, back_to: Restore) -> RuleResult
         return _resume_writes(leader) or _next(view, leader, last, to, goal(back_to))
     if last.failed:
         message = (
-            f"nothing was given up: the last backup has failed ({last.message}). Put that right and delete the "
-            f"RaftKVBackup {last.name}, and it is made anew; or take spec.recovery away"
+            f"the restore in place has not started: the final backup failed ({last.message}). "
+            f"Fix the cause and delete the RaftKVBackup {last.name} to retry, or remove spec.recovery to cancel"
         )
         return _resume_writes(leader) or Stall("LastBackupFailed", message)
     overdue = "" if last.done else _overdue_reason(view, last)
     if overdue:
         message = (
-            f"nothing was given up: the last backup {last.name} {overdue}, and clients go on writing. Put that right, and "
-            "it goes on by itself; or take spec.recovery away"
+            f"the restore in place has not started: the final backup {last.name} {overdue}. Clients can still "
+            "write. Fix the cause and the restore continues automatically, or remove spec.recovery to cancel"
         )
         return _resume_writes(leader) or Stall("LastBackupFailed", message)
     if not last.done:
-        writes = "clients cannot write" if node.writes_stopped else "clients go on writing"
+        writes = "clients cannot write" if node.writes_stopped else "clients can still write"
         reported = f": {last.message}" if last.message else ""
-        return Wait("Rewind", f"making the last backup {last.name} before this cluster goes back, {writes}{reported}")
+        return Wait("Rewind", f"taking the final backup {last.name} before the restore in place ({writes}){reported}")
     behind = last.revision < node.revision
     if not node.writes_stopped and not (behind and last.total >= MAX_BACKUPS):
         return StopWrites(leader.address)
@@ -135,22 +139,29 @@ def _save(view: ClusterView, leader: MemberView, back_to: Restore) -> RuleResult
     cluster_identity = replace(
         view.cluster_identity, restoring_in_place=True, last_backup=last.name, last_revision=node.revision
     )
-    message = f"going back: all up to revision {node.revision} is in the last backup {last.name}"
+    message = (
+        f"starting the restore in place: the final backup {last.name} contains all data up to revision {node.revision}"
+    )
     return WriteIdentity("Rewind", cluster_identity, message)
 
 
 def _overdue_reason(view: ClusterView, last: LastBackup) -> str:
-    """Returns the reason why an unfinished last backup is overdue and must stop blocking writes. Empty if it is not."""
+    """Returns why an unfinished final backup is overdue and must stop blocking writes. Empty if it is not."""
     created = parse_time(last.created_at)
     elapsed = view.observed.now - created if created is not None else timedelta()
     if last.phase != "Running":
-        return f"does not begin ({last.message or 'no pod runs'})" if elapsed > START_LIMIT else ""
+        return f"has not started ({last.message or 'no pod is running'})" if elapsed > START_LIMIT else ""
     began, done = (
-        (parse_time(one) for one in (last.before.created_at, last.before.completed_at)) if last.before else (None, None)
+        (parse_time(timestamp) for timestamp in (last.before.created_at, last.before.completed_at))
+        if last.before
+        else (None, None)
     )
     if began is None or done is None or elapsed <= START_LIMIT + DURATION_FACTOR * (done - began):
         return ""
-    return f"runs for {elapsed.total_seconds() / 60:.0f} minutes, much longer than the one before ({last.message})"
+    return (
+        f"has been running for {elapsed.total_seconds() / 60:.0f} minutes, much longer than the previous one "
+        f"({last.message})"
+    )
 
 
 def _next(
@@ -165,8 +176,8 @@ def _next(
     number = last.number + 1 if last is not None else 1
     if last is not None and last.total >= MAX_BACKUPS:
         message = (
-            f"nothing was given up: there are {last.total} last backups already, such as the RaftKVBackup {last.name}: "
-            "delete those that you don't need"
+            f"the restore in place has not started: the maximum number of final backups is reached ({last.total} "
+            f"exist, for example the RaftKVBackup {last.name}). Delete those that you no longer need"
         )
         return _resume_writes(leader) or Stall("LastBackupFailed", message)
     cluster_id = hex_id(view.cluster_identity.cluster_id)
@@ -177,7 +188,9 @@ def _cancel_unrequested(view: ClusterView) -> Action | None:
     """Cancels an in-place restore and allows writes again, because the request was removed or names another cluster."""
     cluster_identity = view.cluster_identity
     if cluster_identity.restoring_in_place and cluster_identity.phase == "Opened":
-        return _cancel(cluster_identity, "going on with this cluster: nobody wants it to go back any more")
+        return _cancel(
+            cluster_identity, "canceling the restore in place: spec.recovery.backTo no longer applies to this cluster"
+        )
     return _resume_writes(view.leader)
 
 
@@ -190,19 +203,19 @@ def cancellation(view: ClusterView, request: Recovery) -> Action | None:
     """Cancels an in-place restore that must not continue while the members are being stopped. Returns None otherwise.
 
     The restore is canceled if it would leave clients without a cluster until a user intervenes. It is also canceled if
-    someone has re-enabled writes, because the last backup may then be incomplete.
+    someone has re-enabled writes, because the final backup may then be incomplete.
     """
     cluster_identity, leader = view.cluster_identity, view.leader
     obstacle = (unavailable_reason(request.back_to) if request.back_to is not None else "") or stuck_message(
         view, request
     )
     if obstacle:
-        return _cancel(cluster_identity, f"going on with this cluster: {obstacle}")
+        return _cancel(cluster_identity, f"canceling the restore in place: {obstacle}")
     if leader is None or leader.node is None:
         return None
     if leader.node.writes_stopped and leader.node.revision <= cluster_identity.last_revision:
         return None
-    return _cancel(cluster_identity, "saving once more: clients may have written since the last backup")
+    return _cancel(cluster_identity, "repeating the final backup: clients may have written since it was taken")
 
 
 def _cancel(cluster_identity: ClusterIdentity, message: str) -> Action:

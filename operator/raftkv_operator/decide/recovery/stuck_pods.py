@@ -32,7 +32,7 @@ def is_switched_off(view: ClusterView, request: Recovery, pod: PodView) -> bool:
 
 def remedy_for(pod: PodView) -> str:
     """Returns the message that explains how a user can resolve a stuck pod."""
-    return f"host {pod.host} does not answer; if it is switched off, add it to spec.recovery.switchedOff"
+    return f"host {pod.host} is not responding. If it is powered off, add it to spec.recovery.switchedOff"
 
 
 def stuck_message(view: ClusterView, request: Recovery) -> str:

@@ -25,7 +25,7 @@ def revive(view: ClusterView) -> Iterator[Action]:
     """Restarts outdated members that are down, because the current template may fix them."""
     for member in _outdated(view):
         if member.pod is not None and not member.pod.deleting and _is_down(member, view.configuration is not None):
-            yield _restart(member, "it does not run", None)
+            yield _restart(member, "it is not running, and its pod is outdated", None)
     yield from _reschedule(view)
 
 
@@ -41,7 +41,7 @@ def _reschedule(view: ClusterView) -> Iterator[Action]:
         if pod is None or pod.created is None or pod.deleting or not _is_kept_out(member, view.observed.template):
             continue
         if any(created > pod.created for created in admitting) and not stop_objection(view, member, pause=True):
-            yield _restart(member, "its pod is Pending, and a host now admits it", None)
+            yield _restart(member, "its pod is Pending, and anti-affinity now allows a host for it", None)
 
 
 def restart(view: ClusterView) -> RuleResult | None:
@@ -93,9 +93,9 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
     conf, leader = view.configuration, view.leader
     names = ", ".join(m.name for m in old)
     moves = all(not view.observed.template.outdates(m.pod.template) for m in old if m.pod is not None)
-    purpose = "move to another host" if moves else "restart with the new configuration"
+    purpose = "moving these members to other hosts" if moves else "restarting these members with the new configuration"
     waiting = _restart_on_approval(view, old) or Wait(
-        "Restart", f"waiting until all other members are well to {purpose}: {names}"
+        "Restart", f"waiting for all other members to be healthy before {purpose}: {names}"
     )
     if conf is None or conf.changing or leader is None or any(m.removed for m in view.members):
         return waiting
@@ -118,9 +118,9 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
             )
     why = "its configuration changed"
     if member.pod is not None and _leaves(view, member):
-        why = f"it moves from host {member.pod.host}, which is to be left, to another one"
+        why = f"it must move from host {member.pod.host} to another host"
     if len(conf.voters) == 1 and votes(member):
-        why += "; it is the only voter, so the cluster pauses"
+        why += ". It is the only voter, so the cluster is briefly unavailable"
     return _restart(member, why, TicketRequest(leader.address, conf.index, member.entry.member_id))
 
 
@@ -153,13 +153,16 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
     by_approval = {f"{m.name}-{view.observed.template.pod_hash}": m for m in blocking}
     approved = by_approval.get(view.observed.restart_approval)
     if approved is not None and approved.pod is not None and not approved.pod.deleting:
-        why = f"{blocked.name} finds no host beside it, and {constants.ANNOTATION_RESTART} asks for it"
+        why = (
+            f"its anti-affinity keeps {blocked.name} from being scheduled, and the annotation "
+            f"{constants.ANNOTATION_RESTART} approves the restart"
+        )
         return RestartMember(
             approved.number, approved.name, approved.pod.uid, why, pauses=bool(stop_objection(view, approved))
         )
     leader = view.leader.number if view.leader is not None else 0
     approval = min(
-        by_approval, key=lambda one: (by_approval[one].number == leader, -by_approval[one].number), default=""
+        by_approval, key=lambda key: (by_approval[key].number == leader, -by_approval[key].number), default=""
     )
     if not approval:
         return None
@@ -168,13 +171,13 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
         f"{constants.ANNOTATION_RESTART}={approval}"
     )
     risk = (
-        "while the cluster pauses for a moment"
+        "which makes the cluster briefly unavailable"
         if stop_objection(view, by_approval[approval])
-        else "with fewer voters to spare"
+        else "which briefly reduces fault tolerance"
     )
     text = (
-        f"{by_approval[approval].name} runs with the old configuration and keeps {blocked.name} from finding a host; to restart "
-        f"it now, {risk}: {command} (the scheduler says: {blocked.pod.blocked_reason})"
+        f"{by_approval[approval].name} still has the old anti-affinity, which keeps {blocked.name} from being "
+        f"scheduled. To restart it now, {risk}, run: {command} (scheduler message: {blocked.pod.blocked_reason})"
     )
     return Stall("RestartBlocked", text)
 

@@ -32,27 +32,34 @@ def usable(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
     validation_error = spec.options.validation_error
     if not validation_error:
         return spec, ""
-    newest = max(observed.sets.values(), key=lambda one: one.number, default=None)
+    newest = max(observed.sets.values(), key=lambda workload: workload.number, default=None)
     flags = newest.template.settings.get("options") if newest is not None else None
     return replace(spec, options=NodeOptions(flags or {})), validation_error
 
 
 def _present(observed: Observed) -> str:
     """Returns the most common startable version among the StatefulSets, or else the oldest startable version."""
-    counts = Counter(one.version for one in observed.sets.values() if one.version and not observed.too_old(one.version))
-    return latest([one for one, count in counts.items() if count == max(counts.values())]) or observed.oldest_version
+    counts = Counter(
+        workload.version
+        for workload in observed.sets.values()
+        if workload.version and not observed.too_old(workload.version)
+    )
+    return (
+        latest([version for version, count in counts.items() if count == max(counts.values())])
+        or observed.oldest_version
+    )
 
 
 def rejection(view: ClusterView) -> Stall | None:
     """Returns a stall if the options in the spec are invalid or its version is too old, otherwise None."""
     observed = view.observed
     if observed.rejected_options:
-        return Stall(constants.REASON_OPTIONS, f"{observed.rejected_options}; no member was restarted for it")
+        return Stall(constants.REASON_OPTIONS, f"{observed.rejected_options}. No member was restarted")
     if not observed.rejected_version:
         return None
     text = (
-        f"version {observed.rejected_version} (spec.version) is too old: the oldest that this cluster can run is "
-        f"{observed.oldest_version}, since its upgrade is final; no member was restarted, they go on with "
-        f"{view.spec.version}"
+        f"version {observed.rejected_version} (spec.version) is too old: the upgrade is finalized, so this cluster "
+        f"requires {observed.oldest_version} or later. "
+        f"No member was restarted, and the members keep running {view.spec.version}"
     )
     return Stall(constants.REASON_TOO_OLD, text)

@@ -41,5 +41,7 @@ def release(observed: Observed) -> Iterator[Action]:
 
 def _claims(observed: Observed) -> tuple[tuple[str, str], ...]:
     return tuple(
-        (one.name, one.uid) for _, one in sorted(observed.claims.items()) if one.annotated and not one.deleting
+        (claim.name, claim.uid)
+        for _, claim in sorted(observed.claims.items())
+        if claim.annotated and not claim.deleting
     )

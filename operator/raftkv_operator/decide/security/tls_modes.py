@@ -30,9 +30,9 @@ FIRST_VERSION: Final = "0.2.0"
 def staged(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
     """Returns the spec with ``stage`` set to the TLS modes that the members' ports should use now."""
     pods = [Stage.read(pod.template.settings) for pod in observed.pods.values()]
-    without_pod = [one for number, one in observed.sets.items() if number not in observed.pods]
-    running = pods + [Stage.read(one.template.settings) for one in without_pod if one.replicas]
-    known = running + [Stage.read(one.template.settings) for one in without_pod if not one.replicas]
+    without_pod = [workload for number, workload in observed.sets.items() if number not in observed.pods]
+    running = pods + [Stage.read(workload.template.settings) for workload in without_pod if workload.replicas]
+    known = running + [Stage.read(workload.template.settings) for workload in without_pod if not workload.replicas]
     tls = spec.tls
     ready = observed.certificates is not None and observed.certificates.ready
     if tls is not None and not any(known) and ((known and not ready) or older(spec.version, FIRST_VERSION)):
@@ -40,14 +40,14 @@ def staged(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
     if tls is None:
         desired = Stage()
     else:
-        new = ({one.clients for one in known} or _former_clients(observed)) <= {"Required"}
+        new = ({stage.clients for stage in known} or _former_clients(observed)) <= {"Required"}
         desired = Stage("Required", tls.clients or ("Required" if new else "Both"), tls.client_cert_auth)
     return replace(
         spec,
         stage=replace(
             desired,
-            peers=_next(desired.peers, {one.peers for one in running}),
-            clients=_next(desired.clients, {one.clients for one in running}),
+            peers=_next(desired.peers, {stage.peers for stage in running}),
+            clients=_next(desired.clients, {stage.clients for stage in running}),
         ),
     )
 
@@ -58,7 +58,7 @@ def _former_clients(observed: Observed) -> set[str]:
     The set is empty for a new cluster.
     """
     cluster_identity, claims = observed.cluster_identity, observed.member_claims
-    recorded = {one.clients for one in claims if one.clients}
+    recorded = {claim.clients for claim in claims if claim.clients}
     if recorded or cluster_identity is None:
         return recorded
     if cluster_identity.clients:
@@ -85,5 +85,8 @@ def certificates(view: ClusterView) -> Iterator[RuleResult]:
     if found.problem and not found.ready:
         yield Wait("Certificates", f"waiting for certificates: {found.problem}")
     if older(view.spec.version, FIRST_VERSION):
-        text = f"members of version {view.spec.version} run without TLS: spec.tls needs version {FIRST_VERSION}"
+        text = (
+            f"members of version {view.spec.version} run without TLS: spec.tls requires version {FIRST_VERSION} or "
+            "later"
+        )
         yield Stall("VersionWithoutTLS", text)

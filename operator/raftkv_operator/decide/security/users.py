@@ -47,7 +47,7 @@ def steps(auth: Auth, found: AuthState) -> Iterator[Step]:
         # Grant before revoking, so that clients allowed by both the old and new permissions are never rejected.
         yield from (Step("Grant", role, permission=p) for p in sorted(desired - present))
         # A permission is identified by its key range. Granting another access type on the same range replaces it.
-        kept = {(one.key, one.end) for one in desired}
+        kept = {(permission.key, permission.end) for permission in desired}
         yield from (Step("Revoke", role, permission=p) for p in sorted(present) if (p.key, p.end) not in kept)
     for user in auth.users:
         if user.name not in found.users:
@@ -68,15 +68,15 @@ def steps(auth: Auth, found: AuthState) -> Iterator[Step]:
 _DESCRIPTIONS: Final[Mapping[StepKind, str]] = {
     "WriteSecret": "writing the connection Secret of user {0.name}",
     "AddRole": "adding role {0.name}",
-    "Grant": "permitting role {0.name} more keys",
-    "Revoke": "permitting role {0.name} fewer keys",
+    "Grant": "granting a permission to role {0.name}",
+    "Revoke": "revoking a permission from role {0.name}",
     "AddUser": "adding user {0.name}",
-    "GrantRole": "giving user {0.name} the role {0.role}",
-    "RevokeRole": "taking the role {0.role} from user {0.name}",
+    "GrantRole": "granting role {0.role} to user {0.name}",
+    "RevokeRole": "revoking role {0.role} from user {0.name}",
     "DeleteUser": "deleting user {0.name}",
     "SetPassword": "setting the password of user {0.name}",
-    "Enable": "asking clients to log in",
-    "Disable": "asking clients no longer to log in",
+    "Enable": "enabling authentication",
+    "Disable": "disabling authentication",
 }
 
 

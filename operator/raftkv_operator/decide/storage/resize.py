@@ -25,7 +25,9 @@ def effective_size(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, 
     Otherwise a new member could get a disk that is too small for the data, and removing the field could expand disks
     unintentionally.
     """
-    least = min((one.granted for one in _holding(observed) if one.granted), key=quantity, default=spec.storage_size)
+    least = min(
+        (claim.granted for claim in _holding(observed) if claim.granted), key=quantity, default=spec.storage_size
+    )
     if "storage.size" in spec.defaulted_settings:
         return replace(spec, storage_size=least), ""
     if quantity(spec.storage_size) < quantity(least):
@@ -41,9 +43,13 @@ def _holding(observed: Observed) -> list[ClaimView]:
     """
     if observed.member_claims or observed.cluster_identity is None or not observed.cluster_identity.abandoned:
         return observed.member_claims
-    former = [one for one in observed.claims.values() if one.cluster_id == observed.cluster_identity.abandoned]
-    last = max((one.configuration for one in former if one.configuration), key=lambda one: one.index, default=None)
-    return [one for one in former if last is None or one.member_id in last.members]
+    former = [claim for claim in observed.claims.values() if claim.cluster_id == observed.cluster_identity.abandoned]
+    last = max(
+        (claim.configuration for claim in former if claim.configuration),
+        key=lambda recorded: recorded.index,
+        default=None,
+    )
+    return [claim for claim in former if last is None or claim.member_id in last.members]
 
 
 def grow(view: ClusterView) -> Iterator[GrowDisk]:
@@ -76,8 +82,11 @@ def shrinking(view: ClusterView) -> Stall | None:
     desired, size = view.observed.rejected_size, view.spec.storage_size
     if not desired or not view.cluster_identity.defaults:
         return None
-    name = view.names.member(min(one.number for one in _holding(view.observed) if one.granted == size))
-    text = f"storage.size says {desired}, and the disk of {name} has {size}: disks only grow, wish no less"
+    name = view.names.member(min(claim.number for claim in _holding(view.observed) if claim.granted == size))
+    text = (
+        f"storage.size is {desired}, but the disk of {name} has {size}, and disks cannot shrink. "
+        f"Set storage.size to at least {size}"
+    )
     return Stall("DisksOnlyGrow", text)
 
 

@@ -75,7 +75,7 @@ def test_m3_a_member_that_was_about_to_be_added_is_not_left_behind() -> None:
     world = settled(1)
     loop = world.operator()
     world.scale(2)
-    while "Writing the identity" not in world.status["message"]:
+    while "Recording the identity" not in world.status["message"]:
         world.step(loop)
     world.cluster.pop("status")
     world.settle()
@@ -85,7 +85,7 @@ def test_m3_a_member_that_was_about_to_be_added_is_not_left_behind() -> None:
 def test_m3_fewer_disks_than_a_quorum_wait_for_a_person() -> None:
     world = created_again(3, keep=1)
     message = stalled(world)
-    assert "only 1 of its 3 voters' disks are here, 2 are needed" in message
+    assert "only 1 of its 3 voters' disks exist, and a quorum requires 2" in message
     assert "spec.bootstrap.identity" in message
     assert not world.of(STATEFUL_SETS)
 
@@ -94,13 +94,13 @@ def test_m3_claims_that_say_nothing_of_a_quorum_wait_for_a_person() -> None:
     world = created_again(3)
     for claim in world.of(CLAIMS):
         claim["metadata"]["annotations"].pop(constants.ANNOTATION_CONFIGURATION)
-    assert "no claim says how many members make a quorum" in stalled(world)
+    assert "no claim records the voters" in stalled(world)
 
 
 def test_m3_claims_of_two_clusters_wait_for_a_person() -> None:
     world = created_again(3)
     world.of(CLAIMS)[0]["metadata"]["annotations"][constants.ANNOTATION_CLUSTER_ID] = f"{0xABC:016x}"
-    assert "do not agree on one cluster" in stalled(world)
+    assert "do not all have the same cluster ID" in stalled(world)
 
 
 def test_m3_a_person_says_adopt() -> None:
@@ -115,7 +115,7 @@ def test_m3_a_person_says_adopt() -> None:
 
 def test_m3_a_person_wants_adopted_what_is_not_there() -> None:
     world = created_again(3, "Adopt 00000000000000ff")
-    assert "no claim carries it" in stalled(world)
+    assert "no claim has that cluster ID" in stalled(world)
 
 
 def test_m3_a_person_says_new_and_the_old_disks_are_left_alone() -> None:

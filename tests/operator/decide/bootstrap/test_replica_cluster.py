@@ -59,7 +59,7 @@ def test_a_living_cluster_is_followed_and_replaced() -> None:
     world.apply(moving(cutover=True))
     until(world, loop, lambda: word(world) == "TakingOver")
     assert world.status["phase"] == "TakingOver"
-    assert "close the client ports" in world.status["message"]
+    assert "close its client ports" in world.status["message"]
     assert world.condition("Ready")["status"] == "False", "a person has something to do"
     world.apply(moving(cutover=False))
     for _ in range(20):
@@ -153,7 +153,7 @@ def test_without_the_field_it_says_why_it_refuses_writes() -> None:
     world.apply(sample())
     world.settle(loop)
     assert world.get(DEPLOYMENTS, "demo-follow") is None
-    assert "put spec.bootstrap.follow back" in world.status["message"]
+    assert "Add spec.bootstrap.follow again" in world.status["message"]
     world.apply(moving())
     world.settle(loop)
     assert world.get(DEPLOYMENTS, "demo-follow") is not None

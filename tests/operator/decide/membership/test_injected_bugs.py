@@ -117,29 +117,29 @@ Plant = tuple[object, str, object]
 MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
     "J1": (drained, [(evidence, "host_lost", its_pod_does_not_run)]),
     "J2": (host_lost, [(evidence, "host_lost", lambda *_: None)]),
-    "J3": (lambda: refusing(65, 2), [(evidence, "ground", no_word_of_the_node(evidence.replacement_cause))]),
+    "J3": (lambda: refusing(65, 2), [(evidence, "replacement_cause", no_word_of_the_node(evidence.replacement_cause))]),
     "J4": (
         lambda: refusing(66, 2),
         [
             (MemberIdentity, "final", property(lambda _: False)),
-            (replacement, "_pardon", lambda *_: "its host is there"),
+            (replacement, "_unmark_reason", lambda *_: "its host is there"),
         ],
     ),
-    "J5": (lambda: refusing(65, 2), [(replacement, "_in_the_way", lambda *_: True)]),
+    "J5": (lambda: refusing(65, 2), [(replacement, "_blocks_replacement", lambda *_: True)]),
     "J6": (
         lambda: refusing(65, 2),
         [(cluster_view, "due", lambda _, observed, member: evidence.replacement_cause(observed, member))],
     ),
-    "J7": (two_refuse_one_after_the_other, [(stop_safety, "objection", lambda *_, **__: "")]),
+    "J7": (two_refuse_one_after_the_other, [(stop_safety, "stop_objection", lambda *_, **__: "")]),
     "J8": (
         lambda: disk_being_deleted(1),
-        [(evidence, "vanishing", lambda _: False), (stop_safety, "vanishing", lambda _: False)],
+        [(evidence, "disk_being_deleted", lambda _: False), (stop_safety, "disk_being_deleted", lambda _: False)],
     ),
     "J9": (
         vanishing_and_scaled,
         [(cluster_view, "surplus", lambda spec, conf, counted, *_: removal.surplus(spec, conf, counted, frozenset()))],
     ),
-    "J10": (kept_out, [(restarts, "_by_request", eager_restart)]),
+    "J10": (kept_out, [(restarts, "_restart_on_approval", eager_restart)]),
     "J11": (put_back, [(Observed, "last_exit", lambda _, pod: pod.exit_code)]),
 }
 

@@ -55,7 +55,7 @@ def test_a_running_member_is_replaced_and_no_vote_is_missing_meanwhile(size: int
     world.check_settled()
     assert {*ids(world)} == {*before, f"{NAME}-{size + 1}"} - {name}, "and the id that stays in the spec names nobody"
     (told,) = [event["message"] for event in world.events if event["reason"] == "ReplacingMember"]
-    assert f"{name}: spec.replaceMembers names it" in told and "Updating" in said
+    assert f"{name}: it is listed in spec.replaceMembers" in told and "Updating" in said
 
 
 def test_all_are_replaced_one_after_the_other() -> None:
@@ -103,7 +103,7 @@ def test_the_status_says_that_a_replacement_waits_for_the_others() -> None:
     steps(world, loop, 3)
     edit(world, edits.replace_members(world.cluster, [world.status["leader"]]))
     steps(world, loop, 5)
-    assert f"until all other members are well to replace {world.status['leader']}" in world.status["message"]
+    assert f"all other members to be healthy before replacing {world.status['leader']}" in world.status["message"]
 
 
 def test_a_word_that_is_taken_back_keeps_the_member() -> None:

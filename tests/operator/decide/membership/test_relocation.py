@@ -62,7 +62,7 @@ def test_a_member_that_was_killed_waits_for_the_host_of_its_buffer() -> None:
     world.end_pod(pod, clean=False)
     live(world, loop)
     assert disks(world) == before, "nobody is given up"
-    assert f"kubectl uncordon {home} lets it go back" in world.status["message"]
+    assert f"run kubectl uncordon {home}" in world.status["message"]
     moves = [words for words in world.writes if words.startswith("delete Pod")]
     assert len(moves) == 1, "it tries once, not for ever"
     world.cordon(home, unschedulable=False)
@@ -96,9 +96,9 @@ def test_without_a_leader_nobody_is_told_to_give_up_a_disk(local_disks: bool) ->
         world.cordon(home)
         world.end_pod(world.pod_of(number), clean=False)
     live(world, loop)
-    assert world.status["quorum"] == "Lost" and "lets it go back" in world.status["message"]
+    assert world.status["quorum"] == "Lost" and "kubectl uncordon" in world.status["message"]
     told = [world.status["message"], *(event["message"] for event in world.events)]
-    assert not [text for text in told if "take its place" in text]
+    assert not [text for text in told if "replace the member" in text]
     for host in HOSTS:
         world.cordon(host, unschedulable=False)
     world.settle(loop)
@@ -131,7 +131,7 @@ def test_a_named_host_is_left_by_one_restart_and_with_the_same_disk() -> None:
     assert disks(world) == before
     assert {name for name, uid in pods(world).items() if uid == running[name]} == {f"{NAME}-2-0", f"{NAME}-3-0"}
     (told,) = [event["message"] for event in world.events if event["reason"] == "MemberRestarted"]
-    assert f"it moves from host {home}" in told
+    assert f"it must move from host {home}" in told
     world.scale(5)
     world.settle(loop)
     assert not world.pods_on(home), "nor does a new one go there"
@@ -170,7 +170,7 @@ def test_nobody_is_stopped_for_a_host_that_is_not_there() -> None:
     leave(world, HOSTS[1])
     live(world, loop)
     assert pods(world) == running
-    assert f"A host is needed for {NAME}-2, which is to leave host {HOSTS[1]}" in world.status["message"]
+    assert f"-2 must leave host {HOSTS[1]}, but no other host can run it" in world.status["message"]
     world.add_host("n11", {})
     world.settle(loop)
     assert world.host_of(f"{NAME}-2") == "n11"
@@ -190,7 +190,7 @@ def test_who_may_not_read_volumes_moves_nobody(monkeypatch: pytest.MonkeyPatch) 
     leave(world, HOSTS[1])
     live(world, loop)
     assert pods(world) == running
-    assert "the operator may not read Nodes and volumes" in world.status["message"]
+    assert "lacks permission to read Nodes and PersistentVolumes" in world.status["message"]
     leave(world)
     world.settle(loop)
 
@@ -203,7 +203,7 @@ def test_a_member_whose_disk_lies_on_the_host_is_replaced(drained: bool) -> None
         world.drain(home)
         live(world, loop)
         assert disks(world) == before
-        assert f"{home} in scheduling.leaveHosts has another member take its place" in world.status["message"]
+        assert f"add {home} to scheduling.leaveHosts" in world.status["message"]
     leave(world, home)
     world.settle(loop)
     world.check_settled()

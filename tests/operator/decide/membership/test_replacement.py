@@ -316,7 +316,7 @@ def test_j5_a_member_that_comes_back_stays_and_its_replacement_leaves() -> None:
     live(world, loop, timedelta(minutes=12))
     live(world, loop, timedelta(seconds=10))
     assert numbers(world) == [1, 2, 3, 4]
-    assert f"A host is needed for {NAME}-4" in world.status["message"]
+    assert f"No host can run {NAME}-4" in world.status["message"]
     world.dead_hosts.clear()
     world.settle(loop)
     world.check_settled()
@@ -368,7 +368,7 @@ def test_j8_the_only_member_is_not_restarted_while_its_claim_is_being_deleted() 
     world.check_settled()
     assert numbers(world) == [2], "another one took its vote, and its data with it"
     (event,) = [e for e in world.events if e["reason"] == "ReplacingMember"]
-    assert "the claim of its disk is being deleted" in event["message"]
+    assert "its claim is being deleted" in event["message"]
 
 
 def test_j8_no_drain_takes_a_pod_whose_claim_is_being_deleted() -> None:
@@ -378,7 +378,7 @@ def test_j8_no_drain_takes_a_pod_whose_claim_is_being_deleted() -> None:
     live(world, loop, timedelta(minutes=1))
     (budget,) = world.of(DISRUPTION_BUDGETS)
     assert budget["spec"]["maxUnavailable"] == 0
-    assert f"A host is needed for {NAME}-4" in world.status["message"]
+    assert f"No host can run {NAME}-4" in world.status["message"]
 
 
 def test_j8_a_member_is_not_put_to_sleep_while_its_claim_is_being_deleted() -> None:
@@ -389,7 +389,7 @@ def test_j8_a_member_is_not_put_to_sleep_while_its_claim_is_being_deleted() -> N
     for _ in range(20):
         world.step(loop)
     assert world.host_of(f"{NAME}-1")
-    assert "set spec.replicas again" in world.status["message"]
+    assert "Set spec.replicas above 0" in world.status["message"]
     world.scale(1)
     world.settle(loop)
     world.check_settled()

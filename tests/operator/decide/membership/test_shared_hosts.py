@@ -65,7 +65,7 @@ def test_j10_applies_to_a_scale_out_while_a_voter_is_down():
     before = [world.pod_of(number)["metadata"]["uid"] for number in (1, 2)]
     world.apply({**world.cluster["spec"], **PREFERRED})
     assert _run(world, 20) == {"RestartBlocked"}
-    assert "while the cluster pauses" in world.status["message"]
+    assert "makes the cluster briefly unavailable" in world.status["message"]
     assert [world.pod_of(number)["metadata"]["uid"] for number in (1, 2)] == before
 
 

@@ -140,7 +140,7 @@ def test_m2_a_new_cluster_goes_on_with_a_backup() -> None:
     group = {"clusterID": hex_id(old), "switchedOff": off(world)}
     world.apply({**world.cluster["spec"], "recovery": group})
     loop = stuck(world)
-    assert "spec.bootstrap.restore no backup" in world.status["message"]
+    assert "spec.bootstrap.restore names no backup" in world.status["message"]
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
     world.apply({**world.cluster["spec"], "bootstrap": {"restore": restore}})
     for _ in range(100):
@@ -149,7 +149,7 @@ def test_m2_a_new_cluster_goes_on_with_a_backup() -> None:
         world.step(loop)
     world.apply({**world.cluster["spec"], "bootstrap": {}})
     stuck(world, loop)
-    assert "names none now" in world.status["message"], "it does not begin empty"
+    assert "no longer names a backup" in world.status["message"], "it does not begin empty"
     world.apply({**world.cluster["spec"], "bootstrap": {"restore": restore}})
     world.settle(loop)
     assert list(world.backups.made_of.values()) == [place]
@@ -174,7 +174,7 @@ def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(n
     for _ in range(60):
         world.step(loop)
     assert world.status["clusterID"] != hex_id(old) and not world.host_of(f"{NAME}-3")
-    assert f"kubectl uncordon {home} lets it go back" in world.status["message"]
+    assert f"run kubectl uncordon {home}" in world.status["message"]
     world.cordon(home, unschedulable=False)
     while not any(one != old for one in world.clusters):
         world.step(loop)
@@ -189,7 +189,7 @@ def test_m2_a_host_that_nobody_has_named_is_waited_for() -> None:
     for _ in range(60):
         world.step(loop)
     assert world.status["clusterID"] == hex_id(old)
-    assert "if it is switched off, add it to spec.recovery.switchedOff" in world.status["message"]
+    assert "If it is powered off, add it to spec.recovery.switchedOff" in world.status["message"]
     word(world, switchedOff=off(world))
     world.settle(loop)
     check(world, old)
@@ -235,7 +235,7 @@ def test_m2_a_word_about_another_cluster_is_none() -> None:
 
 @pytest.mark.parametrize(
     ("member", "said"),
-    [(f"{NAME}-9", "names demo-9, and"), (f"{NAME}-1", "whose disk is there are demo-2, demo-3")],
+    [(f"{NAME}-9", "names demo-9, which has no disk"), (f"{NAME}-1", "that have a disk: demo-2, demo-3")],
 )
 def test_m2_what_cannot_be_is_told_before_anything_is_stopped(member: str, said: str) -> None:
     world = without_quorum()
@@ -243,7 +243,7 @@ def test_m2_what_cannot_be_is_told_before_anything_is_stopped(member: str, said:
     word(world, member=member)
     stuck(world)
     assert world.condition("Stalled")["reason"] == "RecoveryImpossible"
-    assert "Nothing was given up" in world.status["message"] and said in world.status["message"]
+    assert "The recovery has not started" in world.status["message"] and said in world.status["message"]
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
 
 
@@ -266,7 +266,7 @@ def test_m2_planted_a_cluster_given_up_before_its_members_are_stopped_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world, _ = abandoned(switched_off=False)
-    monkeypatch.setattr(recovery, "_stopped", lambda _: ())
+    monkeypatch.setattr(recovery, "_await_stopped", lambda _: ())
     with pytest.raises(ViolationError, match="may still acknowledge"):
         world.settle()
 
@@ -391,7 +391,7 @@ def test_m3_a_cluster_that_was_given_up_comes_back_by_a_persons_word_only() -> N
     spec = {key: value for key, value in world.cluster["spec"].items() if key != "recovery"}
     loop = stuck(world, created_again(world, spec))
     assert "identity" not in world.status and not world.of(STATEFUL_SETS)
-    assert "was given up" in world.status["message"] and "spec.bootstrap.identity" in world.status["message"]
+    assert "was abandoned" in world.status["message"] and "spec.bootstrap.identity" in world.status["message"]
     world.apply({**spec, "bootstrap": {"identity": f"Adopt {hex_id(old)}"}})
     world.settle(loop)
     assert (world.status["clusterID"], world.condition("Ready")["status"]) == (hex_id(old), "True")

@@ -125,7 +125,7 @@ def test_as_long_as_the_last_backup_fails_nothing_happens_and_the_status_says_wh
     assert world.condition("Stalled")["reason"] == "LastBackupFailed"
     (failed,) = world.of(BACKUPS)
     name = failed["metadata"]["name"]
-    for part in ("Nothing was given up", "access denied", f"delete the RaftKVBackup {name}"):
+    for part in ("restore in place has not started", "access denied", f"delete the RaftKVBackup {name}"):
         assert part in world.status["message"]
     assert "stop writes" not in world.writes
     world.backups.trouble = ""
@@ -158,7 +158,7 @@ def test_a_backup_that_is_not_there_is_told_before_anything_is_done() -> None:
     loop = stuck(world)
     serves(world, old)
     assert not world.of(BACKUPS)
-    assert "there is no RaftKVBackup nihgtly in this namespace" in world.status["message"]
+    assert "no completed RaftKVBackup named nihgtly" in world.status["message"]
     made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups", "path": "prod"}}}}
     world.store(BACKUPS, {**made, "status": {"phase": "Completed", "place": PLACE}})
     word(world, to={"backup": "nightly"})
@@ -211,7 +211,7 @@ def test_it_is_not_saved_for_ever() -> None:
         world.step(loop)
         world.clusters[old].writes_stopped &= "rewinding" not in world.status["identity"]
     assert len(world.of(BACKUPS)) == restore_in_place.MAX_BACKUPS
-    assert "there are 10 last backups already" in world.status["message"]
+    assert "final backups is reached (10 exist" in world.status["message"]
     assert list(world.clusters) == [old]
 
 
@@ -219,7 +219,7 @@ def test_planted_a_cluster_that_goes_back_unsaved_is_found(monkeypatch: pytest.M
     world, _ = healthy()
     word(world)
     monkeypatch.setattr(restore_in_place, "_next", lambda picture, *_: _rewind(picture))
-    monkeypatch.setattr(restore_in_place, "doubt", lambda *_: None)
+    monkeypatch.setattr(restore_in_place, "cancellation", lambda *_: None)
     with pytest.raises(ViolationError, match="is in no backup"):
         world.settle()
 
@@ -235,7 +235,7 @@ def test_what_cannot_be_restored_is_told_before_anything_is_stopped() -> None:
     loop = stuck(world)
     serves(world, old)
     assert "stop writes" not in world.writes
-    assert "Nothing was given up" in world.status["message"]
+    assert "restore in place has not started" in world.status["message"]
     assert "s3://backups/prod/odl.db is not there" in world.status["message"]
     word(world)
     world.settle(loop)
@@ -253,10 +253,10 @@ def test_what_can_be_restored_no_more_leaves_a_way_to_all_that_there_was() -> No
     world.backups.places.remove(PLACE)
     stuck(world, loop)
     last = world.status["identity"]["lastBackup"]
-    assert f"correct spec.recovery.backTo; the backup {last} has all that there was" in world.status["message"]
+    assert f"Correct spec.recovery.backTo. The backup {last} contains all data" in world.status["message"]
     without_word(world)
     stuck(world, loop)
-    assert "spec.recovery.backTo" in world.status["message"] and "names none now" in world.status["message"]
+    assert "spec.recovery.backTo" in world.status["message"] and "no longer names a backup" in world.status["message"]
     group = {"clusterID": hex_id(old), "backTo": {"backup": last}}
     world.apply({**world.cluster["spec"], "recovery": group})
     world.settle(loop)
@@ -276,7 +276,7 @@ def test_a_cluster_that_could_not_be_stopped_goes_on_until_a_person_has_named_th
         world.step(loop)
     serves(world, old)
     assert "stop writes" not in world.writes
-    assert f"host {host} does not answer; if it is switched off, add it to spec.recovery" in world.status["message"]
+    assert f"host {host} is not responding. If it is powered off, add it to spec.recovery" in world.status["message"]
     word(world, switchedOff=[host])
     world.settle(loop)
     assert world.status["identity"]["givenUp"] == hex_id(old)
@@ -315,7 +315,7 @@ def test_a_backup_that_vanishes_while_members_are_stopped_has_them_start_again()
     world.objects.pop((BACKUPS.plural, "nightly"))
     stuck(world, loop)
     serves(world, old)
-    assert "there is no RaftKVBackup nightly" in world.status["message"]
+    assert "no completed RaftKVBackup named nightly" in world.status["message"]
 
 
 def test_clients_do_not_wait_for_a_backup_that_does_not_begin() -> None:
@@ -332,7 +332,12 @@ def test_clients_do_not_wait_for_a_backup_that_does_not_begin() -> None:
     world.now += restore_in_place.START_LIMIT
     stuck(world, loop)
     serves(world, old)
-    for part in ("Nothing was given up", "does not begin", "Insufficient cpu", "clients go on writing"):
+    for part in (
+        "restore in place has not started",
+        "has not started (",
+        "Insufficient cpu",
+        "Clients can still write",
+    ):
         assert part in world.status["message"]
     world.backups.unscheduled = ""
     world.settle(loop)
@@ -353,7 +358,7 @@ def test_clients_do_not_wait_for_a_backup_that_hangs() -> None:
     world.now += 2 * restore_in_place.START_LIMIT
     stuck(world, loop)
     serves(world, old)
-    for part in ("Nothing was given up", "much longer than the one before", "clients go on writing"):
+    for part in ("restore in place has not started", "much longer than the previous one", "Clients can still write"):
         assert part in world.status["message"]
     world.backups.hangs = False
     world.settle(loop)
@@ -369,7 +374,7 @@ def test_without_a_quorum_it_waits_and_names_the_other_way() -> None:
     for _ in range(100):
         world.step(loop)
     assert world.status["clusterID"] == hex_id(old)
-    assert "name a member instead" in world.status["message"]
+    assert "name a member in spec.recovery instead" in world.status["message"]
     assert '"backTo":null' in world.status["recovery"]["command"]
 
 
@@ -406,7 +411,7 @@ class Rewinding(Life):
                         world.objects.pop((BACKUPS.plural, made["metadata"]["name"]))
             elif stalled["reason"] == "RecoveryImpossible":
                 abandoned = world.status["identity"]["givenUp"]
-                assert f"spec.recovery.backTo of cluster {abandoned} names none now" in stalled["message"]
+                assert f"spec.recovery.backTo of cluster {abandoned} no longer names a backup" in stalled["message"]
                 word(world, clusterID=abandoned)
             else:
                 raise AssertionError(stalled)

@@ -110,7 +110,7 @@ def test_m11_a_ticket_that_came_too_late_is_not_used(monkeypatch: pytest.MonkeyP
     world = settled(3)
     executor, action = decided(world)
     monkeypatch.setattr(FakeMembers, "restart_ticket", late)
-    with pytest.raises(ActionDeniedError, match="too late"):
+    with pytest.raises(ActionDeniedError, match="ticket expired"):
         asyncio.run(executor.run(action))
     assert world.get(PODS, f"{action.member}-0") is not None
 
@@ -126,7 +126,7 @@ def test_m11_a_disruption_budget_is_heeded_and_the_status_says_so(monkeypatch: p
         patched.setattr(FakeKube, "evict", forbid)
         for _ in range(10):
             world.step(loop)
-    assert "a disruption budget forbids it" in world.status["message"]
+    assert "a PodDisruptionBudget does not allow the eviction" in world.status["message"]
     assert len(world.of(PODS)) == 3
     world.settle(loop)
     world.check_settled()

@@ -134,7 +134,7 @@ def test_how_long_an_upgrade_can_be_taken_back(upgrade: Object, seconds: int) ->
 def assert_refused(world: World) -> None:
     stalled = world.condition("Stalled")
     assert (stalled["status"], stalled["reason"]) == ("True", "VersionTooOld")
-    assert "the oldest that this cluster can run is 0.2.0" in stalled["message"]
+    assert "this cluster requires 0.2.0 or later" in stalled["message"]
     assert world.condition("MembersUpdated")["reason"] == "VersionTooOld"
     assert len([told for told in events(world, "VersionTooOld") if "(spec.version)" in told]) == 1
 

@@ -97,7 +97,7 @@ def test_members_that_know_no_tls_go_on_without() -> None:
     for _ in range(30):
         world.step(loop)
     assert not any(stages(world))
-    assert "spec.tls needs version 0.2.0" in world.condition("Stalled")["message"]
+    assert "spec.tls requires version 0.2.0" in world.condition("Stalled")["message"]
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -158,7 +158,7 @@ def test_a_size_below_the_one_that_was_left_open_is_refused_in_a_sentence() -> N
     wish(world, size="1Mi")
     for _ in range(3):
         world.step(loop)
-    text = f"Storage.size says 1Mi, and the disk of {NAME}-1 has {first}: disks only grow"
+    text = f"size is 1Mi, but the disk of {NAME}-1 has {first}, and disks cannot shrink"
     assert text in world.condition("Stalled")["message"]
     wish(world, size=first)
     world.settle(loop)
@@ -281,7 +281,7 @@ def test_a_size_below_that_of_the_disks_is_refused_and_no_new_disk_gets_it(size:
     wish(world, size=size)
     assert new_sizes(world, replicas=5) == ["100Gi"] * 2
     assert world.condition("Stalled")["reason"] == "DisksOnlyGrow"
-    assert f"says {size}, and the disk of {NAME}-1 has 100Gi" in world.condition("Stalled")["message"]
+    assert f"is {size}, but the disk of {NAME}-1 has 100Gi" in world.condition("Stalled")["message"]
     wish(world, size="100Gi")
     world.settle()
 
