@@ -25,9 +25,9 @@ from raftkv_operator.observe.admin_types import NodePhase, NodeView
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
-from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, settings
 from tests.support.backup.crashes import killed_at
 from tests.support.backup.records import example
+from tests.support.server.operated import CLUSTER_ID, Cluster, Operated, settings
 from tests.support.server.processes import RAFTKV, cluster, wait_until
 from tests.support.server.users import Client
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 from raftkv_node.pb import admin_pb2, rpc_pb2
 
-from tests.node.server.services.test_admin import Cluster, settings
+from tests.support.server.operated import Cluster, settings
 from tests.support.server.processes import RAFTKV, cluster, wait_until
 from tests.support.server.users import Client
 

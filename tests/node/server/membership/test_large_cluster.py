@@ -12,7 +12,7 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.node.server.services.test_admin import Cluster, Operated
+from tests.support.server.operated import Cluster, Operated
 from tests.support.server.processes import channel, wait_until
 
 PATIENCE_SECONDS = 240.0

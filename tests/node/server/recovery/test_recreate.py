@@ -16,13 +16,13 @@ from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Configuration, EntryType, Raft
 from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
-from raftkv_node.server.member.member import log_options
+from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.membership.members import bootstrap_configuration
 from raftkv_node.server.recovery.recreate import REVISION_STEP, RecreateError, found_anew
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import install
 
-from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, form, settings
+from tests.support.server.operated import CLUSTER_ID, Cluster, Operated, form, settings
 from tests.support.server.processes import free_ports, wait_until
 from tests.support.server.users import Client
 
@@ -231,7 +231,7 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
     whole = tmp_path / "before"
     shutil.copytree(config.data_dir, whole)
     monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", Mortal)
-    monkeypatch.setattr("raftkv_node.server.member.member.LogOptions", mortal_options)
+    monkeypatch.setattr("raftkv_node.server.member.storage.LogOptions", mortal_options)
     cut_off = ended = 0
     for step in range(STEPS):
         shutil.rmtree(config.data_dir)
