@@ -86,7 +86,7 @@ def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
         source.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"k1"), timeout=20)
         source.compact(write(source, range(8, 20), b"c") - 3)
         follow = Follow(etcd, replica, tmp_path / "follow")
-        follow.wait_for("a new snapshot is taken")
+        follow.wait_for("loading a new snapshot")
         assert_same(source, target, wait_level(source, target))
         assert follow.end() == 0
 

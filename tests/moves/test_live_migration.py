@@ -120,7 +120,7 @@ def test_after_a_gap_it_takes_another_snapshot(etcd: Cluster, here: Cluster, tmp
     fill(source, 3, KEYS)
     source.compact(int(source.range().header.revision) - 5)
     follow = Follow(etcd, here, tmp_path / "follow")
-    follow.wait_for("a new snapshot is taken")
+    follow.wait_for("loading a new snapshot")
     assert_same(source, target, wait_level(source, target))
     wait_until("end of the old watch", lambda: old.compacted > 0)
     old.stop()
@@ -203,7 +203,7 @@ def test_a_cutover_that_fails_leaves_the_fence_of_another_one(
     failing = follower_of(etcd, Target(Remote(Access("here", Access.urls(urls(here))))), tmp_path)
     with pytest.raises(RemoteError):
         cutover.Cutover(failing, fence_seconds).run(False)
-    assert other[0].end() == 2 and "until this is run again" in other[0].said()
+    assert other[0].end() == 2 and "until you run this command again" in other[0].said()
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
         source.put(b"slipped")
 
@@ -245,10 +245,10 @@ def test_killed_at_any_moment_it_goes_on(etcd: Cluster, here: Cluster, tmp_path:
     writer.stop()
     failing = Follow(etcd, here, tmp_path / "follow", "--cutover", "--fence-seconds", "0")
     assert failing.process.wait(60) == 1
-    assert "takes writes again" in failing.said()
+    assert "accepts writes again" in failing.said()
     source.put(b"after", b"1")
     killed = Follow(etcd, here, tmp_path / "killed", "--cutover")
-    killed.wait_for("refuses writes")
+    killed.wait_for("now rejects writes")
     killed.kill()
     cutover = Follow(etcd, here, tmp_path / "cutover", "--cutover", "--source-is-closed")
     assert cutover.process.wait(60) == 0, cutover.said()
@@ -331,7 +331,7 @@ def test_a_snapshot_that_was_being_taken_in_is_enough(etcd: Cluster, here: Clust
         target.range()
     refused = Follow(None, here, tmp_path / "other", "--promote")
     assert refused.process.wait(30) == 1
-    assert "only a part" in refused.said()
+    assert "only part of a snapshot" in refused.said()
     promoted = Follow(None, here, tmp_path, "--promote")
     assert promoted.process.wait(60) == 0, promoted.said()
     assert list(target.range().kvs) == list(kvs)

@@ -266,7 +266,7 @@ def _a_hole_is_found(place: str, newest: int) -> None:
     last = next(one for one in found.chain(found.bases[0]).segments if one.revision == newest)
     whole = storage.get_bytes(last.name)
     storage.put_bytes(last.name, whole[:-40] + bytes(40))
-    with pytest.raises(Damaged, match="is damaged or cut short"):
+    with pytest.raises(Damaged, match="is damaged or truncated"):
         _restored(place, Point(revision=newest)).__enter__()
     for one in found.segments:
         if one.last >= last.last or one.revision == newest:

@@ -67,7 +67,7 @@ def test_a_chain_follows_the_later_of_two_histories() -> None:
 def test_what_is_too_old_goes_and_the_last_snapshot_never(tmp_path: Path) -> None:
     storage = open_storage(str(tmp_path))
     catalogue.claim(storage, 7)
-    with pytest.raises(StorageError, match="give each its own place"):
+    with pytest.raises(StorageError, match="use a separate location for each cluster"):
         catalogue.claim(storage, 8)
     now = int(time.time() * 1000)
     bases = [Base(1, index, index, now - age * 1000) for index, age in ((10, 90), (20, 60), (30, 30))]

@@ -73,7 +73,7 @@ def test_records_out_of_order_are_refused(tmp_path: Path, numbers: tuple[int, ..
 def test_a_revision_above_the_newest_is_refused(tmp_path: Path) -> None:
     made = BackendBuilder(tmp_path / "built")
     made.add([(record_id(5), record(b"k", 5, 5, 1, value=b"", lease=0))])
-    with pytest.raises(StoreCorrupt, match="revision 5 is newer than the newest, 4"):
+    with pytest.raises(StoreCorrupt, match="revision 5 is higher than the backup's current revision, 4"):
         made.finish(revision=4, compact_revision=-1, leases=(), accounts={}, index=1, term=1)
     made.close()
 

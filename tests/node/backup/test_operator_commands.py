@@ -51,7 +51,7 @@ def test_a_backup_goes_to_a_bucket_and_is_deleted_there(s3: S3Server, tmp_path: 
     )
     assert json.loads(verified.stdout)["hash"] == told["hash"], verified.stderr
     _run(objects.delete_pod(backup, to, "demo/one.db", demo.runs_as), "", result)
-    assert "is not there" in subprocess.run(
+    assert "does not exist" in subprocess.run(
         [RAFTKV, "snapshot", "verify", to.place("demo/one.db")], capture_output=True, text=True, check=False
     ).stderr  # fmt: skip
 

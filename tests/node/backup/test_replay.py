@@ -103,7 +103,7 @@ def test_a_point_within_a_step_after_another_cluster(tmp_path: Path) -> None:
 
     begun, loaded = [step(LOADING, 2, 1), step(LOADING, 2, 4), step(LOADING, 5, 6)], step(FOLLOWING, 7, 6, revision=6)
     storage = _archive(tmp_path, [*begun, loaded, step(FOLLOWING, 7, 9, revision=9)])
-    with pytest.raises(StorageError, match="had only a part of it"):
+    with pytest.raises(StorageError, match="still loading a snapshot of its source"):
         _at(storage, Point(revision=3))
     for revision in (6, 7, 8, 9):
         assert _at(storage, Point(revision=revision)) == (revision, {f"{main}": "" for main in range(2, revision + 1)})
@@ -137,5 +137,5 @@ def test_a_snapshot_that_is_damaged_is_told(tmp_path: Path) -> None:
     whole = storage.get_bytes(name)
     for broken in (whole[:-1], whole[:100] + b"x" + whole[101:], b""):
         storage.put_bytes(name, broken)
-        with pytest.raises(Damaged, match=r"is damaged|is cut short"):
+        with pytest.raises(Damaged, match=r"is damaged|is truncated"):
             _at(storage, Point())

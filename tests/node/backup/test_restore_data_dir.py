@@ -76,7 +76,7 @@ def test_a_folder_that_is_not_empty_is_refused_and_left_alone(name: str, held: C
 
 
 def test_a_member_that_the_cluster_does_not_name_is_refused(held: Content, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="does not name this member"):
+    with pytest.raises(ConfigError, match="does not list this member"):
         restore(held, replace(member(tmp_path), name="z"))
     assert not (tmp_path / "a").exists()
 

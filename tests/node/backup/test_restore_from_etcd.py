@@ -100,7 +100,7 @@ def test_a_data_folder_of_etcd_is_refused_for_the_log_beside_it(
     name: str, was: tuple[Path, dict[str, Any]], tmp_path: Path
 ) -> None:
     done = snapshot("restore", was[0] / "data" / name, "--data-dir", tmp_path / "new")
-    assert (done.returncode, "take a snapshot" in done.stderr) == (EXIT_USAGE, True)
+    assert (done.returncode, "etcdctl snapshot save" in done.stderr) == (EXIT_USAGE, True)
     assert not (tmp_path / "new").exists()
 
 
@@ -137,9 +137,9 @@ def test_a_cluster_of_three_goes_on_where_etcd_was(was: tuple[Path, dict[str, An
 @pytest.mark.parametrize(
     ("change", "code", "text"),
     [
-        (lambda data: data[:-5000], 74, "is cut short"),
+        (lambda data: data[:-5000], 74, "is truncated"),
         (lambda data: data[:9000] + b"?" + data[9001:], 75, "was changed or damaged"),
-        (lambda data: b"a text" * 1000, 76, "is no snapshot of etcd or RaftKV"),
+        (lambda data: b"a text" * 1000, 76, "is not an etcd or RaftKV snapshot"),
     ],
 )
 def test_a_bad_file_is_told_by_its_code_and_touches_nothing(
@@ -190,6 +190,6 @@ def test_the_command_takes_what_an_operator_has_issued(saved: Path, tmp_path: Pa
     done = snapshot("restore", saved, *flags, "--bootstrap", request)
     assert (done.returncode, "member a1 of the new cluster c0ffee" in done.stdout) == (0, True), done.stderr
     again = snapshot("restore", tmp_path / "gone by now", *flags, "--bootstrap", request)
-    assert (again.returncode, "is there already" in again.stdout) == (0, True), again.stderr
+    assert (again.returncode, "is already restored" in again.stdout) == (0, True), again.stderr
     wrong = snapshot("restore", saved, *flags, "--bootstrap", "{}")
-    assert (wrong.returncode, "needs --data-dir, and names" in wrong.stderr) == (EXIT_USAGE, True)
+    assert (wrong.returncode, "requires --data-dir, and must contain" in wrong.stderr) == (EXIT_USAGE, True)

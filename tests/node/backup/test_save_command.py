@@ -51,7 +51,7 @@ def test_from_the_first_endpoint_that_answers(one: Cluster, tmp_path: Path) -> N
     assert (status["records"], status["users"], status["digest"]) == (5, 1, "right")
     path.write_bytes(path.read_bytes()[:-4096])
     broken = run("status", path)
-    assert broken.returncode == Kind.TRUNCATED.value and f"{path} is cut short" in broken.stderr
+    assert broken.returncode == Kind.TRUNCATED.value and f"{path} is truncated" in broken.stderr
 
 
 def test_what_is_refused_leaves_the_last_backup(one: Cluster, tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_what_is_refused_leaves_the_last_backup(one: Cluster, tmp_path: Path) ->
     for more, code, told in (
         (("--user=root:wrong",), 1, "authentication failed"),
         ((), 1, "user name is empty"),
-        (("--endpoints=",), 64, "names none"),
+        (("--endpoints=",), 64, "is empty"),
     ):
         done = run("save", path, "--endpoints", one.members[0].endpoint, *more)
         assert done.returncode == code and told in done.stderr, done.stderr
@@ -159,7 +159,7 @@ def test_what_no_member_could_start_on_gets_no_name(
     monkeypatch.setattr(save, "verify", refuse)
     flags = ["--verify", "--user=root:pw", "--endpoints", one.members[0].endpoint]
     assert save.save_main([str(tmp_path / "backup.db"), *flags]) == Kind.CHANGED.value
-    assert "no member could start on it" in capsys.readouterr().err
+    assert "its data cannot be restored" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
 
@@ -169,5 +169,5 @@ def test_deleting_takes_what_a_killed_save_has_left_and_no_other_file(tmp_path: 
         one.write_text("x")
     assert run("delete", path).returncode == 0 and run("delete", path).returncode == 0
     refused = run("delete", key)
-    assert refused.returncode == 64 and "not called NAME.db" in refused.stderr
+    assert refused.returncode == 64 and "name must end in .db" in refused.stderr
     assert list(tmp_path.iterdir()) == [key]

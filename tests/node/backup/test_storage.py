@@ -56,7 +56,7 @@ def test_what_is_put_is_found_listed_and_deleted(place: str) -> None:
     assert storage.get_bytes("a") == b"another"
     storage.delete("b/2")
     assert _names(storage, "b/") == ["b/10"]
-    with pytest.raises(NotStored, match="b/2 is not there"):
+    with pytest.raises(NotStored, match="b/2 does not exist"):
         storage.get_bytes("b/2")
 
 
@@ -106,10 +106,10 @@ def test_a_killed_upload_leaves_nothing(place: str) -> None:
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        ("color=red", "color is no option"),
-        ("style=round", "style is one of auto, path, virtual"),
-        ("key=a", "a key needs encryption=aws:kms"),
-        ("endpoint=localhost", "endpoint is a URL"),
+        ("color=red", "color is not an option"),
+        ("style=round", "style must be one of auto, path, virtual"),
+        ("key=a", "the key option requires encryption=aws:kms"),
+        ("endpoint=localhost", "endpoint must be a URL"),
     ],
 )
 def test_a_wrong_option_is_named(options: str, said: str) -> None:
@@ -133,10 +133,10 @@ def test_what_is_no_place_is_refused(place: str) -> None:
 
 def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
     place = s3.place(f"{s3.bucket('refusals')}/x")
-    with pytest.raises(StorageError, match="there is no bucket missing: make it") as caught:
+    with pytest.raises(StorageError, match="bucket missing does not exist: create it") as caught:
         open_storage(s3.place("missing/x")).put_bytes("a", b"")
     assert caught.value.exit_code == 70
-    with pytest.raises(StorageError, match="there is no bucket missing"):
+    with pytest.raises(StorageError, match="bucket missing does not exist"):
         open_storage(s3.place("missing/x")).find("a")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
     with pytest.raises(StorageError, match="check AWS_SECRET_ACCESS_KEY"):
@@ -153,7 +153,7 @@ def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatc
 def test_a_server_that_is_not_there_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv_node.backup.storage.s3._ATTEMPTS", 1)
     (port,) = free_ports(1)
-    with pytest.raises(StorageError, match="nobody answers: check the endpoint"):
+    with pytest.raises(StorageError, match="unreachable: check the endpoint"):
         open_storage(f"s3://bucket/x?endpoint=http://127.0.0.1:{port}").put_bytes("a", b"")
 
 
@@ -171,5 +171,5 @@ def test_a_folder_that_cannot_be_used_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match="file"):
         open_storage(str(tmp_path / "file" / "x")).put_bytes("a", b"")
-    with pytest.raises(StorageError, match="names no file"):
+    with pytest.raises(StorageError, match="has no file name"):
         open_storage(str(tmp_path)).put_bytes("../a", b"")

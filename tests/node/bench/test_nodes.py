@@ -132,4 +132,4 @@ def test_the_command_reports_the_nodes(member: NodeProcess, tmp_path: Path) -> N
     assert (document["nodes"], document["missed_renewals"], document["lost_nodes"]) == (30, 0, 0)
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     assert done.stdout.startswith("30 nodes and 3 API servers, ")
-    assert "Missed renewals: 0. Nodes not heard for 40 s: 0." in done.stdout
+    assert "Missed renewals: 0. Nodes without a renewal for 40 s: 0." in done.stdout

@@ -68,7 +68,7 @@ def test_without_a_client_certificate_it_stays_shut(secured: Secured) -> None:
     done = secured.bench("--cacert", secured.authority.file)
     assert done.returncode == 1
     assert "connection" in done.stdout
-    assert "could not go on" in done.stdout
+    assert "was aborted" in done.stdout
 
 
 def test_a_server_of_another_authority_is_not_trusted(secured: Secured, tmp_path: Path) -> None:

@@ -96,7 +96,7 @@ def test_commands_of_other_packages_tell_it_the_same_way_with_their_own_code(
 
 def test_a_command_without_its_subcommand_shows_them(capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["adr"]) == EXIT_USAGE
-    assert "which durability a folder gives" in capsys.readouterr().err
+    assert "report the durability level" in capsys.readouterr().err
 
 
 def test_a_command_of_another_package_needs_no_summary_and_gets_all_its_words(
@@ -105,14 +105,14 @@ def test_a_command_of_another_package_needs_no_summary_and_gets_all_its_words(
     monkeypatch.setattr(cli, "_installed", lambda: {"count": EntryPoint("count", "builtins:len", cli.GROUP)})
     assert cli.main(["--help"]) == 0
     text = capsys.readouterr().out
-    assert "Of other packages:\n  count\n" in text
+    assert "From other packages:\n  count\n" in text
     assert "playground" not in text, "it is not installed there"
     assert cli.main(["count", "--version"]) == 1
 
 
 def test_the_overview_says_what_each_command_is_for(capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["help"]) == 0
-    assert "Of other packages" not in capsys.readouterr().out
+    assert "From other packages" not in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("words", ["--version", "node --version", "snapshot save --version", "operator --version"])

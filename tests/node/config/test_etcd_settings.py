@@ -134,7 +134,7 @@ def test_security_settings_in_the_undocumented_fields_of_the_file_are_refused():
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("--client-crl-file=pem", "--client-crl-file needs --trusted-ca-file"),
+        ("--client-crl-file=pem", "--client-crl-file requires --trusted-ca-file"),
         ("--client-crl-file=gone --trusted-ca-file=pem", "gone cannot be read"),
         ("--client-cert-allowed-hostname=a", "needs --trusted-ca-file"),
         ("--client-cert-allowed-cn=a", "needs --trusted-ca-file"),
@@ -142,8 +142,11 @@ def test_security_settings_in_the_undocumented_fields_of_the_file_are_refused():
         ("--auto-tls --client-cert-auth", "needs --trusted-ca-file"),
         ("--peer-auto-tls --peer-cert-allowed-cn=a", "needs --peer-trusted-ca-file"),
         ("--peer-crl-file=pem", "needs --peer-trusted-ca-file"),
-        ("--peer-trusted-ca-file=pem --peer-cert-allowed-cn=a --peer-cert-allowed-hostname=a", "exclude each other"),
-        ("--peer-client-cert-file=pem", "--peer-client-cert-file and --peer-client-key-file need each other"),
+        (
+            "--peer-trusted-ca-file=pem --peer-cert-allowed-cn=a --peer-cert-allowed-hostname=a",
+            "are mutually exclusive",
+        ),
+        ("--peer-client-cert-file=pem", "--peer-client-cert-file and --peer-client-key-file must be set together"),
         ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "higher than --tls-max-version"),
         ("--tls-min-version=TLS1.1", "none of TLS1.2, TLS1.3"),
         ("--cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA", "is not a cipher suite; did you mean"),

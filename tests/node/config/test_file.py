@@ -90,9 +90,9 @@ def test_it_counts_alone_and_says_so(sample: Path) -> None:
     ("text", "sentence"),
     [
         ("election-timeout: soon", "FILE: election-timeout: 'soon' is not a whole number"),
-        ("[1, 2]", "--config-file: FILE: it has no settings of the form name: value"),
-        ("name: [", "--config-file: FILE: it is no YAML"),
-        ("peer-transport-security: yes", "--config-file: FILE: peer-transport-security is no group of settings"),
+        ("[1, 2]", "--config-file: FILE: the file has no settings of the form name: value"),
+        ("name: [", "--config-file: FILE: the file is not valid YAML"),
+        ("peer-transport-security: yes", "--config-file: FILE: peer-transport-security must be a mapping of settings"),
     ],
 )
 def test_what_cannot_be_used_is_said_with_its_place(tmp_path: Path, text: str, sentence: str) -> None:

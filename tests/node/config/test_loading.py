@@ -62,7 +62,7 @@ def test_an_ipv6_address_needs_no_brackets_before_its_port(written: str) -> None
         (["--quota-backend-byte=1"], "not a flag of raftkv node; did you mean --quota-backend-bytes"),
         (["--experimental-initial-corupt-check"], "did you mean --experimental-initial-corrupt-check"),
         (["stray"], "'stray' is not a flag"),
-        (["--name"], "--name lacks its value"),
+        (["--name"], "--name requires a value"),
         (["--adr-size", "200Mi"], "--adr-size is not between 4Mi and 100Mi"),
         (["--adr-size", "lots"], "--adr-size: 'lots' is not a size"),
         (["--listen-client-urls", "localhost"], "is not a URL"),
@@ -72,19 +72,22 @@ def test_an_ipv6_address_needs_no_brackets_before_its_port(written: str) -> None
         (["--heartbeat-interval", "-5"], "not a positive number"),
         (["--metrics-prefixes", r"/a/,/b\c"], r"neither \\ nor part of \xNN"),
         (["--metrics-prefixes", "/a/," + "b" * 257], "bbb... is longer than 256 bytes"),
-        (["--metrics-prefixes", ",".join(map(str, range(51)))], "--metrics-prefixes: 51 prefixes are more than 50"),
+        (
+            ["--metrics-prefixes", ",".join(map(str, range(51)))],
+            "--metrics-prefixes: 51 prefixes exceed the maximum of 50",
+        ),
         (["--minimum-durability", "best"], "none of power, kernel, process"),
-        (["--operated", "--initial-cluster", "default=http://localhost:2380"], "exclude each other"),
+        (["--operated", "--initial-cluster", "default=http://localhost:2380"], "are mutually exclusive"),
         (["--listen-client-urls", "https://localhost:1"], "needs --cert-file"),
         (["--listen-metrics-urls", "https://localhost:1"], "needs --cert-file"),
-        (["--client-tls", "both"], "--client-tls=both needs --cert-file and --key-file"),
-        (["--metrics-tls", "required"], "--metrics-tls=required needs --cert-file and --key-file"),
-        (["--peer-tls", "both"], "--peer-tls=both needs --peer-cert-file and --peer-key-file"),
+        (["--client-tls", "both"], "--client-tls=both requires --cert-file and --key-file"),
+        (["--metrics-tls", "required"], "--metrics-tls=required requires --cert-file and --key-file"),
+        (["--peer-tls", "both"], "--peer-tls=both requires --peer-cert-file and --peer-key-file"),
         (
             ["--initial-cluster", "default=http://localhost:2380,b=https://b:2380"],
-            "an https URL in --initial-cluster needs --peer-trusted-ca-file",
+            "an https URL in --initial-cluster requires --peer-trusted-ca-file",
         ),
-        (["--cert-file", "x"], "need each other"),
+        (["--cert-file", "x"], "must be set together"),
         (["--pre-vote=perhaps"], "neither true nor false"),
         (["--adr-path=p", "--adr-size=4Mi", "--max-request-bytes=1572865"], "more than three eighths of --adr-size"),
         ([f"--max-request-bytes={(48 << 20) + 1}"], "more than the maximum of 50331648"),
@@ -100,9 +103,9 @@ def test_what_cannot_be_used_is_said_in_one_sentence(arguments: list[str], sente
 @pytest.mark.parametrize(
     ("listed", "sentence"),
     [
-        ("other=http://o:1", "does not name this member (default)"),
+        ("other=http://o:1", "does not list this member (default)"),
         ("default=http://o:1", "--initial-advertise-peer-urls has http://localhost:2380"),
-        ("default=http://localhost:2380,b=http://localhost:2380", "names a URL twice"),
+        ("default=http://localhost:2380,b=http://localhost:2380", "lists a URL twice"),
     ],
 )
 def test_a_list_of_founders_must_make_sense_for_who_follows_it(listed: str, sentence: str) -> None:
@@ -146,7 +149,7 @@ def test_features_are_switched_by_their_gates() -> None:
     assert parse("--experimental-compact-hash-check-enabled").checks_compactions
     assert parse("--experimental-corrupt-check-time", "4h").corrupt_check_time == 14400
     (said,) = unheeded(["--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true"], {})
-    assert said == (("--feature-gates",), "StopGRPCServiceOnDefrag is no feature here.")
+    assert said == (("--feature-gates",), "RaftKV has no feature gate StopGRPCServiceOnDefrag.")
     with pytest.raises(ConfigError, match="'CompactHashCheck' is not of the form name=true"):
         parse("--feature-gates=CompactHashCheck")
 

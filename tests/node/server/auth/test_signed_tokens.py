@@ -217,10 +217,10 @@ def test_keys_that_cannot_be_used_are_told_with_their_reason(tmp_path: Path) -> 
 
 def test_an_option_that_cannot_be_used_is_told_with_its_reason() -> None:
     for text, said in (
-        ("jwt", "sign-method is '', which is none of HS256, "),
+        ("jwt", "sign-method is '', but must be one of HS256, "),
         ("jwt,sign-method=none,priv-key=k", "sign-method is 'none'"),
-        ("jwt,sign-method=RS256", "jwt needs priv-key, or pub-key where tokens are made elsewhere"),
-        ("jwt,sign-method=HS256,pub-key=k", "HS256 needs priv-key, a file with a secret"),
+        ("jwt,sign-method=RS256", "jwt requires priv-key, or pub-key if tokens are issued elsewhere"),
+        ("jwt,sign-method=HS256,pub-key=k", "HS256 requires priv-key, a file that contains the shared secret"),
         ("jwt,sign-method=HS256,priv-key=k,ttl=soon", "'soon' is not a duration"),
         ("jwt,sign-method=HS256,priv-key=k,ttl=1ms", "ttl is less than a second"),
         ("jwt,sign-method=HS256,sign-method=HS512", "sign-method is given twice"),
@@ -231,7 +231,7 @@ def test_an_option_that_cannot_be_used_is_told_with_its_reason() -> None:
             parse_arguments([f"--auth-token={text}"], {})
         assert said in str(refused.value)
     (said,) = unheeded(["--auth-token=jwt,sign-method=HS256,priv-key=k,tll=1h"], {})
-    assert said == (("--auth-token",), "It has no option tll; did you mean ttl?")
+    assert said == (("--auth-token",), "Unknown option tll; did you mean ttl?")
 
 
 # -- in a cluster ------------------------------------------------------------------------------------------------------

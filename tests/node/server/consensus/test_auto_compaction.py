@@ -84,7 +84,7 @@ def test_without_a_retention_there_is_none(retention: str) -> None:
 @pytest.mark.parametrize(
     ("mode", "retention", "says"),
     [
-        ("revision", "1h", "--auto-compaction-mode=revision needs a whole number"),
+        ("revision", "1h", "--auto-compaction-mode=revision requires a whole number"),
         ("periodic", "soon", "neither a whole number nor a duration"),
         ("periodic", "-1", "neither a whole number nor a duration"),
         ("always", "1", "none of periodic, revision"),
