@@ -100,8 +100,12 @@ lint: venv
 	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml --check || exit 1; done
 	cargo clippy --quiet --locked --manifest-path node/native/Cargo.toml --all-targets -- -D warnings
 
+## Regenerate the chart's CRDs, alerts and dashboards, and the operator's CRD defaults, from deploy/.
+generate: venv
+	$(BIN)/python -m tools.generate
+
 ## Regenerate the reference tables, and check the manual's links, names and examples.
-docs: venv
+docs: generate
 	$(BIN)/python -m tools.reference
 	$(BIN)/python -m pytest -q tests/test_documentation.py tests/node/adr/test_log_library.py
 

@@ -1,3 +1,4 @@
+{{- /* Generated from deploy/crd.yaml by `make generate`. Do not edit. */}}
 {{- if .Values.crds.install }}
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Self
 
+from raftkv_operator.api import crd_defaults
+
 ROOT: Final = "root"
 ACCESSES: Final = ("Read", "Write", "ReadWrite")
 """Permission types. The index of each is its value in etcd's ``Permission.Type`` enum."""
@@ -25,7 +27,7 @@ class Permission:
     @classmethod
     def parse(cls, group: Mapping[str, str]) -> Self:
         """Parses one entry of a role's ``permissions``: either ``prefix``, or ``key`` with an optional ``rangeEnd``."""
-        access = group.get("access", "ReadWrite")
+        access = group.get("access", crd_defaults.AUTH_ROLES_PERMISSIONS_ACCESS)
         if "prefix" not in group:
             return cls(group["key"].encode(), group.get("rangeEnd", "").encode(), access)
         prefix = group["prefix"].encode()
@@ -95,7 +97,7 @@ class Auth:
         if group is None:
             return None
         return cls(
-            enabled=bool(group.get("enabled", True)),
+            enabled=bool(group.get("enabled", crd_defaults.AUTH_ENABLED)),
             users=(
                 User(ROOT, frozenset({ROOT}), group.get("rootPasswordSecretName", "")),
                 *(

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
+from raftkv_operator.api import crd_defaults
 from raftkv_operator.api.quantities import quantity, whole_bytes
 from raftkv_operator.api.versions import older
 
@@ -180,7 +181,7 @@ def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) 
     requested = int(flags.get("max-request-bytes", 0))
     if "source" not in buffer and not older(version, "0.3.0"):
         return "" if requested <= MAX_REQUEST_BYTES else "options.maxRequestBytes is more than the maximum of 48Mi"
-    size = buffer.get("size", "64Mi") if "source" in buffer else "64Mi"
+    size = buffer.get("size", crd_defaults.LOG_BUFFER_SIZE) if "source" in buffer else "64Mi"
     if requested <= quantity(size) * part // of:
         return ""
     return f"options.maxRequestBytes is more than three eighths of the log buffer ({size})"

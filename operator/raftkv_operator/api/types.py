@@ -1,12 +1,12 @@
-"""Typed views of the custom resource: the desired state (``ClusterSpec``) and the cluster identity (``ClusterIdentity``).
+"""Typed views of the custom resource: the desired state (``ClusterSpec``) and the identity (``ClusterIdentity``).
 
-``ClusterSpec`` parses a spec that the API server has validated and defaulted. It repeats the CRD's defaults, because an
-object stored under an older CRD may lack a field. A test checks that both sets of defaults agree.
+``ClusterSpec`` parses a spec that the API server has validated and defaulted. It applies the CRD's defaults
+(``api.crd_defaults``) again, because an object stored under an older CRD may lack a field.
 
-``ClusterIdentity`` is ``status.identity``, the part of the status that is authoritative state and not a report (M1, M2). It holds
-the cluster ID, the phase, the next member number, and the member ID and disk that each number is bound to. It is
-written only by compare-and-swap. 64-bit IDs are stored as 16 hexadecimal digits, because a JSON number would lose
-precision.
+``ClusterIdentity`` is ``status.identity``, the part of the status that is authoritative state and not a report (M1,
+M2). It holds the cluster ID, the phase, the next member number, and the member ID and disk that each number is bound
+to. It is written only by compare-and-swap. 64-bit IDs are stored as 16 hexadecimal digits, because a JSON number would
+lose precision.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, Literal, Self
 
-from raftkv_operator.api import objects
+from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.cluster_defaults import Defaults, complete, defaulted_settings
 from raftkv_operator.api.follow import Follow
@@ -55,13 +55,11 @@ def _duration(group: Mapping[str, Any], name: str, default_milliseconds: int) ->
     return milliseconds(group[name]) if name in group else default_milliseconds
 
 
-def _finalize_after(text: str | None) -> int:
+def _finalize_after(text: str) -> int:
     """Converts ``upgrade.finalizeAfter`` to seconds.
 
     Members interpret 0 as ``Never``, so any other duration yields at least 1.
     """
-    if text is None:
-        return ClusterSpec.finalize_after_seconds
     return 0 if text == "Never" else max(1, milliseconds(text) // 1000)
 
 
@@ -93,10 +91,10 @@ class ClusterSpec:
 
     replicas: int = 3
     """Desired number of members. 0 hibernates the cluster: no member runs and nothing is removed (M17)."""
-    version: str = "0.3.0"
+    version: str = crd_defaults.VERSION
     image_repository: str = "ghcr.io/raftkv/raftkv"
-    image_pull_policy: str = "IfNotPresent"
-    paused: bool = False
+    image_pull_policy: str = crd_defaults.IMAGE_PULL_POLICY
+    paused: bool = crd_defaults.PAUSED
     bootstrap_identity: str = ""
     """``New``, ``Adopt CLUSTER-ID`` or ``Supersede CLUSTER-ID``: the user's decision on what to do about existing data
     under this cluster name (M3). Empty if unset."""
@@ -105,28 +103,28 @@ class ClusterSpec:
     follow: Follow | None = None
     """The source cluster that a new cluster replicates and later replaces."""
     recovery: Recovery | None = None
-    max_voters: int = 5
-    promote_after_milliseconds: int = 30_000
+    max_voters: int = crd_defaults.CONSENSUS_MAX_VOTERS
+    promote_after_milliseconds: int = milliseconds(crd_defaults.CONSENSUS_PROMOTE_AFTER)
     leader_preference: tuple[str, ...] = ()
     move_leader: LeaderMove | None = None
-    heartbeat_milliseconds: int = 100
-    election_milliseconds: int = 1000
-    medium: str = "Disk"
-    ring_size: str = "64Mi"
-    minimum_durability: str = "power"
-    drain_milliseconds: int = 100
-    drain_size: str = "8Mi"
+    heartbeat_milliseconds: int = milliseconds(crd_defaults.CONSENSUS_HEARTBEAT_INTERVAL)
+    election_milliseconds: int = milliseconds(crd_defaults.CONSENSUS_ELECTION_TIMEOUT)
+    medium: str = crd_defaults.LOG_BUFFER_MEDIUM
+    ring_size: str = crd_defaults.LOG_BUFFER_SIZE
+    minimum_durability: str = crd_defaults.LOG_BUFFER_MINIMUM_DURABILITY
+    drain_milliseconds: int = milliseconds(crd_defaults.LOG_BUFFER_DRAIN_INTERVAL)
+    drain_size: str = crd_defaults.LOG_BUFFER_DRAIN_SIZE
     log_buffer_path: str | None = None
     storage_size: str = "1Gi"
     storage_class: str | None = None
     access_mode: str = ""
     """Access mode of new claims. If empty, the operator chooses it."""
-    when_deleted: str = "Retain"
-    when_scaled: str = "Delete"
-    replace_after_milliseconds: int = 600_000
+    when_deleted: str = crd_defaults.STORAGE_RETENTION_POLICY_WHEN_DELETED
+    when_scaled: str = crd_defaults.STORAGE_RETENTION_POLICY_WHEN_SCALED
+    replace_after_milliseconds: int = milliseconds(crd_defaults.NODE_LOSS_POLICY_REPLACE_AFTER)
     replace_members: frozenset[int] = frozenset()
     """IDs of the members that the user wants replaced. Names are not used because a re-created cluster reuses them."""
-    compaction_mode: str = "Periodic"
+    compaction_mode: str = crd_defaults.OPTIONS_AUTO_COMPACTION_MODE
     compaction_retention: str = "0"
     """Amount of history that auto-compaction retains. 0 retains all history."""
     quota_bytes: int = 0
@@ -140,13 +138,13 @@ class ClusterSpec:
     """``spec.helperPods`` as written. ``resources.helpers.customize`` applies it."""
     service: ServiceSettings = field(default_factory=ServiceSettings)
     network_policy: NetworkPolicySpec | None = None
-    finalize_after_seconds: int = 86_400
+    finalize_after_seconds: int = _finalize_after(crd_defaults.UPGRADE_FINALIZE_AFTER)
     """How long every member must have supported a higher feature level before the cluster's level is raised. If 0, the
     level is never raised."""
     security_context: Mapping[str, int] | None = None
     """User and group IDs of the pods. If None, the image's user is used."""
     resources: Object = field(default_factory=dict)
-    anti_affinity: str = "Required"
+    anti_affinity: str = crd_defaults.SCHEDULING_ANTI_AFFINITY
     node_selector: Mapping[str, str] = field(default_factory=dict)
     tolerations: tuple[Object, ...] = ()
     leave_hosts: frozenset[str] = frozenset()
@@ -178,7 +176,7 @@ class ClusterSpec:
             version=spec.get("version", cls.version),
             image_repository=image.get("repository", cls.image_repository),
             image_pull_policy=image.get("pullPolicy", cls.image_pull_policy),
-            paused=bool(spec.get("paused", False)),
+            paused=bool(spec.get("paused", cls.paused)),
             bootstrap_identity=spec.get("bootstrap", {}).get("identity", cls.bootstrap_identity),
             restore=Restore.parse(spec.get("bootstrap", {})),
             follow=Follow.parse(spec.get("bootstrap", {})),
@@ -213,7 +211,9 @@ class ClusterSpec:
             helper_pods=dict(spec.get("helperPods", {})),
             service=ServiceSettings.parse(spec),
             network_policy=NetworkPolicySpec.parse(spec),
-            finalize_after_seconds=_finalize_after(spec.get("upgrade", {}).get("finalizeAfter")),
+            finalize_after_seconds=_finalize_after(
+                spec.get("upgrade", {}).get("finalizeAfter", crd_defaults.UPGRADE_FINALIZE_AFTER)
+            ),
             security_context=dict(spec["securityContext"]) if "securityContext" in spec else None,
             resources=dict(spec.get("resources", {})),
             anti_affinity=scheduling.get("antiAffinity", cls.anti_affinity),

@@ -1,4 +1,4 @@
-"""Typed specs of backups and schedules. They repeat the defaults of ``deploy/crd-backups.yaml``."""
+"""Typed specs of backups and schedules. Unset fields get the defaults of ``deploy/crd-backups.yaml``."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final, Self
 
+from raftkv_operator.api import crd_defaults
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Object
 
@@ -23,6 +24,9 @@ def duration(text: str) -> timedelta:
     return timedelta(seconds=int(found[1]) * _SECONDS[found[2]])
 
 
+_DEFAULT_DEADLINE: Final = duration(crd_defaults.BACKUP_DEADLINE)
+
+
 @dataclass(frozen=True)
 class BackupSpec:
     """``spec`` of a ``RaftKVBackup``."""
@@ -31,7 +35,7 @@ class BackupSpec:
     to: BackupLocation
     deletes_file: bool = False
     """Whether the file is deleted together with the object."""
-    deadline: timedelta = timedelta(hours=6)
+    deadline: timedelta = _DEFAULT_DEADLINE
     """Maximum time from the creation of the backup to its completion. After that, the backup fails."""
     resources: Object = field(default_factory=dict)
     allow_incomplete: bool = False
@@ -45,7 +49,7 @@ class BackupSpec:
         return cls(
             cluster=spec["cluster"],
             to=BackupLocation.parse(spec["to"]),
-            deletes_file=spec.get("deletionPolicy") == "Delete",
+            deletes_file=spec.get("deletionPolicy", crd_defaults.BACKUP_DELETION_POLICY) == "Delete",
             deadline=duration(spec["deadline"]) if "deadline" in spec else cls.deadline,
             resources=dict(spec.get("resources", {})),
             allow_incomplete=bool(spec.get("allowIncomplete", False)),
@@ -57,9 +61,9 @@ class BackupSpec:
 class ArchiveSpec:
     """``spec.archive`` of a schedule: the flags of ``raftkv archive``."""
 
-    every: str = "5s"
-    snapshot_every: str = "1d"
-    keep: str = "7d"
+    every: str = crd_defaults.SCHEDULE_ARCHIVE_EVERY
+    snapshot_every: str = crd_defaults.SCHEDULE_ARCHIVE_SNAPSHOT_EVERY
+    keep: str = crd_defaults.SCHEDULE_ARCHIVE_KEEP
     drill_every: str = ""
     """Interval between restore drills; empty if there are none."""
     resources: Object = field(default_factory=dict)
@@ -84,12 +88,12 @@ class ScheduleSpec:
     to: BackupLocation
     schedule: str = ""
     """The schedule in cron syntax. If empty, only the archive runs."""
-    time_zone: str = "UTC"
-    suspend: bool = False
-    immediate: bool = False
+    time_zone: str = crd_defaults.SCHEDULE_TIME_ZONE
+    suspend: bool = crd_defaults.SCHEDULE_SUSPEND
+    immediate: bool = crd_defaults.SCHEDULE_IMMEDIATE
     starting_deadline: timedelta | None = None
     """Maximum delay before a due run is skipped. If None, a missed run starts however late it is."""
-    max_count: int = 14
+    max_count: int = crd_defaults.SCHEDULE_RETENTION_MAX_COUNT
     max_age: timedelta | None = None
     archive: ArchiveSpec | None = None
     backup: Object = field(default_factory=dict)
@@ -106,8 +110,8 @@ class ScheduleSpec:
             to=BackupLocation.parse(spec["to"]),
             schedule=spec.get("schedule", ""),
             time_zone=spec.get("timeZone", cls.time_zone),
-            suspend=bool(spec.get("suspend", False)),
-            immediate=bool(spec.get("immediate", False)),
+            suspend=bool(spec.get("suspend", cls.suspend)),
+            immediate=bool(spec.get("immediate", cls.immediate)),
             starting_deadline=duration(late) if late else None,
             max_count=int(retention.get("maxCount", cls.max_count)),
             max_age=duration(age) if age else None,

@@ -1,0 +1,104 @@
+"""Generates the files that are derived from the manifests in ``deploy/``. Run it with ``make generate``.
+
+========================================  ==============================================
+source                                    generated
+========================================  ==============================================
+``deploy/crd*.yaml``                      the chart's CRD templates
+``deploy/crd*.yaml``                      the operator's module ``api/crd_defaults.py``
+``deploy/prometheus/alerts.yaml``         the chart's ``files/alerts.yaml``
+``deploy/grafana/*.json``                 the chart's ``files/dashboards/``
+========================================  ==============================================
+
+The chart needs copies because Helm reads no file outside a chart. ``tests/chart/test_generated.py`` fails if a
+generated file is out of date.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+ROOT = Path(__file__).parents[1]
+DEPLOY = ROOT / "deploy"
+CHART = ROOT / "charts" / "raftkv-operator"
+CHART_DASHBOARDS = CHART / "files" / "dashboards"
+DEFAULTS_MODULE = ROOT / "operator" / "raftkv_operator" / "api" / "crd_defaults.py"
+CRDS = (DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml")
+
+_CONSTANT_PREFIXES = {"RaftKVCluster": "", "RaftKVBackup": "BACKUP_", "RaftKVBackupSchedule": "SCHEDULE_"}
+_DEFAULTS_HEADER = '''"""The defaults of the custom resources' ``spec`` fields.
+
+The operator applies them itself, because an object that was stored under an older CRD may lack a field.
+
+Generated from ``deploy/crd*.yaml`` by ``make generate``. Do not edit.
+"""
+
+from typing import Final
+'''
+
+
+def chart_template(crd_file: Path) -> str:
+    """Returns a file of CRDs as a Helm template that is optional, and whose CRDs survive an uninstall."""
+    text = re.sub(r"\A(?:#.*\n)+", "", crd_file.read_text())
+    if "{{" in text:
+        raise ValueError(f"{crd_file} contains '{{{{', which Helm would read as a template action")
+    text = re.sub(r"(?m)^metadata:\n  name: .*\n", r"\g<0>  annotations:\n    helm.sh/resource-policy: keep\n", text)
+    notice = f"Generated from deploy/{crd_file.name} by `make generate`. Do not edit."
+    return "{{- /* " + notice + " */}}\n{{- if .Values.crds.install }}\n" + text + "{{- end }}\n"
+
+
+def _defaults(schema: Mapping[str, Any], path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yields the path and default of each scalar field. A field may get its default from that of its parent."""
+    for name, field in schema.get("properties", {}).items():
+        inherited = schema.get("default", {}).get(name)
+        default = field.get("default", inherited)
+        if isinstance(default, str | int | bool):
+            if inherited not in (None, default):
+                raise ValueError(f"spec.{'.'.join((*path, name))} has two defaults: {default!r} and {inherited!r}")
+            yield (*path, name), default
+        yield from _defaults(field.get("items", field), (*path, name))
+
+
+def defaults_module() -> str:
+    """Returns the source of ``api/crd_defaults.py``, which has one constant for each default."""
+    lines = [_DEFAULTS_HEADER]
+    for crd in (document for file in CRDS for document in yaml.safe_load_all(file.read_text())):
+        kind = crd["spec"]["names"]["kind"]
+        lines.append(f"# {kind}")
+        for path, default in _defaults(crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]):
+            name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", "_".join(path)).upper()
+            literal = json.dumps(default) if isinstance(default, str) else repr(default)
+            lines.append(f"{_CONSTANT_PREFIXES[kind]}{name}: Final = {literal}")
+        lines.append("")
+    return "\n".join(lines)
+
+
+def generated() -> dict[Path, str]:
+    """Returns the expected content of each generated file."""
+    return {
+        **{CHART / "templates" / file.name: chart_template(file) for file in CRDS},
+        DEFAULTS_MODULE: defaults_module(),
+        CHART / "files" / "alerts.yaml": (DEPLOY / "prometheus" / "alerts.yaml").read_text(),
+        **{CHART_DASHBOARDS / file.name: file.read_text() for file in sorted((DEPLOY / "grafana").glob("*.json"))},
+    }
+
+
+def main() -> None:
+    """Writes the generated files that are out of date, and deletes the chart's dashboards that have no source."""
+    files = generated()
+    for path, content in files.items():
+        if not path.exists() or path.read_text() != content:
+            path.write_text(content)
+            print(f"wrote {path.relative_to(ROOT)}")
+    for path in sorted(set(CHART_DASHBOARDS.iterdir()) - files.keys()):
+        path.unlink()
+        print(f"deleted {path.relative_to(ROOT)}")
+
+
+if __name__ == "__main__":
+    main()
