@@ -217,7 +217,7 @@ def _watch(registry: kopf.OperatorRegistry, clusters: Clusters, resource: Resour
             clusters.cache.feed(resource, dict(event["object"]), event["type"] == "DELETED")
 
 
-def quiet(record: logging.LogRecord) -> bool:
+def drop_deletion_retries(record: logging.LogRecord) -> bool:
     """A log filter that drops kopf's errors about a deletion in progress, because those retries are expected."""
     return STILL_DELETING not in record.getMessage()
 

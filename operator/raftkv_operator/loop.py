@@ -44,7 +44,7 @@ from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.membership.evidence import remember
+from raftkv_operator.decide.membership.evidence import track_missing_since
 from raftkv_operator.decide.rollout.versions import startable, usable
 from raftkv_operator.decide.security.network_policy import SyncNetworkPolicy
 from raftkv_operator.decide.security.tls_modes import staged
@@ -171,9 +171,9 @@ class ClusterLoop:
         return result
 
     async def _step(self) -> Pass:
-        nothing_new = await self._cached_pass()
-        if nothing_new is not None:
-            return nothing_new
+        cached_result = await self._cached_pass()
+        if cached_result is not None:
+            return cached_result
         objects = await self._fresh_objects()
         if objects is None:
             return Pass(None, RESYNC_SECONDS, gone=True)
@@ -214,8 +214,8 @@ class ClusterLoop:
             return None
         spec, observed = await self._observe(cached, fresh=False)
         drift = self._cached_drift(spec, observed)
-        news, self._known_drift = drift - self._known_drift, self._known_drift & drift
-        if spec is None or news:
+        new_drift, self._known_drift = drift - self._known_drift, self._known_drift & drift
+        if spec is None or new_drift:
             return None
         decision, status = rules(spec, self._with_backoff(observed)), cached.cluster.get("status") or {}
         if decision != self._settled or changes(
@@ -271,7 +271,7 @@ class ClusterLoop:
         found = self._backoff.failed(action, error, observed.now)
         if is_conflict(error) and not found.deferred:
             return Pass(action, PROGRESS_SECONDS)
-        log.log(logging.WARNING if found.news else logging.INFO, "%s/%s: %s", *self.key, found.message)
+        log.log(logging.WARNING if found.new_drift else logging.INFO, "%s/%s: %s", *self.key, found.message)
         return Pass(action, 0.0 if found.deferred else found.pause_seconds, error=found.message)
 
     def _with_backoff(self, observed: Observed) -> Observed:
@@ -377,7 +377,7 @@ class ClusterLoop:
         observed = replace(observed, auth_enabled=self._users.enabled, secrets=self._secrets.views)
         if observed.configuration is not None and observed.leaderless_since is None:
             self._leader_seen_at = observed.now
-        return spec, remember(spec, replace(observed, leader_seen_at=self._leader_seen_at))
+        return spec, track_missing_since(spec, replace(observed, leader_seen_at=self._leader_seen_at))
 
     async def _observe_follower(self, spec: ClusterSpec, observed: Observed, cluster: Object) -> None:
         """Observes how far this cluster lags behind its source, if it is a replica cluster that will replace the

@@ -45,7 +45,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     for noisy in ("kopf", "aiohttp", "asyncio"):
         if options.log_level != "debug":
             logging.getLogger(noisy).setLevel(max(logging.WARNING, logging.getLogger().level))
-    logging.getLogger("kopf.objects").addFilter(handlers.quiet)
+    logging.getLogger("kopf.objects").addFilter(handlers.drop_deletion_retries)
     for module in ("orchestration", "running"):
         logging.getLogger(f"kopf._core.reactor.{module}").addFilter(handlers.drop_watch_tracebacks)
     try:

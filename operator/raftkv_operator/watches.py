@@ -188,11 +188,11 @@ async def forward_stop(stop: asyncio.Event, ended: asyncio.Event) -> None:
 
 async def run_until_stopped(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
     """Runs `work` and cancels it if `stop` is set first. Returns True if the work completed."""
-    doing, stopping = asyncio.create_task(work), asyncio.create_task(stop.wait())
-    await asyncio.wait([doing, stopping], return_when=asyncio.FIRST_COMPLETED)
-    done = doing.done()
-    for task in (doing, stopping):
+    working, stopping = asyncio.create_task(work), asyncio.create_task(stop.wait())
+    await asyncio.wait([working, stopping], return_when=asyncio.FIRST_COMPLETED)
+    done = working.done()
+    for task in (working, stopping):
         task.cancel()
     await asyncio.gather(stopping, return_exceptions=True)
-    await asyncio.gather(doing, return_exceptions=not done)
+    await asyncio.gather(working, return_exceptions=not done)
     return done

@@ -9,7 +9,7 @@ from functools import cached_property
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names
 from raftkv_operator.api.versions import older
-from raftkv_operator.decide.member_view import MemberView, configuration_of, is_caught_up, join, votes
+from raftkv_operator.decide.member_view import MemberView, configuration_of, is_caught_up, member_views, votes
 from raftkv_operator.decide.membership.evidence import (
     ELECTION_GRACE_PERIOD,
     ReplacementCause,
@@ -43,7 +43,7 @@ class ClusterView:
     @cached_property
     def members(self) -> tuple[MemberView, ...]:
         """All members in the cluster identity, ordered by number."""
-        return join(self.observed, self.cluster_identity)
+        return member_views(self.observed, self.cluster_identity)
 
     @cached_property
     def present(self) -> tuple[MemberView, ...]:

@@ -22,7 +22,7 @@ from raftkv_operator.decide.actions.admin import Retire
 from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteShared, DeleteStatefulSet
 from raftkv_operator.decide.decisions import Decision, RuleResult, Wait
 from raftkv_operator.decide.security import secret_owners
-from raftkv_operator.decide.selection import first
+from raftkv_operator.decide.selection import select_decision
 from raftkv_operator.observe.admin_types import NodePhase, Retirement
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
@@ -41,7 +41,7 @@ def decide_deletion(spec: ClusterSpec, observed: Observed) -> Decision:
 
     Returns ``Rest`` when only the objects that the retention policy keeps are left.
     """
-    return first(observed, _steps(spec, observed))
+    return select_decision(observed, _steps(spec, observed))
 
 
 def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:

@@ -115,7 +115,7 @@ WAKING_RULES: Final = (
     workloads,
     misplaced,
     resize.grow,
-    restarts.revive,
+    restarts.restart_down_members,
     replacement.mark,
     replacement.missing,
     maintenance.failing,

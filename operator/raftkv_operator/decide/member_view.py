@@ -86,7 +86,7 @@ def configuration_of(observed: Observed, cluster_identity: ClusterIdentity) -> C
     return conf if conf is not None and conf.cluster_id == cluster_identity.cluster_id else None
 
 
-def join(observed: Observed, cluster_identity: ClusterIdentity) -> tuple[MemberView, ...]:
+def member_views(observed: Observed, cluster_identity: ClusterIdentity) -> tuple[MemberView, ...]:
     """Returns a view of each member in the cluster identity, ordered by number."""
     names, conf = Names(observed.namespace, observed.name), configuration_of(observed, cluster_identity)
     return tuple(

@@ -39,7 +39,7 @@ from raftkv_operator.decide.membership import reconfiguration, relocation, repla
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts
 from raftkv_operator.decide.security import network_policy, secret_owners, tls_modes, users
-from raftkv_operator.decide.selection import first
+from raftkv_operator.decide.selection import select_decision
 from raftkv_operator.decide.storage import claims, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
 from raftkv_operator.observe.state import Observed
@@ -91,7 +91,7 @@ RULES: Final[tuple[Rule, ...]] = (
     secret_owners.retain,
     replica_cluster.follower,
     disruption_budget.release,
-    restarts.revive,
+    restarts.restart_down_members,
     restarts.restart,
     maintenance.failing,
     replacement.postponed,
@@ -112,15 +112,17 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     if stalled is not None:
         return stalled
     if seen.cluster_identity is None:
-        return Rest() if spec.hibernates else first(seen, [identity.establish(spec, seen)])
+        return Rest() if spec.hibernates else select_decision(seen, [identity.establish(spec, seen)])
     view = ClusterView(spec, seen, seen.cluster_identity)
     if spec.hibernates:
-        return first(
+        return select_decision(
             seen, rule_results(view, (secret_owners.adopt, *hibernation.HIBERNATED_RULES, secret_owners.retain))
         )
     if quorum_loss.is_requested(view):
-        return first(seen, rule_results(view, quorum_loss.RULES))
-    return first(seen, rule_results(view, hibernation.WAKING_RULES if seen.cluster_identity.hibernated else RULES))
+        return select_decision(seen, rule_results(view, quorum_loss.RULES))
+    return select_decision(
+        seen, rule_results(view, hibernation.WAKING_RULES if seen.cluster_identity.hibernated else RULES)
+    )
 
 
 def rule_results(view: ClusterView, rules: Sequence[Rule]) -> Iterator[RuleResult]:

@@ -8,7 +8,7 @@ from raftkv_operator.decide.decisions import Action, Decision, Rest, RuleResult,
 from raftkv_operator.observe.state import Observed
 
 
-def first(observed: Observed, found: Iterable[RuleResult]) -> Decision:
+def select_decision(observed: Observed, found: Iterable[RuleResult]) -> Decision:
     """Returns the first action that is not backing off, else the first stall, else the first wait, else ``Rest``.
 
     An action that is backing off after a failure (``observed.deferred_actions``) is still pending and counts as a wait. The
@@ -25,11 +25,11 @@ def first(observed: Observed, found: Iterable[RuleResult]) -> Decision:
         elif result.task not in observed.deferred_actions:
             return result
         elif result.founding:
-            return _later(result, observed)
+            return _backoff_wait(result, observed)
         else:
-            wait = wait or _later(result, observed)
+            wait = wait or _backoff_wait(result, observed)
     return stall or wait or Rest()
 
 
-def _later(action: Action, observed: Observed) -> Wait:
+def _backoff_wait(action: Action, observed: Observed) -> Wait:
     return Wait(action.kind, observed.deferred_actions[action.task], action.subject)

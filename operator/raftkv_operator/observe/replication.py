@@ -19,7 +19,7 @@ PROGRESS_TIMEOUT_SECONDS: Final = 30
 
 `raftkv follow` reports every five seconds while it can reach both clusters.
 """
-_IF_LOST: Final = (
+_PROMOTE_HINT: Final = (
     "If the source is lost, set spec.bootstrap.follow.promote to true to accept writes here, without the writes that "
     "were not replicated"
 )
@@ -183,12 +183,12 @@ def _following(follow: Follow | None, found: Following, source: str, pod_error: 
     if follow.cutover:
         text = f"cutting over: comparing all keys, after which {source} is fenced and writes pause briefly"
         if silent:
-            text = f"the cutover is waiting for {source}, which is not responding. {_IF_LOST}"
+            text = f"the cutover is waiting for {source}, which is not responding. {_PROMOTE_HINT}"
         return Stage("CuttingOver", _with_pod_error(text, pod_error))
     if silent:
         text = (
             f"no replication progress from {source} has been reported recently. Check the log of the follower pod. "
-            f"{_IF_LOST}"
+            f"{_PROMOTE_HINT}"
         )
         return Stage("Following", _with_pod_error(text, pod_error))
     disarm_hint = (

@@ -48,7 +48,7 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
     begun = member.set is not None and changes_disk(member.set.preparation)
     if any(m.runs_with_identity for m in view.present) or not (member.empty or begun) or restore.location is None:
         return None
-    served = _served(cluster_identity)
+    served = _served_revision(cluster_identity)
     request = bootstrap_request(view.identity(member), first_settings(view.spec))
     return Preparation(
         title=restore.title,
@@ -56,7 +56,7 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
         arguments=(
             "snapshot",
             "restore",
-            *_revised(restore, cluster_identity).arguments(restore.location.place()),
+            *_with_revision_bump(restore, cluster_identity).arguments(restore.location.place()),
             *((f"--served-revision={served}",) if served else ()),
             f"--bootstrap={request}",
             "--formatted",
@@ -73,16 +73,16 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
 
 def _remedy(cluster_identity: ClusterIdentity) -> str:
     if cluster_identity.restoring_in_place:
-        back = (
+        backup_hint = (
             f". The backup {cluster_identity.last_backup} contains all data from before the restore"
             if cluster_identity.last_backup
             else ""
         )
-        return f"Correct spec.recovery.backTo{back}"
+        return f"Correct spec.recovery.backTo{backup_hint}"
     return "Correct spec.bootstrap.restore, or remove it to start without data"
 
 
-def _revised(restore: Restore, cluster_identity: ClusterIdentity) -> Restore:
+def _with_revision_bump(restore: Restore, cluster_identity: ClusterIdentity) -> Restore:
     """Returns ``restore`` with a revision bump of at least ``REVISION_STEP`` if the cluster replaces an abandoned one.
 
     No revision may be served a second time with different data.
@@ -92,7 +92,7 @@ def _revised(restore: Restore, cluster_identity: ClusterIdentity) -> Restore:
     return replace(restore, bump_revision=max(restore.bump_revision, REVISION_STEP))
 
 
-def _served(cluster_identity: ClusterIdentity) -> int:
+def _served_revision(cluster_identity: ClusterIdentity) -> int:
     """Returns the revision from which the bump is counted if the backup's own revision is lower."""
     if not cluster_identity.abandoned:
         return cluster_identity.last_revision

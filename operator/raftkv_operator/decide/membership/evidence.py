@@ -17,7 +17,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import FINAL, ClusterSpec, ReplacementReason
-from raftkv_operator.decide.member_view import MemberView, join
+from raftkv_operator.decide.member_view import MemberView, member_views
 from raftkv_operator.observe.state import Observed
 
 ELECTION_GRACE_PERIOD: Final = timedelta(seconds=30)
@@ -121,9 +121,14 @@ def disk_being_deleted(member: MemberView) -> bool:
 
 def _away_from_buffer(observed: Observed, member: MemberView) -> bool:
     """Returns whether a member's pod is on another host than its log buffer, and could return to that host."""
-    home = member.set.host if member.set is not None else ""
-    away = member.pod is not None and home not in ("", member.pod.host)
-    return away and home in observed.hosts and observed.hosts[home].usable and not observed.is_occupied(home)
+    buffer_host = member.set.host if member.set is not None else ""
+    away = member.pod is not None and buffer_host not in ("", member.pod.host)
+    return (
+        away
+        and buffer_host in observed.hosts
+        and observed.hosts[buffer_host].usable
+        and not observed.is_occupied(buffer_host)
+    )
 
 
 def _volume_gone(member: MemberView) -> ReplacementCause | None:
@@ -164,7 +169,7 @@ def host_lost(observed: Observed, member: MemberView) -> ReplacementCause | None
     return ReplacementCause("Gone", f"its pod is stuck terminating on host {pod.host}", pod.deletion_deadline)
 
 
-def remember(spec: ClusterSpec, observed: Observed) -> Observed:
+def track_missing_since(spec: ClusterSpec, observed: Observed) -> Observed:
     """Returns ``observed`` with an updated ``missing_since``: when each member's cause for replacement began (J6).
 
     Any interruption restarts the timer. Time does not count while the cluster is paused, hibernated or without a
@@ -175,7 +180,7 @@ def remember(spec: ClusterSpec, observed: Observed) -> Observed:
     kept = {} if _was_leaderless(observed) else observed.missing_since
     since: dict[int, datetime] = {}
     if not spec.paused and not spec.hibernates:
-        for member in join(observed, observed.cluster_identity):
+        for member in member_views(observed, observed.cluster_identity):
             if replacement_cause(observed, member) is None or not _may_run(member):
                 continue
             if observed.configuration is not None or member.number in kept:

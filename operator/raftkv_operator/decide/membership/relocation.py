@@ -58,23 +58,23 @@ def must_be_vacated(view: ClusterView, host: str) -> bool:
     return host_view.usable and (bool(host_view.closed(view.spec)) or host in view.spec.leave_hosts)
 
 
-def stays_pinned(view: ClusterView, member: MemberView, home: str, *, pinned: bool) -> bool:
+def stays_pinned(view: ClusterView, member: MemberView, buffer_host: str, *, pinned: bool) -> bool:
     """Returns whether a member that is down must stay pinned to its log buffer's host, which is being vacated.
 
-    If that host (``home``) accepts no new pods, the member stays pinned only while no other host can take it. Otherwise
+    If that host (``buffer_host``) accepts no new pods, the member stays pinned only while no other host can take it. Otherwise
     an unpinned member stays unpinned until it reports a missing log buffer, which shows that its last shutdown was not
     clean.
     """
-    host_view = view.observed.hosts.get(home)
+    host_view = view.observed.hosts.get(buffer_host)
     if host_view is not None and host_view.closed(view.spec):
         return not view.observed.destinations.get(member.number)
-    return pinned or misses_buffer(member, home)
+    return pinned or misses_buffer(member, buffer_host)
 
 
-def misses_buffer(member: MemberView, home: str) -> bool:
-    """Returns whether a member exited on a host other than ``home`` because its log buffer is missing there."""
+def misses_buffer(member: MemberView, buffer_host: str) -> bool:
+    """Returns whether a member exited on a host other than ``buffer_host`` because its log buffer is missing there."""
     pod = member.pod
-    return pod is not None and pod.host not in ("", home) and pod.exit_code == constants.EXIT_ABSENT
+    return pod is not None and pod.host not in ("", buffer_host) and pod.exit_code == constants.EXIT_ABSENT
 
 
 def blocked_moves(view: ClusterView) -> Iterator[Wait]:
@@ -90,20 +90,20 @@ def blocked_moves(view: ClusterView) -> Iterator[Wait]:
 def _blocked_by_host(view: ClusterView, member: MemberView) -> str:
     observed, name = view.observed, member.name
     local = observed.disk_hosts.get(member.number, "")
-    home = local or (member.set.host if member.set is not None else "")
-    host_view = observed.hosts.get(home)
+    buffer_host = local or (member.set.host if member.set is not None else "")
+    host_view = observed.hosts.get(buffer_host)
     why = host_view.closed(view.spec) if host_view is not None and host_view.usable else ""
     if host_view is None or not why:
         return ""
-    waits = f"waiting for host {home}, which {why}"
+    waits = f"waiting for host {buffer_host}, which {why}"
     return_hint = (
-        f"To let the member return, run kubectl uncordon {home}"
+        f"To let the member return, run kubectl uncordon {buffer_host}"
         if host_view.cordoned
         else "The member returns when the host accepts its pod again"
     )
     # Suggest a replacement only if there is a leader. Without one it is impossible, and the quorum may need this disk.
     replace_hint = ""
-    if misses_buffer(member, home):
+    if misses_buffer(member, buffer_host):
         if view.configuration is not None:
             claim = view.names.claim(member.number)
             replace_hint = f". If that log buffer is lost, run kubectl delete pvc {claim} to replace the member"
@@ -113,7 +113,7 @@ def _blocked_by_host(view: ClusterView, member: MemberView) -> str:
         )
     if local:
         if view.configuration is not None:
-            replace_hint = f". To replace the member instead, add {home} to scheduling.leaveHosts"
+            replace_hint = f". To replace the member instead, add {buffer_host} to scheduling.leaveHosts"
         return f"{waits}: the disk of {name} is on that host. {return_hint}{replace_hint}"
     if recovery_preparation(view, member) is not None:
         return (

@@ -202,7 +202,7 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
         cancellation = restore_in_place.cancellation(view, request)
         yield from (cancellation,) if cancellation is not None else ()
         return
-    impossible = _impossible(view, request)
+    impossible = _unusable_source(view, request)
     if impossible:
         yield Stall("RecoveryImpossible", f"the recovery has not started, and the cluster is unchanged: {impossible}")
         return
@@ -218,7 +218,7 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
         yield Wait("Recovery", f"waiting to confirm that the cluster has no leader: {evidence}")
 
 
-def _impossible(view: ClusterView, request: Recovery) -> str:
+def _unusable_source(view: ClusterView, request: Recovery) -> str:
     """Returns the reason why the requested member or backup cannot be used for the recovery. Empty if it can."""
     if request.back_to is not None:
         return restore_in_place.unavailable_reason(request.back_to)

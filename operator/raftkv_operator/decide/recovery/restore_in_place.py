@@ -104,10 +104,10 @@ def prepare(view: ClusterView) -> RuleResult | None:
         return _resume_writes(leader) or Wait(
             "Rewind", f"the restore in place is postponed, and the cluster keeps running: {stuck}"
         )
-    return _save(view, leader, request.back_to)
+    return _final_backup_step(view, leader, request.back_to)
 
 
-def _save(view: ClusterView, leader: MemberView, back_to: Restore) -> RuleResult:
+def _final_backup_step(view: ClusterView, leader: MemberView, back_to: Restore) -> RuleResult:
     """Returns the next step toward stopping writes and having a backup that contains all of them."""
     last, node = view.observed.last_backup, leader.node
     assert node is not None and back_to.location is not None

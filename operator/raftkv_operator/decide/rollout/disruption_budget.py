@@ -19,13 +19,13 @@ from raftkv_operator.decide.decisions import Action, RuleResult
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import disk_being_deleted
 
-RESTARTING: Final = timedelta(seconds=10)
+POD_RECREATION_TIME: Final = timedelta(seconds=10)
 """Time allowed for an evicted pod to be re-created. A member that has no pod for longer counts as stopped."""
 
 
 def voter_stopped(view: ClusterView) -> bool:
     """Returns whether a possible voter is stopped, or would lose its disk if its pod terminated (J8)."""
-    return any(_counts(view, m) and (_stopped(view, m) or disk_being_deleted(m)) for m in view.present)
+    return any(_may_be_in_quorum(view, m) and (_stopped(view, m) or disk_being_deleted(m)) for m in view.present)
 
 
 def hold(view: ClusterView) -> Action | None:
@@ -45,16 +45,16 @@ def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[Rul
     """Yields ``result``. If it stops a voter, first yields an action that blocks evictions."""
     if isinstance(result, UpdateStatefulSet) and not result.replicas and view.observed.evictions:
         member = next((m for m in view.present if m.number == result.number), None)
-        if member is not None and member.set is not None and member.set.replicas and _counts(view, member):
+        if member is not None and member.set is not None and member.set.replicas and _may_be_in_quorum(view, member):
             yield AllowEvictions(0)
     yield result
 
 
-def _counts(view: ClusterView, member: MemberView) -> bool:
+def _may_be_in_quorum(view: ClusterView, member: MemberView) -> bool:
     """Returns whether the cluster is open to clients and its quorum may depend on this member."""
     return view.cluster_identity.phase == "Opened" and view.may_vote(member)
 
 
 def _stopped(view: ClusterView, member: MemberView) -> bool:
     desired = member.set is not None and member.set.replicas
-    return member.pod is None and (not desired or view.observed.unready_for(member.number) > RESTARTING)
+    return member.pod is None and (not desired or view.observed.unready_for(member.number) > POD_RECREATION_TIME)

@@ -21,7 +21,7 @@ ANTI_AFFINITY_MESSAGE: Final = "existing pods anti-affinity"
 """Text in the scheduler's message for a host on which an existing pod's anti-affinity excludes the new pod."""
 
 
-def revive(view: ClusterView) -> Iterator[Action]:
+def restart_down_members(view: ClusterView) -> Iterator[Action]:
     """Restarts outdated members that are down, because the current template may fix them."""
     for member in _outdated(view):
         if member.pod is not None and not member.pod.deleting and _is_down(member, view.configuration is not None):
@@ -38,7 +38,12 @@ def _reschedule(view: ClusterView) -> Iterator[Action]:
     admitting = [pod.created for pod in pods if pod.host and not pod.requires_own_host and pod.created is not None]
     for member in view.unmarked:
         pod = member.pod
-        if pod is None or pod.created is None or pod.deleting or not _is_kept_out(member, view.observed.template):
+        if (
+            pod is None
+            or pod.created is None
+            or pod.deleting
+            or not _is_blocked_by_anti_affinity(member, view.observed.template)
+        ):
             continue
         if any(created > pod.created for created in admitting) and not stop_objection(view, member, pause=True):
             yield _restart(member, "its pod is Pending, and anti-affinity now allows a host for it", None)
@@ -146,7 +151,7 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
     """
     if view.spec.anti_affinity == "Required":
         return None
-    blocked = next((m for m in view.unmarked if _is_kept_out(m, view.observed.template)), None)
+    blocked = next((m for m in view.unmarked if _is_blocked_by_anti_affinity(m, view.observed.template)), None)
     if blocked is None or blocked.pod is None or all(_is_healthy(m) or _can_wait(view, m) for m in view.unmarked):
         return None
     blocking = [m for m in old if m.pod is not None and m.pod.requires_own_host and m.node is not None]
@@ -182,7 +187,7 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
     return Stall("RestartBlocked", text)
 
 
-def _is_kept_out(member: MemberView, desired: Template) -> bool:
+def _is_blocked_by_anti_affinity(member: MemberView, desired: Template) -> bool:
     pod = member.pod
     return (
         pod is not None

@@ -26,7 +26,7 @@ def effective_size(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, 
     unintentionally.
     """
     least = min(
-        (claim.granted for claim in _holding(observed) if claim.granted), key=quantity, default=spec.storage_size
+        (claim.granted for claim in _data_claims(observed) if claim.granted), key=quantity, default=spec.storage_size
     )
     if "storage.size" in spec.defaulted_settings:
         return replace(spec, storage_size=least), ""
@@ -35,7 +35,7 @@ def effective_size(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, 
     return spec, ""
 
 
-def _holding(observed: Observed) -> list[ClaimView]:
+def _data_claims(observed: Observed) -> list[ClaimView]:
     """Returns the claims whose sizes indicate how much space the data needs.
 
     These are the members' claims. While a recovered cluster has none, they are the claims of the last members of the
@@ -82,7 +82,7 @@ def shrinking(view: ClusterView) -> Stall | None:
     desired, size = view.observed.rejected_size, view.spec.storage_size
     if not desired or not view.cluster_identity.defaults:
         return None
-    name = view.names.member(min(claim.number for claim in _holding(view.observed) if claim.granted == size))
+    name = view.names.member(min(claim.number for claim in _data_claims(view.observed) if claim.granted == size))
     text = (
         f"storage.size is {desired}, but the disk of {name} has {size}, and disks cannot shrink. "
         f"Set storage.size to at least {size}"
