@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 import yaml
-from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.resources import member, network_policy
 
@@ -17,6 +16,7 @@ from tests.chart.helm import render, why_not
 from tests.chart.values import EVERYTHING
 from tests.e2e.kube import ROOT, wait_until
 from tests.kubernetes.control_plane import ApiServer
+from tests.support.operator import crd_messages
 from tests.support.operator.pod_settings import AFFINITY, ENV, HELPER_PODS
 from tests.support.operator.schema import OWNER
 from tests.support.operator.spec_cases import (
@@ -89,7 +89,7 @@ def test_pod_settings_and_the_network_policy_are_accepted_and_stored_as_written(
     }
     assert _refusal(created(CLUSTERS, _cluster(spec))) == ""
     reserved = {**spec, "pod": {"env": [{"name": "ETCD_DATA_DIR", "value": "/tmp"}]}}
-    assert constants.MESSAGE_RESERVED_ENV in _refusal(created(CLUSTERS, _cluster(reserved)))
+    assert crd_messages.MESSAGE_RESERVED_ENV in _refusal(created(CLUSTERS, _cluster(reserved)))
     parsed = ClusterSpec.parse(spec)
     workload = member.stateful_set(parsed, OWNER, 1)
     assert _refusal(created("/apis/apps/v1/namespaces/default/statefulsets", workload)) == ""

@@ -16,7 +16,7 @@ from raftkv_node import adr
 from raftkv_node.config import parse_arguments
 from raftkv_node.store.apply import alarms
 from raftkv_operator.act import executor
-from raftkv_operator.api import constants, follow, location, restore
+from raftkv_operator.api import constants, location
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
@@ -28,6 +28,7 @@ from raftkv_operator.resources.common import covers
 from raftkv_operator.resources.shared import in_place, read_token, shared_objects
 from raftkv_playground.apiserver.crd.functions import FUNCTIONS
 
+from tests.support.operator import crd_messages
 from tests.support.operator.schema import (
     CRD,
     OWNER,
@@ -92,7 +93,7 @@ def test_rules_compile_and_use_only_what_every_server_has() -> None:
 
 
 def test_messages_are_the_published_ones() -> None:
-    modules = (constants, follow, location, restore)
+    modules = (crd_messages, location)
     published = {value for one in modules for name, value in vars(one).items() if name.startswith("MESSAGE_")}
     assert {rule["message"] for _, _, rule in _rules()} == published
 
@@ -157,7 +158,7 @@ def test_disks_may_grow_and_be_of_another_class() -> None:
 
 @pytest.mark.parametrize(("name", "good"), CLUSTER_NAMES)
 def test_names(name: str, good: bool) -> None:
-    assert _validate({"replicas": 3}, name=name) == ([] if good else [constants.MESSAGE_NAME])
+    assert _validate({"replicas": 3}, name=name) == ([] if good else [crd_messages.MESSAGE_NAME])
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "deploy/samples").glob("*.yaml")), ids=lambda p: p.stem)

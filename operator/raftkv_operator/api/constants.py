@@ -1,8 +1,7 @@
-"""Names, numbers and messages that the operator shares with manifests, members and tests.
+"""Names and numbers that the operator shares with manifests, members and tests.
 
 The exit codes are defined by the member's package. The operator may not import that package, so they are duplicated
-here, and a test checks that both agree. The ``MESSAGE_*`` texts are verbatim copies of the messages of the CRD's
-validation rules. Users see them after an invalid edit, so they are part of the interface.
+here, and a test checks that both agree.
 """
 
 from __future__ import annotations
@@ -132,52 +131,3 @@ REASON_NO_LEADER: Final = "NoLeader"
 REASONS_NO_LEADER: Final = (REASON_QUORUM_LOST, REASON_NO_LEADER)
 # Reason of the Available condition while the leader is unknown because members reject the operator's token.
 REASON_TOKEN: Final = "TokenNotRead"
-
-# Messages of the CRD's validation rules.
-# A cluster name has at most 40 characters because derived names and labels (``NAME-NUMBER-REVISION``) must fit in 63.
-MESSAGE_NAME: Final = (
-    "metadata.name must be at most 40 characters (a-z, 0-9, '-'), begin with a letter, end with a letter or digit"
-)
-MESSAGE_SIZE: Final = "logBuffer.size must be a size from 4Mi to 100Mi"
-MESSAGE_DRAIN_SIZE: Final = "logBuffer.drain.size must be a size from 1Mi to 100Mi"
-MESSAGE_MEDIUM_IMMUTABLE: Final = "logBuffer.medium cannot be changed"
-MESSAGE_SOURCE_IMMUTABLE: Final = "logBuffer.source cannot be changed"
-MESSAGE_SOURCE: Final = "logBuffer.source is needed for medium PersistentMemory, and for no other"
-MESSAGE_ODD: Final = "consensus.maxVoters must be odd: 1, 3, 5, 7 or 9"
-MESSAGE_TIMEOUTS: Final = "consensus.electionTimeout must be at least five times consensus.heartbeatInterval"
-MESSAGE_HEARTBEAT: Final = "consensus.heartbeatInterval must be from 10ms to 10s"
-MESSAGE_ELECTION: Final = "consensus.electionTimeout must be from 50ms to 60s"
-MESSAGE_LEADER_PREFERENCE: Final = (
-    "consensus.leaderPreference: Writers stands last, it decides between equally good zones"
-)
-MESSAGE_STORAGE_SIZE: Final = "storage.size must be a size such as 20Gi, 1.5Ti or 500G"
-MESSAGE_QUOTA: Final = "options.quotaBackendBytes must be a size such as 8Gi, at most 1Ti"
-MESSAGE_REQUESTS: Final = "resources.requests are amounts such as 500m, 2Gi or 2G"
-MESSAGE_LIMITS: Final = "resources.limits are amounts such as 500m, 2Gi or 2G"
-MESSAGE_ABOVE_LIMIT: Final = "resources: no request can be above its limit"
-MESSAGE_DIGEST: Final = "image.digest is that of the old version: change it with spec.version, or leave it out"
-MESSAGE_REPOSITORY: Final = (
-    "image.repository must be a name such as registry.example.com/team/raftkv: no scheme, no tag (that is spec.version)"
-)
-MESSAGE_NODE_SELECTOR: Final = "scheduling.nodeSelector must be labels: names and values of at most 63 characters"
-MESSAGE_PERMISSION: Final = "auth.roles: a permission has either prefix, or key and perhaps rangeEnd"
-MESSAGE_ROOT: Final = "auth.users: root is always there"
-MESSAGE_POD_LABELS: Final = "pod.labels must be labels: names and values of at most 63 characters"
-MESSAGE_SERVICE_LABELS: Final = "service.labels must be labels: names and values of at most 63 characters"
-MESSAGE_STORAGE_SHRINKS: Final = "storage.size cannot be made smaller, disks only grow"
-MESSAGE_REQUEST_BYTES: Final = "options.maxRequestBytes must be a size such as 1536Ki, at most 36Mi"
-MESSAGE_LOG_RETENTION: Final = "options.logRetention.size must be a size such as 256Mi, at least 256Ki"
-MESSAGE_EXTRA_ARGS: Final = "options.extraArgs: write each as --NAME=VALUE"
-MESSAGE_OWN_ARGS: Final = (
-    "options.extraArgs: flags of identity, recovery, addresses and certificates are set by the operator"
-)
-MESSAGE_RETENTION: Final = "options.autoCompaction.retention must be a whole number with mode Revision"
-MESSAGE_TLS_SOURCE: Final = "tls.issuerRef and tls.secretName exclude each other"
-MESSAGE_TLS_SECRETS: Final = "tls.secretName and tls.clientSecretName go together"
-MESSAGE_HOST_PATH: Final = "logBuffer.source.hostPath.path must be absolute, without '..'"
-MESSAGE_RESERVED_ENV: Final = (
-    "pod.env: RAFTKV_*, ETCD_*, POD_IP, POD_NAME and NODE_NAME are reserved; set flags in options.extraArgs"
-)
-MESSAGE_ENV_VALUE: Final = "pod.env: a variable has both value and valueFrom; remove one of them"
-MESSAGE_HELPER_LABELS: Final = "helperPods.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
-MESSAGE_POLICY_PEER: Final = "networkPolicy: ipBlock cannot be combined with a selector; list them as separate entries"

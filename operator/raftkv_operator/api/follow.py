@@ -5,10 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, Final, Self
-
-MESSAGE_ONE_BEGINNING: Final = "bootstrap takes restore or follow, not both"
-MESSAGE_ENDPOINTS: Final = "bootstrap.follow.endpoints are all http:// or all https://"
+from typing import Any, Self
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,20 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.objects import Object
-
-MESSAGE_ONE_SOURCE: Final = "bootstrap.restore takes from or backup, one of them"
-MESSAGE_ONE_POINT: Final = "bootstrap.restore takes a time or a revision, not both"
-MESSAGE_TIME: Final = "bootstrap.restore.at must be a time such as 2026-12-22T10:00:00Z"
-MESSAGE_BACK_SOURCE: Final = "recovery.backTo takes from or backup, one of them"
-MESSAGE_BACK_POINT: Final = "recovery.backTo takes a time or a revision, not both"
-MESSAGE_BACK_TIME: Final = "recovery.backTo.at must be a time such as 2026-12-22T10:00:00Z"
-MESSAGE_ONE_WAY: Final = (
-    "recovery takes backTo, for a cluster that is well, or member, for one that has lost its quorum: not both"
-)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import cel
 import jsonschema_rs
 import pytest
+import yaml
 from raftkv_node.backup.storage import check_file
-from raftkv_operator.api.location import MESSAGE_ONE_PLACE, SCHEMA, BackupLocation
+from raftkv_operator.api.location import MESSAGE_ONE_PLACE, BackupLocation
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.resources.client_settings import access, client_certificate
+from raftkv_operator.resources.client_settings import client_certificate, client_settings
 
+_CRD = next(yaml.safe_load_all((Path(__file__).parents[3] / "deploy/crd-backups.yaml").read_text()))
+SCHEMA = _CRD["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["to"]
 S3 = {"bucket": "prod", "path": "raftkv/demo", "endpoint": "https://s3.example.com:9000", "region": "eu-1"}
 
 
@@ -98,7 +102,7 @@ def test_the_leader_is_asked_last_and_who_is_not_ready_never() -> None:
         {"number": 4, "role": "Standby", "ready": True},
         {"number": 5, "ready": True},
     ]
-    found = access(ClusterSpec(), Names("prod", "demo"), members)
+    found = client_settings(ClusterSpec(), Names("prod", "demo"), members)
     hosts = [f"demo-{number}-0.demo-peers.prod.svc" for number in (4, 2, 1)]
     assert found.arguments == (f"--endpoints={','.join(f'{host}:2379' for host in [*hosts, 'demo.prod.svc'])}",)
     assert not found.volumes
@@ -108,8 +112,8 @@ def test_by_tls_once_every_member_that_is_ready_takes_it() -> None:
     names, spec = Names("prod", "demo"), ClusterSpec(tls=Tls())
     ready = {"role": "Voter", "ready": True}
     moving = [{"number": 1, **ready, "tls": True}, {"number": 2, **ready}]
-    assert not any("https" in word or "cert" in word for word in access(spec, names, moving).arguments)
-    found = access(spec, names, [{**one, "tls": True} for one in moving], admin=True)
+    assert not any("https" in word or "cert" in word for word in client_settings(spec, names, moving).arguments)
+    found = client_settings(spec, names, [{**one, "tls": True} for one in moving], admin=True)
     assert found.arguments[0].startswith("--endpoints=https://demo-1-0.demo-peers.prod.svc:2379,https://")
     assert found.arguments[2:] == tuple(
         f"--{name}=/etc/raftkv/client-tls/{file}"
@@ -122,14 +126,14 @@ def test_by_tls_once_every_member_that_is_ready_takes_it() -> None:
 def test_where_users_have_to_log_in_root_does() -> None:
     for enabled in (True, False):
         spec = ClusterSpec.parse({"replicas": 3, "auth": {"enabled": enabled}})
-        found = access(spec, Names("prod", "demo"), [])
+        found = client_settings(spec, Names("prod", "demo"), [])
         logs_in = ("--user=root", "--password-file=/etc/raftkv/root/password")
         assert found.arguments[1:] == (logs_in if enabled else ())
         assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-user-root"] * enabled
 
 
 def test_with_the_administration_token_its_secret_is_mounted() -> None:
-    found = access(ClusterSpec(), Names("prod", "demo"), [], admin=True)
+    found = client_settings(ClusterSpec(), Names("prod", "demo"), [], admin=True)
     assert found.arguments == ("--endpoints=demo.prod.svc:2379", "--token-file=/etc/raftkv/admin/token")
     assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-admin"]
     assert [one["mountPath"] for one in found.mounts] == ["/etc/raftkv/admin"]

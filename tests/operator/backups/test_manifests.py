@@ -9,7 +9,6 @@ import cel
 import jsonschema_rs
 import pytest
 import yaml
-from raftkv_operator.api.location import SCHEMA
 from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES, Resource
 
@@ -49,12 +48,17 @@ def test_schemas_are_bounded_and_their_rules_compile(resource: Resource) -> None
     }
 
 
-@pytest.mark.parametrize("resource", [BACKUPS, SCHEDULES], ids=lambda one: one.plural)
-def test_a_place_is_described_as_everywhere(resource: Resource) -> None:
-    found = dict(_schema(resource)["properties"]["spec"]["properties"]["to"])
-    assert found.pop("description")
-    found["x-kubernetes-validations"] = found["x-kubernetes-validations"][:1]
-    assert found == SCHEMA
+def test_every_location_has_the_same_schema() -> None:
+    cluster_crd = yaml.safe_load((ROOT / "deploy/crd.yaml").read_text())
+    cluster = cluster_crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
+    first, *others = (
+        *(_schema(resource)["properties"]["spec"]["properties"]["to"] for resource in (BACKUPS, SCHEDULES)),
+        cluster["bootstrap"]["properties"]["restore"]["properties"]["from"],
+        cluster["recovery"]["properties"]["backTo"]["properties"]["from"],
+    )
+    for other in others:
+        assert other["properties"] == first["properties"]
+        assert other["x-kubernetes-validations"][0] == first["x-kubernetes-validations"][0]
 
 
 def test_an_object_without_defaults_means_what_one_with_them_does() -> None:

@@ -8,6 +8,7 @@ from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, P
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import helper_pods, member
 
+from tests.support.operator import crd_messages
 from tests.support.operator.backup_world import BackupWorld
 from tests.support.operator.pod_settings import AFFINITY, ENV, HELPER_PODS, PREFERRED, REQUIRED, TOLERATIONS, ZONES
 from tests.support.operator.schema import OWNER, SCHEMA, _broken_rules, _validate
@@ -35,7 +36,7 @@ def test_members_and_their_restore_get_the_service_account_environment_and_resou
 def test_variables_that_would_set_flags_are_rejected(name):
     from_secret = {"valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}
     for value in ({"value": "x"}, from_secret):
-        assert constants.MESSAGE_RESERVED_ENV in broken_item_rules({"name": name, **value})
+        assert crd_messages.MESSAGE_RESERVED_ENV in broken_item_rules({"name": name, **value})
         assert broken_item_rules({"name": f"MY_{name}", **value}) == []
 
 
@@ -46,7 +47,7 @@ def broken_item_rules(variable):
 
 def test_helper_pods_cannot_be_labelled_as_members():
     spec = {"replicas": 3, "helperPods": {"labels": {constants.LABEL_CLUSTER: "demo"}}}
-    assert _validate(spec) == [constants.MESSAGE_HELPER_LABELS]
+    assert _validate(spec) == [crd_messages.MESSAGE_HELPER_LABELS]
 
 
 @pytest.mark.parametrize(("host", "operator", "named"), [("n1", "In", "n1"), ("", "NotIn", "old")])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv_operator.api import constants, follow, restore
+from tests.support.operator import crd_messages
 
 SPREAD = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
 FILE = {"from": {"s3": {"bucket": "backups", "path": "demo.db"}}}
@@ -62,78 +62,78 @@ VALID_SPECS = [
 ]
 
 RULE_VIOLATIONS = [
-    ({"replicas": 3, "logBuffer": {**PMEM, "size": "200Mi"}}, constants.MESSAGE_SIZE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "size": "3Mi"}}, constants.MESSAGE_SIZE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "size": "101Mi"}}, constants.MESSAGE_SIZE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "size": "1Gi"}}, constants.MESSAGE_SIZE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "0Mi"}}}, constants.MESSAGE_DRAIN_SIZE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "101Mi"}}}, constants.MESSAGE_DRAIN_SIZE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "64Ki"}}}, constants.MESSAGE_DRAIN_SIZE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "size": "64MB"}}, constants.MESSAGE_SIZE),
-    ({"replicas": 3, "storage": {"size": "much"}}, constants.MESSAGE_STORAGE_SIZE),
-    ({"replicas": 3, "storage": {"size": "20GB"}}, constants.MESSAGE_STORAGE_SIZE),
-    ({"replicas": 3, "storage": {"size": 0}}, constants.MESSAGE_STORAGE_SIZE),
-    ({"replicas": 3, "storage": {"size": "-5Gi"}}, constants.MESSAGE_STORAGE_SIZE),
-    ({"replicas": 3, "options": {"quotaBackendBytes": "8GB"}}, constants.MESSAGE_QUOTA),
-    ({"replicas": 3, "options": {"quotaBackendBytes": "2Ti"}}, constants.MESSAGE_QUOTA),
-    ({"replicas": 3, "pod": {"labels": {"team": "a b"}}}, constants.MESSAGE_POD_LABELS),
-    ({"replicas": 3, "service": {"labels": {"a b": "c"}}}, constants.MESSAGE_SERVICE_LABELS),
-    ({"replicas": 3, "options": {"maxRequestBytes": "1G"}}, constants.MESSAGE_REQUEST_BYTES),
-    ({"replicas": 3, "options": {"logRetention": {"size": 0}}}, constants.MESSAGE_LOG_RETENTION),
-    ({"replicas": 3, "options": {"extraArgs": ["pre-vote=false"]}}, constants.MESSAGE_EXTRA_ARGS),
-    ({"replicas": 3, "options": {"extraArgs": ["--pre-vote false"]}}, constants.MESSAGE_EXTRA_ARGS),
-    ({"replicas": 3, "options": {"extraArgs": ["--force-new-cluster"]}}, constants.MESSAGE_OWN_ARGS),
-    ({"replicas": 3, "options": {"extraArgs": ["--data-dir=/tmp"]}}, constants.MESSAGE_OWN_ARGS),
-    ({"replicas": 3, "options": {"extraArgs": ["--peer-cert-file=/x"]}}, constants.MESSAGE_OWN_ARGS),
-    ({"replicas": 3, "resources": {"limits": {"memory": "2GB"}}}, constants.MESSAGE_LIMITS),
-    ({"replicas": 3, "resources": {"requests": {"cpu": "-1"}}}, constants.MESSAGE_REQUESTS),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "200Mi"}}, crd_messages.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "3Mi"}}, crd_messages.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "101Mi"}}, crd_messages.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "1Gi"}}, crd_messages.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "0Mi"}}}, crd_messages.MESSAGE_DRAIN_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "101Mi"}}}, crd_messages.MESSAGE_DRAIN_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "64Ki"}}}, crd_messages.MESSAGE_DRAIN_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "64MB"}}, crd_messages.MESSAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": "much"}}, crd_messages.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": "20GB"}}, crd_messages.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": 0}}, crd_messages.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": "-5Gi"}}, crd_messages.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "options": {"quotaBackendBytes": "8GB"}}, crd_messages.MESSAGE_QUOTA),
+    ({"replicas": 3, "options": {"quotaBackendBytes": "2Ti"}}, crd_messages.MESSAGE_QUOTA),
+    ({"replicas": 3, "pod": {"labels": {"team": "a b"}}}, crd_messages.MESSAGE_POD_LABELS),
+    ({"replicas": 3, "service": {"labels": {"a b": "c"}}}, crd_messages.MESSAGE_SERVICE_LABELS),
+    ({"replicas": 3, "options": {"maxRequestBytes": "1G"}}, crd_messages.MESSAGE_REQUEST_BYTES),
+    ({"replicas": 3, "options": {"logRetention": {"size": 0}}}, crd_messages.MESSAGE_LOG_RETENTION),
+    ({"replicas": 3, "options": {"extraArgs": ["pre-vote=false"]}}, crd_messages.MESSAGE_EXTRA_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--pre-vote false"]}}, crd_messages.MESSAGE_EXTRA_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--force-new-cluster"]}}, crd_messages.MESSAGE_OWN_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--data-dir=/tmp"]}}, crd_messages.MESSAGE_OWN_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--peer-cert-file=/x"]}}, crd_messages.MESSAGE_OWN_ARGS),
+    ({"replicas": 3, "resources": {"limits": {"memory": "2GB"}}}, crd_messages.MESSAGE_LIMITS),
+    ({"replicas": 3, "resources": {"requests": {"cpu": "-1"}}}, crd_messages.MESSAGE_REQUESTS),
     (
         {"replicas": 3, "resources": {"requests": {"memory": "2Gi"}, "limits": {"memory": "2G"}}},
-        constants.MESSAGE_ABOVE_LIMIT,
+        crd_messages.MESSAGE_ABOVE_LIMIT,
     ),
-    ({"replicas": 3, "image": {"repository": "raftkv:0.3.0"}}, constants.MESSAGE_REPOSITORY),
-    ({"replicas": 3, "image": {"repository": "https://ghcr.io/raftkv/raftkv"}}, constants.MESSAGE_REPOSITORY),
-    ({"replicas": 3, "image": {"repository": "ghcr.io/raftkv/RaftKV"}}, constants.MESSAGE_REPOSITORY),
-    ({"replicas": 3, "scheduling": {"nodeSelector": {"disk": "very fast"}}}, constants.MESSAGE_NODE_SELECTOR),
-    ({"replicas": 3, "scheduling": {"nodeSelector": {"a/b/c": "d"}}}, constants.MESSAGE_NODE_SELECTOR),
-    ({"replicas": 3, "logBuffer": {"medium": "PersistentMemory"}}, constants.MESSAGE_SOURCE),
-    ({"replicas": 3, "logBuffer": {**PMEM, "medium": "Disk"}}, constants.MESSAGE_SOURCE),
+    ({"replicas": 3, "image": {"repository": "raftkv:0.3.0"}}, crd_messages.MESSAGE_REPOSITORY),
+    ({"replicas": 3, "image": {"repository": "https://ghcr.io/raftkv/raftkv"}}, crd_messages.MESSAGE_REPOSITORY),
+    ({"replicas": 3, "image": {"repository": "ghcr.io/raftkv/RaftKV"}}, crd_messages.MESSAGE_REPOSITORY),
+    ({"replicas": 3, "scheduling": {"nodeSelector": {"disk": "very fast"}}}, crd_messages.MESSAGE_NODE_SELECTOR),
+    ({"replicas": 3, "scheduling": {"nodeSelector": {"a/b/c": "d"}}}, crd_messages.MESSAGE_NODE_SELECTOR),
+    ({"replicas": 3, "logBuffer": {"medium": "PersistentMemory"}}, crd_messages.MESSAGE_SOURCE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "medium": "Disk"}}, crd_messages.MESSAGE_SOURCE),
     (
         {"replicas": 3, "logBuffer": {**PMEM, "source": {"hostPath": {"path": "pmem"}}}},
-        constants.MESSAGE_HOST_PATH,
+        crd_messages.MESSAGE_HOST_PATH,
     ),
     (
         {"replicas": 3, "logBuffer": {**PMEM, "source": {"hostPath": {"path": "/mnt/../etc"}}}},
-        constants.MESSAGE_HOST_PATH,
+        crd_messages.MESSAGE_HOST_PATH,
     ),
     (
         {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["http://a:2379"]}, "restore": {"backup": "b"}}},
-        follow.MESSAGE_ONE_BEGINNING,
+        crd_messages.MESSAGE_ONE_BOOTSTRAP,
     ),
     (
         {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["http://a:2379", "https://b:2379"]}}},
-        follow.MESSAGE_ENDPOINTS,
+        crd_messages.MESSAGE_ENDPOINTS,
     ),
-    (restored(), restore.MESSAGE_ONE_SOURCE),
-    (restored(**FILE, backup="nightly"), restore.MESSAGE_ONE_SOURCE),
-    (restored(**FILE, at="2026-12-22T10:00:00Z", revision=7), restore.MESSAGE_ONE_POINT),
-    (restored(**FILE, at="yesterday"), restore.MESSAGE_TIME),
-    ({"replicas": 3, "consensus": {"maxVoters": 4}}, constants.MESSAGE_ODD),
-    ({"replicas": 3, "consensus": {"heartbeatInterval": "201ms"}}, constants.MESSAGE_TIMEOUTS),
-    ({"replicas": 3, "consensus": {"heartbeatInterval": "1ms"}}, constants.MESSAGE_HEARTBEAT),
-    ({"replicas": 3, "consensus": {"electionTimeout": "61s"}}, constants.MESSAGE_ELECTION),
+    (restored(), crd_messages.MESSAGE_ONE_SOURCE),
+    (restored(**FILE, backup="nightly"), crd_messages.MESSAGE_ONE_SOURCE),
+    (restored(**FILE, at="2026-12-22T10:00:00Z", revision=7), crd_messages.MESSAGE_ONE_POINT),
+    (restored(**FILE, at="yesterday"), crd_messages.MESSAGE_TIME),
+    ({"replicas": 3, "consensus": {"maxVoters": 4}}, crd_messages.MESSAGE_ODD),
+    ({"replicas": 3, "consensus": {"heartbeatInterval": "201ms"}}, crd_messages.MESSAGE_TIMEOUTS),
+    ({"replicas": 3, "consensus": {"heartbeatInterval": "1ms"}}, crd_messages.MESSAGE_HEARTBEAT),
+    ({"replicas": 3, "consensus": {"electionTimeout": "61s"}}, crd_messages.MESSAGE_ELECTION),
     (
         {"replicas": 3, "consensus": {"leaderPreference": ["Writers", "zone-a"]}},
-        constants.MESSAGE_LEADER_PREFERENCE,
+        crd_messages.MESSAGE_LEADER_PREFERENCE,
     ),
     (
         {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": "1h"}}},
-        constants.MESSAGE_RETENTION,
+        crd_messages.MESSAGE_RETENTION,
     ),
-    ({"replicas": 3, "tls": {"secretName": "a"}}, constants.MESSAGE_TLS_SECRETS),
+    ({"replicas": 3, "tls": {"secretName": "a"}}, crd_messages.MESSAGE_TLS_SECRETS),
     (
         {"replicas": 3, "tls": {"issuerRef": {"name": "x"}, "secretName": "a", "clientSecretName": "b"}},
-        constants.MESSAGE_TLS_SOURCE,
+        crd_messages.MESSAGE_TLS_SOURCE,
     ),
 ]
 
@@ -166,17 +166,17 @@ SCHEMA_VIOLATIONS = [
 ]
 
 FORBIDDEN_CHANGES = [
-    ({"logBuffer": PMEM}, {"logBuffer": {"medium": "Disk"}}, constants.MESSAGE_MEDIUM_IMMUTABLE),
+    ({"logBuffer": PMEM}, {"logBuffer": {"medium": "Disk"}}, crd_messages.MESSAGE_MEDIUM_IMMUTABLE),
     (
         {"logBuffer": PMEM},
         {"logBuffer": {**PMEM, "source": {"hostPath": {"path": "/elsewhere"}}}},
-        constants.MESSAGE_SOURCE_IMMUTABLE,
+        crd_messages.MESSAGE_SOURCE_IMMUTABLE,
     ),
-    ({"storage": {"size": "2Gi"}}, {"storage": {"size": "1Gi"}}, constants.MESSAGE_STORAGE_SHRINKS),
+    ({"storage": {"size": "2Gi"}}, {"storage": {"size": "1Gi"}}, crd_messages.MESSAGE_STORAGE_SHRINKS),
     (
         {"version": "0.2.0", "image": {"digest": f"sha256:{'a1' * 32}"}},
         {"version": "0.2.1", "image": {"digest": f"sha256:{'a1' * 32}"}},
-        constants.MESSAGE_DIGEST,
+        crd_messages.MESSAGE_DIGEST,
     ),
 ]
 
