@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from raftkv_node.backup.archive import archiver as archiver_module
@@ -22,6 +23,13 @@ from raftkv_node.backup.storage import open_storage
 from tests.support.backup.archive_world import Endpoints, World, settle
 from tests.support.fixed_seeds import choose_seed
 from tools.releases import RELEASES
+
+RENAMED_SINCE_0_2_0 = {
+    "raftkv_node.store.backend import": "raftkv_node.store.backend.database import",
+    "raftkv_node.store.snapshot import": "raftkv_node.store.backend.snapshot import",
+    "commands.holds(": "commands.contains_kind(",
+}
+"""Internal names that the replay module of 0.2.0 uses, and their present names."""
 
 
 @pytest.fixture
@@ -40,10 +48,15 @@ def released(tmp_path_factory):
     if tar.returncode:
         pytest.skip("0.2.0 is not in this clone's history: run git fetch --unshallow")
     subprocess.run(["tar", "-x", "-C", package], input=tar.stdout, check=True)
+    replay = package / "replay.py"
+    for old, new in RENAMED_SINCE_0_2_0.items():
+        replay.write_text(replay.read_text().replace(old, new))
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(package.parent)
         # Its client module is replaced by `Endpoints`, so only the exception is needed.
-        patch.setitem(sys.modules, f"{package.name}.members", sys.modules[ClusterError.__module__])
+        patch.setitem(
+            sys.modules, f"{package.name}.members", SimpleNamespace(ClusterError=ClusterError, Members=object)
+        )
         yield tuple(importlib.import_module(f"{package.name}.{name}") for name in ("archiver", "replay"))
 
 
