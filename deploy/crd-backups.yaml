@@ -52,15 +52,15 @@ spec:
                   maxLength: 40
                   x-kubernetes-validations:
                     - rule: self == oldSelf
-                      message: cluster cannot be changed
+                      message: spec.cluster cannot be changed
                 to:
                   description: Destination of the backup file. Set either s3 or volume. Cannot be changed.
                   type: object
                   x-kubernetes-validations:
                     - rule: has(self.s3) != has(self.volume)
-                      message: 'name exactly one place: s3 or volume'
+                      message: 'exactly one of s3 and volume must be set'
                     - rule: self == oldSelf
-                      message: to cannot be changed
+                      message: spec.to cannot be changed
                   properties:
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -80,7 +80,7 @@ spec:
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                           x-kubernetes-validations:
                             - rule: '!self.contains(''..'')'
-                              message: path must not have '..' in it
+                              message: path must not contain '..'
                     s3:
                       description: Location in S3-compatible object storage.
                       type: object
@@ -99,7 +99,7 @@ spec:
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                           x-kubernetes-validations:
                             - rule: '!self.contains(''..'')'
-                              message: path must not have '..' in it
+                              message: path must not contain '..'
                         endpoint:
                           description: URL of the S3 server, as https://HOST:PORT. If unset, AWS S3 is used.
                           type: string
@@ -293,7 +293,7 @@ spec:
               required: [cluster, to]
               x-kubernetes-validations:
                 - rule: has(self.schedule) || has(self.archive)
-                  message: "say what is to be done: schedule, archive, or both"
+                  message: "at least one of schedule and archive must be set"
               properties:
                 cluster:
                   description: Name of the RaftKVCluster to back up, in the same namespace. Cannot be changed.
@@ -302,13 +302,13 @@ spec:
                   maxLength: 40
                   x-kubernetes-validations:
                     - rule: self == oldSelf
-                      message: cluster cannot be changed
+                      message: spec.cluster cannot be changed
                 to:
                   description: Destination of the backups and the archive. Set either s3 or volume.
                   type: object
                   x-kubernetes-validations:
                     - rule: has(self.s3) != has(self.volume)
-                      message: 'name exactly one place: s3 or volume'
+                      message: 'exactly one of s3 and volume must be set'
                   properties:
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -328,7 +328,7 @@ spec:
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                           x-kubernetes-validations:
                             - rule: '!self.contains(''..'')'
-                              message: path must not have '..' in it
+                              message: path must not contain '..'
                     s3:
                       description: Location in S3-compatible object storage.
                       type: object
@@ -347,7 +347,7 @@ spec:
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                           x-kubernetes-validations:
                             - rule: '!self.contains(''..'')'
-                              message: path must not have '..' in it
+                              message: path must not contain '..'
                         endpoint:
                           description: URL of the S3 server, as https://HOST:PORT. If unset, AWS S3 is used.
                           type: string

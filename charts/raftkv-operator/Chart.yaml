@@ -20,9 +20,9 @@ annotations:
       version: v1alpha1
       name: raftkvbackups.raftkv.dev
       displayName: RaftKV backup
-      description: One backup of a cluster, opened before it counts
+      description: A verified backup of a cluster
     - kind: RaftKVBackupSchedule
       version: v1alpha1
       name: raftkvbackupschedules.raftkv.dev
       displayName: RaftKV backup schedule
-      description: Backups of a cluster at certain times, and an archive of its log
+      description: Scheduled backups of a cluster, and continuous archiving of its log

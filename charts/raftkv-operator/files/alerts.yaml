@@ -10,7 +10,7 @@ groups:
         annotations:
           summary: >-
             No member of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
-            knows a leader; nothing can be written.
+            has a leader, so writes fail.
           runbook: docs/alerts.md#raftkvnoleader
 
       - alert: RaftKVQuorumLost
@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
-            has no quorum, or no leader.
+            has lost its quorum or has no leader.
           runbook: docs/alerts.md#raftkvquorumlost
 
       - alert: RaftKVQuorumAtRisk
@@ -29,9 +29,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The next member of
             {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
-            that fails stops it.
+            will lose its quorum if one more voter fails.
           runbook: docs/alerts.md#raftkvquorumatrisk
 
       - alert: RaftKVMembersNotReady
@@ -41,7 +40,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
-            has {{ $value }} ready members, fewer than wished.
+            has {{ $value }} ready members, fewer than spec.replicas.
           runbook: docs/alerts.md#raftkvmembersnotready
 
       - alert: RaftKVMemberDown
@@ -50,7 +49,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The member at {{ $labels.instance }} does not answer.
+          summary: The member at {{ $labels.instance }} is unreachable.
           runbook: docs/alerts.md#raftkvmemberdown
 
       - alert: RaftKVDurabilityTooWeak
@@ -69,7 +68,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Nothing reaches the disk of {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }}.
+          summary: >-
+            {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} cannot copy its log buffer to disk.
           runbook: docs/alerts.md#raftkvdrainstalled
 
       - alert: RaftKVLogBufferNearlyFull
@@ -79,7 +79,7 @@ groups:
         annotations:
           summary: >-
             The log buffer of {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} is
-            {{ $value | humanizePercentage }} full; writes wait when there is no room.
+            {{ $value | humanizePercentage }} full. Writes block when it is full.
           runbook: docs/alerts.md#raftkvlogbuffernearlyfull
 
       - alert: RaftKVNoSpace
@@ -87,8 +87,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} refuses writes: its database is at its
-            quota.
+            {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} rejects writes because its database
+            has reached the quota.
           runbook: docs/alerts.md#raftkvnospace
 
       - alert: RaftKVDatabaseNearlyFull
@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} uses {{ $value | humanizePercentage }}
-            of its quota.
+            of its database quota.
           runbook: docs/alerts.md#raftkvdatabasenearlyfull
 
       - alert: RaftKVSlowCommits
@@ -114,7 +114,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $value | humanizePercentage }} of the writes of
+            {{ $value | humanizePercentage }} of the writes to
             {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
             take longer than 100 ms to commit.
           runbook: docs/alerts.md#raftkvslowcommits
@@ -140,7 +140,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The operator {{ $labels.pod }} cannot {{ $labels.action }}.
+          summary: The action {{ $labels.action }} keeps failing in the operator {{ $labels.pod }}.
           runbook: docs/alerts.md#raftkvoperatorcannotact
 
       - alert: RaftKVOperatorMissing
@@ -150,7 +150,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: No operator acts in {{ $labels.namespace }}, and alerts about clusters that it tells of are silent.
+          summary: No operator is active in {{ $labels.namespace }}, so alerts that depend on its metrics cannot fire.
           runbook: docs/alerts.md#raftkvoperatormissing
 
       - alert: RaftKVBackupMissing
@@ -160,8 +160,8 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
-            has had no good backup since one was due by the schedule {{ $labels.schedule }}, {{ $value | humanizeDuration }}
-            ago.
+            has no successful backup from the schedule {{ $labels.schedule }}, although one was due
+            {{ $value | humanizeDuration }} ago.
           runbook: docs/alerts.md#raftkvbackupmissing
 
       - alert: RaftKVArchiveBehind
@@ -171,7 +171,7 @@ groups:
         annotations:
           summary: >-
             If {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
-            were lost now, the writes of the last {{ $value | humanizeDuration }} would be missing in its archive.
+            were lost now, the writes of the last {{ $value | humanizeDuration }} would be missing from its archive.
           runbook: docs/alerts.md#raftkvarchivebehind
 
       - alert: RaftKVArchiveFailing
@@ -180,8 +180,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            What the archive of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
-            asks of the {{ $labels.of }} fails again and again.
+            The archiver of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            repeatedly fails to access the {{ $labels.of }}.
           runbook: docs/alerts.md#raftkvarchivefailing
 
       - alert: RaftKVArchiveMissing
@@ -192,8 +192,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Nobody archives {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }} any
-            more.
+            The archiver of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            is no longer running or cannot be scraped.
           runbook: docs/alerts.md#raftkvarchivemissing
 
       - alert: RaftKVRestoreDrillFailing
@@ -226,7 +226,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
-            follows another cluster, and has heard nothing for {{ $value | humanizeDuration }}.
+            is a replica cluster and has received no update from its source for {{ $value | humanizeDuration }}.
           runbook: docs/alerts.md#raftkvfollowersilent
 
       - alert: RaftKVFollowerBehind
@@ -236,5 +236,5 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
-            is {{ $value | humanizeDuration }} behind the cluster that it follows.
+            is {{ $value | humanizeDuration }} behind its source cluster.
           runbook: docs/alerts.md#raftkvfollowerbehind

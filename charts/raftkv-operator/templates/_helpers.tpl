@@ -6,7 +6,7 @@
 {{ default .Release.Name .Values.fullnameOverride }}
 {{- end }}
 
-{{- /* Names of what belongs to no namespace: two releases may have one name. */}}
+{{- /* Name of cluster-scoped objects. It includes the namespace, because releases in two namespaces may share a name. */}}
 {{- define "raftkv-operator.clustername" -}}
 {{ .Release.Namespace }}-{{ include "raftkv-operator.fullname" . }}
 {{- end }}
@@ -21,7 +21,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ regexReplaceAll "[^A-Za-z0-9]+$" (replace "+" "_" . | trunc 63) "" }}
 {{- end }}
 
-{{- /* Where a key is given twice the first counts, and it is written once. */}}
+{{- /* The chart's own labels take precedence over commonLabels, and each key is written once. */}}
 {{- define "raftkv-operator.labels" -}}
 {{- $own := include "raftkv-operator.selector" . | fromYaml }}
 {{- $own = merge $own (dict "app.kubernetes.io/version" (include "raftkv-operator.labelValue" .Chart.AppVersion) "app.kubernetes.io/managed-by" .Release.Service) }}
@@ -33,23 +33,23 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ default (include "raftkv-operator.fullname" .) .Values.serviceAccount.name }}
 {{- end }}
 
-{{- /* An upgrade that reuses the values of an older chart has none. */}}
+{{- /* replicaCount is unset in an upgrade that reuses the values of an older chart. */}}
 {{- define "raftkv-operator.replicas" -}}
 {{ ternary 2 .Values.replicaCount (kindIs "invalid" .Values.replicaCount) | int }}
 {{- end }}
 
-{{- /* Here and not in the schema, whose refusals cannot say what to write. */}}
+{{- /* Validated here because an error from the values schema cannot state the remedy. */}}
 {{- define "raftkv-operator.image" -}}
 {{- if regexMatch "@|:[^/]*$" .Values.image.repository }}
-{{- fail "image.repository is a name without tag and digest: write them into image.tag and image.digest" }}
+{{- fail "image.repository must not include a tag or digest: set image.tag or image.digest instead" }}
 {{- end }}
 {{- if regexMatch "@|:[^/]*$" (default "" .Values.nodeImage) }}
-{{- fail "nodeImage is a name without tag and digest: clusters have spec.version and spec.image.digest for them" }}
+{{- fail "nodeImage must not include a tag or digest: set spec.version or spec.image.digest on each cluster instead" }}
 {{- end }}
 {{- .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
 {{- end }}
 
-{{- /* OpenShift gives each namespace its users, and refuses others. */}}
+{{- /* OpenShift assigns a range of user IDs to each namespace and rejects other IDs. */}}
 {{- define "raftkv-operator.podSecurityContext" -}}
 {{- $own := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
 {{- if and .Values.runAsUser (not (.Capabilities.APIVersions.Has "security.openshift.io/v1")) }}
@@ -64,7 +64,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- toYaml (mergeOverwrite $own (default dict .Values.securityContext)) }}
 {{- end }}
 
-{{- /* Where clusters are looked after, for a PodMonitor. */}}
+{{- /* The namespaces that the operator manages, as a PodMonitor's namespaceSelector. */}}
 {{- define "raftkv-operator.namespaceSelector" -}}
 {{- toYaml (ternary (dict "matchNames" .Values.namespaces) (dict "any" true) (not (empty .Values.namespaces))) }}
 {{- end }}

@@ -58,7 +58,7 @@ spec:
                 - rule: >-
                     self.version == oldSelf.version || !has(self.image.digest) || !has(oldSelf.image.digest) ||
                     self.image.digest != oldSelf.image.digest
-                  message: "image.digest is that of the old version: change it with spec.version, or leave it out"
+                  message: "image.digest still pins the previous version: change it together with spec.version, or remove it"
               properties:
                 replicas:
                   description: >-
@@ -134,7 +134,7 @@ spec:
                   type: object
                   x-kubernetes-validations:
                     - rule: "!has(self.restore) || !has(self.follow)"
-                      message: bootstrap takes restore or follow, not both
+                      message: bootstrap.restore and bootstrap.follow are mutually exclusive
                   properties:
                     identity:
                       description: >-
@@ -153,9 +153,9 @@ spec:
                       type: object
                       x-kubernetes-validations:
                         - rule: has(self.from) != has(self.backup)
-                          message: bootstrap.restore takes from or backup, one of them
+                          message: bootstrap.restore must set exactly one of from and backup
                         - rule: "!has(self.at) || !has(self.revision)"
-                          message: bootstrap.restore takes a time or a revision, not both
+                          message: bootstrap.restore.at and bootstrap.restore.revision are mutually exclusive
                         - rule: "!has(self.at) || self.at.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]{1,9})?)?(Z|[+-][0-9]{2}:[0-9]{2})$')"
                           message: "bootstrap.restore.at must be a time such as 2026-12-22T10:00:00Z"
                       properties:
@@ -173,7 +173,7 @@ spec:
                           type: object
                           x-kubernetes-validations:
                             - rule: has(self.s3) != has(self.volume)
-                              message: "name exactly one place: s3 or volume"
+                              message: "exactly one of s3 and volume must be set"
                           properties:
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -188,7 +188,7 @@ spec:
                                   pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                                   x-kubernetes-validations:
                                     - rule: "!self.contains('..')"
-                                      message: path must not have '..' in it
+                                      message: path must not contain '..'
                             s3:
                               description: Location in S3-compatible object storage.
                               type: object
@@ -206,7 +206,7 @@ spec:
                                   pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                                   x-kubernetes-validations:
                                     - rule: "!self.contains('..')"
-                                      message: path must not have '..' in it
+                                      message: path must not contain '..'
                                 endpoint:
                                   description: URL of the S3 server, as https://HOST:PORT. If unset, AWS S3 is used.
                                   type: string
@@ -265,7 +265,7 @@ spec:
                       required: [endpoints]
                       x-kubernetes-validations:
                         - rule: self.endpoints.all(e, e.startsWith('https://')) || self.endpoints.all(e, e.startsWith('http://'))
-                          message: "bootstrap.follow.endpoints are all http:// or all https://"
+                          message: "bootstrap.follow.endpoints must all use the same scheme, http:// or https://"
                       properties:
                         endpoints:
                           description: >-
@@ -330,7 +330,7 @@ spec:
                   required: [clusterID]
                   x-kubernetes-validations:
                     - rule: "!has(self.backTo) || !has(self.member)"
-                      message: "recovery takes backTo, for a cluster that is well, or member, for one that has lost its quorum: not both"
+                      message: "recovery: set either backTo (for a healthy cluster) or member (after a quorum loss), not both"
                   properties:
                     clusterID:
                       description: ID of the cluster to abandon, as shown in status.clusterID.
@@ -352,9 +352,9 @@ spec:
                       type: object
                       x-kubernetes-validations:
                         - rule: has(self.from) != has(self.backup)
-                          message: recovery.backTo takes from or backup, one of them
+                          message: recovery.backTo must set exactly one of from and backup
                         - rule: "!has(self.at) || !has(self.revision)"
-                          message: recovery.backTo takes a time or a revision, not both
+                          message: recovery.backTo.at and recovery.backTo.revision are mutually exclusive
                         - rule: "!has(self.at) || self.at.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]{1,9})?)?(Z|[+-][0-9]{2}:[0-9]{2})$')"
                           message: "recovery.backTo.at must be a time such as 2026-12-22T10:00:00Z"
                       properties:
@@ -372,7 +372,7 @@ spec:
                           type: object
                           x-kubernetes-validations:
                             - rule: has(self.s3) != has(self.volume)
-                              message: "name exactly one place: s3 or volume"
+                              message: "exactly one of s3 and volume must be set"
                           properties:
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -387,7 +387,7 @@ spec:
                                   pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                                   x-kubernetes-validations:
                                     - rule: "!self.contains('..')"
-                                      message: path must not have '..' in it
+                                      message: path must not contain '..'
                             s3:
                               description: Location in S3-compatible object storage.
                               type: object
@@ -405,7 +405,7 @@ spec:
                                   pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
                                   x-kubernetes-validations:
                                     - rule: "!self.contains('..')"
-                                      message: path must not have '..' in it
+                                      message: path must not contain '..'
                                 endpoint:
                                   description: URL of the S3 server, as https://HOST:PORT. If unset, AWS S3 is used.
                                   type: string
@@ -503,7 +503,7 @@ spec:
                       default: []
                       x-kubernetes-validations:
                         - rule: "!('Writers' in self) || self[size(self) - 1] == 'Writers'"
-                          message: "consensus.leaderPreference: Writers stands last, it decides between equally good zones"
+                          message: "consensus.leaderPreference: Writers must be the last entry"
                     moveLeader:
                       description: One-time request to transfer leadership to a member.
                       type: object
@@ -556,7 +556,7 @@ spec:
                   required: [medium]
                   x-kubernetes-validations:
                     - rule: "has(self.medium) && (self.medium == 'PersistentMemory') == has(self.source)"
-                      message: logBuffer.source is needed for medium PersistentMemory, and for no other
+                      message: logBuffer.source is required for medium PersistentMemory, and not allowed otherwise
                     - rule: "has(self.source) == has(oldSelf.source)"
                       message: logBuffer.source cannot be changed
                   properties:
@@ -666,7 +666,7 @@ spec:
                         - rule: >-
                             !isQuantity(string(self)) ||
                             quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0
-                          message: storage.size cannot be made smaller, disks only grow
+                          message: storage.size cannot be decreased, because volumes cannot shrink
                     storageClassName:
                       description: >-
                         StorageClass of the members' volumes. If unset, the default StorageClass is used. Changing it
@@ -828,10 +828,10 @@ spec:
                       items: {type: string, maxLength: 2048}
                       x-kubernetes-validations:
                         - rule: self.all(one, one.matches('^--[a-z][a-z-]*(=.*)?$'))
-                          message: "options.extraArgs: write each as --NAME=VALUE"
+                          message: "options.extraArgs: each entry must have the form --NAME=VALUE"
                         - rule: >-
                             !self.exists(one, one.matches('^--(name|data-dir|number|namespace|cluster-name|zone|host-name|operated|force-new.*|found-anew|initial-.*cluster.*|(listen|initial-advertise|advertise)-.*|.*-file|.*client-cert-auth|config-file|resolver|newest-disk-patience|adr-drain-dir)(=|$)'))
-                          message: "options.extraArgs: flags of identity, recovery, addresses and certificates are set by the operator"
+                          message: "options.extraArgs must not set identity, recovery, address or certificate flags, which the operator manages"
                 upgrade:
                   description: Controls how long an upgrade can be rolled back.
                   type: object
@@ -854,9 +854,9 @@ spec:
                   type: object
                   x-kubernetes-validations:
                     - rule: "!has(self.issuerRef) || !has(self.secretName)"
-                      message: tls.issuerRef and tls.secretName exclude each other
+                      message: tls.issuerRef and tls.secretName are mutually exclusive
                     - rule: has(self.secretName) == has(self.clientSecretName)
-                      message: tls.secretName and tls.clientSecretName go together
+                      message: tls.secretName and tls.clientSecretName must be set together
                   properties:
                     clients:
                       description: >-
@@ -918,7 +918,7 @@ spec:
                         !has(self.requests) || !has(self.limits) || ['cpu', 'memory'].all(k, !(k in self.requests) ||
                         !(k in self.limits) || !isQuantity(string(self.requests[k])) || !isQuantity(string(self.limits[k])) ||
                         quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)
-                      message: "resources: no request can be above its limit"
+                      message: "resources: a request must not exceed its limit"
                   properties:
                     requests:
                       description: Resources reserved for each member.
@@ -926,7 +926,7 @@ spec:
                       maxProperties: 16
                       x-kubernetes-validations:
                         - rule: "self.all(k, type(self[k]) == int ? self[k] >= 0 : isQuantity(self[k]) && !self[k].startsWith('-'))"
-                          message: "resources.requests are amounts such as 500m, 2Gi or 2G"
+                          message: "resources.requests must be quantities such as 500m, 2Gi or 2G"
                       additionalProperties:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
@@ -936,7 +936,7 @@ spec:
                       maxProperties: 16
                       x-kubernetes-validations:
                         - rule: "self.all(k, type(self[k]) == int ? self[k] >= 0 : isQuantity(self[k]) && !self[k].startsWith('-'))"
-                          message: "resources.limits are amounts such as 500m, 2Gi or 2G"
+                          message: "resources.limits must be quantities such as 500m, 2Gi or 2G"
                       additionalProperties:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
@@ -981,7 +981,7 @@ spec:
                               type: object
                               x-kubernetes-validations:
                                 - rule: "has(self.prefix) != has(self.key) && (has(self.key) || !has(self.rangeEnd))"
-                                  message: "auth.roles: a permission has either prefix, or key and perhaps rangeEnd"
+                                  message: "auth.roles: a permission must have either prefix, or key with an optional rangeEnd"
                               properties:
                                 access: {description: Type of access to grant. Defaults to ReadWrite., type: string, enum: [Read, Write, ReadWrite], default: ReadWrite}
                                 prefix: {description: Grants access to all keys with this prefix., type: string, maxLength: 1024}
@@ -1001,7 +1001,7 @@ spec:
                         required: [name]
                         x-kubernetes-validations:
                           - rule: self.name != 'root'
-                            message: "auth.users: root is always there"
+                            message: "auth.users must not include root, which is created automatically"
                         properties:
                           name: {description: Name of the user. It cannot be root., type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
                           roles:
@@ -1027,7 +1027,7 @@ spec:
                         - rule: >-
                             self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
                             self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$'))
-                          message: "pod.labels must be labels: names and values of at most 63 characters"
+                          message: "pod.labels must be valid Kubernetes labels, with names and values of at most 63 characters"
                     annotations:
                       description: >-
                         Annotations added to the members' pods, in addition to the operator's own. Changing them
@@ -1128,7 +1128,7 @@ spec:
                             !has(self.requests) || !has(self.limits) || ['cpu', 'memory'].all(k, !(k in self.requests) ||
                             !(k in self.limits) || !isQuantity(string(self.requests[k])) || !isQuantity(string(self.limits[k])) ||
                             quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)
-                          message: "resources: no request can be above its limit"
+                          message: "resources: a request must not exceed its limit"
                       properties:
                         requests:
                           description: Resources reserved for each helper container.
@@ -1136,7 +1136,7 @@ spec:
                           maxProperties: 16
                           x-kubernetes-validations:
                             - rule: "self.all(k, type(self[k]) == int ? self[k] >= 0 : isQuantity(self[k]) && !self[k].startsWith('-'))"
-                              message: "resources.requests are amounts such as 500m, 2Gi or 2G"
+                              message: "resources.requests must be quantities such as 500m, 2Gi or 2G"
                           additionalProperties:
                             anyOf: [{type: integer}, {type: string}]
                             x-kubernetes-int-or-string: true
@@ -1146,7 +1146,7 @@ spec:
                           maxProperties: 16
                           x-kubernetes-validations:
                             - rule: "self.all(k, type(self[k]) == int ? self[k] >= 0 : isQuantity(self[k]) && !self[k].startsWith('-'))"
-                              message: "resources.limits are amounts such as 500m, 2Gi or 2G"
+                              message: "resources.limits must be quantities such as 500m, 2Gi or 2G"
                           additionalProperties:
                             anyOf: [{type: integer}, {type: string}]
                             x-kubernetes-int-or-string: true
@@ -1182,7 +1182,7 @@ spec:
                         - rule: >-
                             self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
                             self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$'))
-                          message: "service.labels must be labels: names and values of at most 63 characters"
+                          message: "service.labels must be valid Kubernetes labels, with names and values of at most 63 characters"
                     annotations:
                       description: >-
                         Annotations added to the client Service, for example to configure a cloud load balancer.
@@ -1340,7 +1340,7 @@ spec:
                         - rule: >-
                             self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
                             self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$'))
-                          message: "scheduling.nodeSelector must be labels: names and values of at most 63 characters"
+                          message: "scheduling.nodeSelector must contain valid Kubernetes labels, with names and values of at most 63 characters"
                     nodeAffinity:
                       description: Node affinity of the members, as in a pod but without matchFields. Changing it restarts the members.
                       type: object

@@ -7,7 +7,7 @@ metadata:
     {{- include "raftkv-operator.labels" . | nindent 4 }}
 spec:
   replicas: {{ include "raftkv-operator.replicas" . }}
-  # An older operator would act beside this one, since it knows no Lease.
+  # Older operator versions do not use the Lease, so during a rolling update both versions would be active.
   strategy:
     type: Recreate
   selector:
@@ -51,7 +51,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # No argument: an older image would refuse it.
+            # A variable is used because an older image would reject an unknown argument.
             - name: RAFTKV_OPERATOR_LEASE
               value: {{ .Release.Namespace }}/{{ include "raftkv-operator.fullname" . }}
             # The NetworkPolicy of a cluster admits these pods.

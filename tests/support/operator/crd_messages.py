@@ -9,38 +9,42 @@ MESSAGE_SIZE: Final = "logBuffer.size must be a size from 4Mi to 100Mi"
 MESSAGE_DRAIN_SIZE: Final = "logBuffer.drain.size must be a size from 1Mi to 100Mi"
 MESSAGE_MEDIUM_IMMUTABLE: Final = "logBuffer.medium cannot be changed"
 MESSAGE_SOURCE_IMMUTABLE: Final = "logBuffer.source cannot be changed"
-MESSAGE_SOURCE: Final = "logBuffer.source is needed for medium PersistentMemory, and for no other"
+MESSAGE_SOURCE: Final = "logBuffer.source is required for medium PersistentMemory, and not allowed otherwise"
 MESSAGE_ODD: Final = "consensus.maxVoters must be odd: 1, 3, 5, 7 or 9"
 MESSAGE_TIMEOUTS: Final = "consensus.electionTimeout must be at least five times consensus.heartbeatInterval"
 MESSAGE_HEARTBEAT: Final = "consensus.heartbeatInterval must be from 10ms to 10s"
 MESSAGE_ELECTION: Final = "consensus.electionTimeout must be from 50ms to 60s"
-MESSAGE_LEADER_PREFERENCE: Final = (
-    "consensus.leaderPreference: Writers stands last, it decides between equally good zones"
-)
+MESSAGE_LEADER_PREFERENCE: Final = "consensus.leaderPreference: Writers must be the last entry"
 MESSAGE_STORAGE_SIZE: Final = "storage.size must be a size such as 20Gi, 1.5Ti or 500G"
 MESSAGE_QUOTA: Final = "options.quotaBackendBytes must be a size such as 8Gi, at most 1Ti"
-MESSAGE_REQUESTS: Final = "resources.requests are amounts such as 500m, 2Gi or 2G"
-MESSAGE_LIMITS: Final = "resources.limits are amounts such as 500m, 2Gi or 2G"
-MESSAGE_ABOVE_LIMIT: Final = "resources: no request can be above its limit"
-MESSAGE_DIGEST: Final = "image.digest is that of the old version: change it with spec.version, or leave it out"
+MESSAGE_REQUESTS: Final = "resources.requests must be quantities such as 500m, 2Gi or 2G"
+MESSAGE_LIMITS: Final = "resources.limits must be quantities such as 500m, 2Gi or 2G"
+MESSAGE_ABOVE_LIMIT: Final = "resources: a request must not exceed its limit"
+MESSAGE_DIGEST: Final = (
+    "image.digest still pins the previous version: change it together with spec.version, or remove it"
+)
 MESSAGE_REPOSITORY: Final = (
     "image.repository must be a name such as registry.example.com/team/raftkv: no scheme, no tag (that is spec.version)"
 )
-MESSAGE_NODE_SELECTOR: Final = "scheduling.nodeSelector must be labels: names and values of at most 63 characters"
-MESSAGE_PERMISSION: Final = "auth.roles: a permission has either prefix, or key and perhaps rangeEnd"
-MESSAGE_ROOT: Final = "auth.users: root is always there"
-MESSAGE_POD_LABELS: Final = "pod.labels must be labels: names and values of at most 63 characters"
-MESSAGE_SERVICE_LABELS: Final = "service.labels must be labels: names and values of at most 63 characters"
-MESSAGE_STORAGE_SHRINKS: Final = "storage.size cannot be made smaller, disks only grow"
+MESSAGE_NODE_SELECTOR: Final = (
+    "scheduling.nodeSelector must contain valid Kubernetes labels, with names and values of at most 63 characters"
+)
+MESSAGE_PERMISSION: Final = "auth.roles: a permission must have either prefix, or key with an optional rangeEnd"
+MESSAGE_ROOT: Final = "auth.users must not include root, which is created automatically"
+MESSAGE_POD_LABELS: Final = "pod.labels must be valid Kubernetes labels, with names and values of at most 63 characters"
+MESSAGE_SERVICE_LABELS: Final = (
+    "service.labels must be valid Kubernetes labels, with names and values of at most 63 characters"
+)
+MESSAGE_STORAGE_SHRINKS: Final = "storage.size cannot be decreased, because volumes cannot shrink"
 MESSAGE_REQUEST_BYTES: Final = "options.maxRequestBytes must be a size such as 1536Ki, at most 36Mi"
 MESSAGE_LOG_RETENTION: Final = "options.logRetention.size must be a size such as 256Mi, at least 256Ki"
-MESSAGE_EXTRA_ARGS: Final = "options.extraArgs: write each as --NAME=VALUE"
+MESSAGE_EXTRA_ARGS: Final = "options.extraArgs: each entry must have the form --NAME=VALUE"
 MESSAGE_OWN_ARGS: Final = (
-    "options.extraArgs: flags of identity, recovery, addresses and certificates are set by the operator"
+    "options.extraArgs must not set identity, recovery, address or certificate flags, which the operator manages"
 )
 MESSAGE_RETENTION: Final = "options.autoCompaction.retention must be a whole number with mode Revision"
-MESSAGE_TLS_SOURCE: Final = "tls.issuerRef and tls.secretName exclude each other"
-MESSAGE_TLS_SECRETS: Final = "tls.secretName and tls.clientSecretName go together"
+MESSAGE_TLS_SOURCE: Final = "tls.issuerRef and tls.secretName are mutually exclusive"
+MESSAGE_TLS_SECRETS: Final = "tls.secretName and tls.clientSecretName must be set together"
 MESSAGE_HOST_PATH: Final = "logBuffer.source.hostPath.path must be absolute, without '..'"
 MESSAGE_RESERVED_ENV: Final = (
     "pod.env: RAFTKV_*, ETCD_*, POD_IP, POD_NAME and NODE_NAME are reserved; set flags in options.extraArgs"
@@ -48,14 +52,12 @@ MESSAGE_RESERVED_ENV: Final = (
 MESSAGE_ENV_VALUE: Final = "pod.env: a variable has both value and valueFrom; remove one of them"
 MESSAGE_HELPER_LABELS: Final = "helperPods.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
 MESSAGE_POLICY_PEER: Final = "networkPolicy: ipBlock cannot be combined with a selector; list them as separate entries"
-MESSAGE_ONE_BOOTSTRAP: Final = "bootstrap takes restore or follow, not both"
-MESSAGE_ENDPOINTS: Final = "bootstrap.follow.endpoints are all http:// or all https://"
-MESSAGE_ONE_SOURCE: Final = "bootstrap.restore takes from or backup, one of them"
-MESSAGE_ONE_POINT: Final = "bootstrap.restore takes a time or a revision, not both"
+MESSAGE_ONE_BOOTSTRAP: Final = "bootstrap.restore and bootstrap.follow are mutually exclusive"
+MESSAGE_ENDPOINTS: Final = "bootstrap.follow.endpoints must all use the same scheme, http:// or https://"
+MESSAGE_ONE_SOURCE: Final = "bootstrap.restore must set exactly one of from and backup"
+MESSAGE_ONE_POINT: Final = "bootstrap.restore.at and bootstrap.restore.revision are mutually exclusive"
 MESSAGE_TIME: Final = "bootstrap.restore.at must be a time such as 2026-12-22T10:00:00Z"
-MESSAGE_BACK_SOURCE: Final = "recovery.backTo takes from or backup, one of them"
-MESSAGE_BACK_POINT: Final = "recovery.backTo takes a time or a revision, not both"
+MESSAGE_BACK_SOURCE: Final = "recovery.backTo must set exactly one of from and backup"
+MESSAGE_BACK_POINT: Final = "recovery.backTo.at and recovery.backTo.revision are mutually exclusive"
 MESSAGE_BACK_TIME: Final = "recovery.backTo.at must be a time such as 2026-12-22T10:00:00Z"
-MESSAGE_ONE_WAY: Final = (
-    "recovery takes backTo, for a cluster that is well, or member, for one that has lost its quorum: not both"
-)
+MESSAGE_ONE_WAY: Final = "recovery: set either backTo (for a healthy cluster) or member (after a quorum loss), not both"

@@ -1,4 +1,4 @@
-{{- /* `helm test`: asks the operator, by its pod's address, whether it is healthy. */}}
+{{- /* `helm test`: checks the operator's health at its pod's address. */}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -53,7 +53,7 @@ metadata:
   name: {{ include "raftkv-operator.fullname" . }}-test
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- /* Not those by which the operator is found. */}}
+    {{- /* These labels must not match the operator's selector. */}}
     app.kubernetes.io/name: {{ include "raftkv-operator.name" . }}-test
   annotations:
     helm.sh/hook: test
