@@ -39,7 +39,7 @@ COMMANDS = (
     *("status", "top", "wake"),
 )
 OPERATOR = ROOT / "operator" / "raftkv_operator"
-REASON_SOURCES = ("status/*.py", "decide/*.py", "backups/*.py", "api/constants.py", "loop.py")
+REASON_SOURCES = ("status/*.py", "decide/**/*.py", "backups/*.py", "api/constants.py", "loop.py")
 """The modules of the operator that name condition types, condition reasons, Event reasons and phases."""
 BOUNDS = {"minimum": 1, "minLength": 1, "minItems": 1, "maximum": -1, "maxLength": -1, "maxItems": -1}
 """Bounds of a field, and into which direction they get narrower."""

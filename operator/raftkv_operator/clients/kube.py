@@ -27,7 +27,7 @@ JSON_PATCH = "application/json-patch+json"
 
 
 class KubeClient:
-    """Implements the ``observe.seams.Kube`` protocol over HTTP(S)."""
+    """Implements the ``observe.interfaces.Kube`` protocol over HTTP(S)."""
 
     agent = constants.FIELD_MANAGER
     """The User-Agent header, which identifies this client in the API server's log."""

@@ -127,7 +127,7 @@ class Channels:
 
 
 class MemberClient:
-    """Implements the ``observe.seams.Members`` protocol over gRPC for one cluster."""
+    """Implements the ``observe.interfaces.Members`` protocol over gRPC for one cluster."""
 
     def __init__(self, channels: Channels, token: str, tls: Credentials | None = None) -> None:
         self._channels = channels
