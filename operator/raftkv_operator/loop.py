@@ -39,7 +39,7 @@ from raftkv_operator.api.cluster_defaults import IMAGE, initial_defaults
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.clients.admin_tokens import Tokens
-from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, rules
+from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
@@ -182,7 +182,7 @@ class ClusterLoop:
         if spec is None:
             return await self._report_invalid_spec(objects, observed)
         self._backoff.reset_on_new_generation(observed.generation)
-        decision = rules(spec, self._with_backoff(observed))
+        decision = decide(spec, self._with_backoff(observed))
         if not isinstance(decision, Action):
             self._backoff.drop_obsolete(observed.now)
         elif self._backoff.repeats(decision):
@@ -217,7 +217,7 @@ class ClusterLoop:
         new_drift, self._known_drift = drift - self._known_drift, self._known_drift & drift
         if spec is None or new_drift:
             return None
-        decision, status = rules(spec, self._with_backoff(observed)), cached.cluster.get("status") or {}
+        decision, status = decide(spec, self._with_backoff(observed)), cached.cluster.get("status") or {}
         if decision != self._settled or changes(
             build_status(spec, observed, self._summarize(decision), status), status
         ):

@@ -47,7 +47,7 @@ class CertificateWriter:
             if source is None:
                 raise KubeError(409, "Conflict", f"Secret {name} no longer exists")
             content = self._leaf(desired, change, stored, source)
-        annotations = dict(change.annotations)
+        annotations = dict(change.notes)
         if stored is None:
             await self.kube.create(SECRETS, self._names.namespace, self._new(change.secret, content, annotations))
             return

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any
 
 from raftkv_operator import metrics
-from raftkv_operator.act.backoff import record_rejection
+from raftkv_operator.act.backoff import is_rejected
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
@@ -56,7 +56,7 @@ class Reporter:
         except KubeError as error:
             if error.code == 404:
                 return None
-            if not record_rejection(error):
+            if not is_rejected(error):
                 raise
             # A rejected status write need not block the action. The observed state is still valid.
             log.warning("%s/%s: the API server rejected the status update: %s", *self._key, error)

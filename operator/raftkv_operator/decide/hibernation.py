@@ -100,7 +100,7 @@ HIBERNATED_RULES: Final = (
     quorum_loss.record_outcome,
     quorum_loss.annotate_first_claim,
     mark,
-    replica_cluster.hibernated,
+    replica_cluster.stop_for_hibernation,
     stop,
 )
 WAKING_RULES: Final = (

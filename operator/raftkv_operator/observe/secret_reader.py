@@ -100,7 +100,7 @@ def _written(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
 
 def _sources(spec: ClusterSpec, names: Names) -> list[str]:
     """Returns the names of the Secrets from which the operator copies certificates and passwords."""
-    certificates = [DesiredTls(spec.tls, names).given(role) for role in LEAVES] if spec.tls is not None else []
+    certificates = [DesiredTls(spec.tls, names).external(role) for role in LEAVES] if spec.tls is not None else []
     passwords = [user.password_secret for user in spec.auth.users] if spec.auth is not None else []
     return [name for name in (*certificates, *passwords) if name]
 

@@ -26,6 +26,6 @@ class SecretView:
 
 def generated(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
     """Returns the names of the Secrets whose loss affects clients: the cluster's own CA, and one Secret per user."""
-    own_ca = spec.tls is not None and not DesiredTls(spec.tls, names).given("members")
+    own_ca = spec.tls is not None and not DesiredTls(spec.tls, names).external("members")
     users = spec.auth.users if spec.auth is not None else ()
     return (*([names.ca_secret] if own_ca else []), *(names.user_secret(user.name) for user in users))

@@ -15,7 +15,7 @@ from raftkv_operator.act.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SE
 from raftkv_operator.api.auth import Auth, Permission, Step
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.clients.members import Channels
-from raftkv_operator.decide.security.users import MARK, AuthState, steps
+from raftkv_operator.decide.security.users import MARKER_ROLE, AuthState, steps
 from raftkv_operator.observe.interfaces import SECRETS, Members
 from raftkv_operator.resources.common import Owner
 
@@ -52,7 +52,7 @@ def test_permissions(group: Object, key: bytes, end: bytes) -> None:
 
 
 def test_logging_in_is_asked_for_last_and_users_made_by_hand_stay() -> None:
-    by_hand = AuthState(False, {"old": frozenset({MARK}), "other": frozenset({"x"})}, {"x": frozenset()})
+    by_hand = AuthState(False, {"old": frozenset({MARKER_ROLE}), "other": frozenset({"x"})}, {"x": frozenset()})
     found = list(steps(declared(SHOP), by_hand))
     assert found[-1] == Step("Enable")
     assert Step("DeleteUser", "old") in found
@@ -127,7 +127,7 @@ def test_the_operator_does_it_once_and_rests() -> None:
     world.check_settled()
     accounts = world.accounts
     assert accounts.enabled
-    assert set(accounts.users["shop"]) == {"shop", MARK}
+    assert set(accounts.users["shop"]) == {"shop", MARKER_ROLE}
     assert accounts.passwords["shop"] not in str((world.cluster, world.events, world.writes))
     world.writes.clear()
     accounts.passwords["root"] = "changed by hand"
@@ -148,8 +148,8 @@ def test_what_is_refused_keeps_nobody_else_waiting() -> None:
     world.apply({**spec, "auth": {"roles": roles, "users": [*early, *SHOP["users"]]}})
     for _ in range(80):
         world.step(loop)
-    assert accounts.roles["shop"] == {(b"shop/", b"shop0"): 2} and set(accounts.users["shop"]) == {"shop", MARK}
-    assert set(accounts.users["early"]) == {MARK} and "later" not in accounts.users
+    assert accounts.roles["shop"] == {(b"shop/", b"shop0"): 2} and set(accounts.users["shop"]) == {"shop", MARKER_ROLE}
+    assert set(accounts.users["early"]) == {MARKER_ROLE} and "later" not in accounts.users
     assert not accounts.enabled, "clients are asked to log in when all are there"
     told = str(world.status["conditions"])
     assert "permission is invalid" in told and "role name not found" in told

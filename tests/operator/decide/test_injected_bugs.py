@@ -5,7 +5,6 @@ So that the watchers of ``world.py`` are known to bark, and the clause that each
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -13,7 +12,7 @@ from typing import Any
 import pytest
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api.types import ClusterIdentity
-from raftkv_operator.decide import rules
+from raftkv_operator.decide import decide, rules
 from raftkv_operator.decide.actions.admin import RemoveMember, Retire
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import DeleteStatefulSet
@@ -28,12 +27,9 @@ from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS
 
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
-# The package exports the function under the module's name.
-decide_module = sys.modules["raftkv_operator.decide.rules"]
-
 
 def _with_rule(monkeypatch: pytest.MonkeyPatch, rule: Callable[[ClusterView], Any]) -> None:
-    monkeypatch.setattr(decide_module, "RULES", (rule, *decide_module.RULES))
+    monkeypatch.setattr(rules, "RULES", (rule, *rules.RULES))
 
 
 def _scale_in() -> World:
@@ -166,7 +162,7 @@ def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
                 return WriteIdentity("ReserveNumbers", cluster_identity, "reusing a number")
         return answer
 
-    monkeypatch.setattr(decide_module, "RULES", tuple(reuse if r is right else r for r in decide_module.RULES))
+    monkeypatch.setattr(rules, "RULES", tuple(reuse if r is right else r for r in rules.RULES))
     world = settled(3)
     claim = world.get(CLAIMS, f"data-{NAME}-1")
     assert claim is not None
@@ -191,8 +187,8 @@ def test_m11_a_restart_that_costs_the_quorum(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_without_a_mistake_the_same_lives_pass() -> None:
-    assert callable(rules)
-    assert reconfiguration.remove in decide_module.RULES
+    assert callable(decide)
+    assert reconfiguration.remove in rules.RULES
     world = _scale_in()
     world.settle()
     world.check_settled()

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from raftkv_operator.observe.host_view import HostView
-from raftkv_operator.observe.hosts import KEEP, KEEP_ON_ERROR, Hosts
+from raftkv_operator.observe.hosts import CACHE_TTL, CACHE_TTL_ON_ERROR, Hosts
 from raftkv_operator.observe.interfaces import NODES, KubeError
 from raftkv_operator.observe.state import Observed
 
@@ -44,12 +44,12 @@ def test_a_hiccup_of_the_api_server_is_no_news_and_a_refusal_is_the_unknown(monk
         return await right(self, resource, namespace, name)
 
     monkeypatch.setattr(type(world.kube), "get", failing)
-    world.now += KEEP + timedelta(seconds=1)
+    world.now += CACHE_TTL + timedelta(seconds=1)
     assert not looked(world, hosts)[host].ready
     code[0] = 403
     assert looked(world, hosts) == {}
     code[0] = 500
-    world.now += KEEP_ON_ERROR
+    world.now += CACHE_TTL_ON_ERROR
     assert looked(world, hosts) == {}
 
 

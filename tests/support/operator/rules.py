@@ -14,7 +14,7 @@ from raftkv_operator.api.last_backup import LABEL
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import Object
-from raftkv_operator.decide.membership.evidence import ELECTION
+from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
 from raftkv_operator.observe.admin_types import Role, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, NODES, PODS
 from raftkv_operator.resources.member import template
@@ -115,7 +115,7 @@ class Rules:
         spec = world.objects.get(("raftkvclusters", NAME), {"spec": {}})["spec"]
         if any(raft.leader for raft in world.clusters.values()):
             self._leader_seen_at = world.now
-        led = self._leader_seen_at is not None and world.now - self._leader_seen_at <= ELECTION
+        led = self._leader_seen_at is not None and world.now - self._leader_seen_at <= ELECTION_GRACE_PERIOD
         for raft in world.clusters.values():
             for identity, _ in raft.members.values():
                 if led and not spec.get("paused") and spec.get("replicas") and self.loss(identity.number):

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftkv_operator.act.executor import ActionDeniedError, Executor, NameTakenError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.decide import Action, rules
+from raftkv_operator.decide import Action, decide
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PODS, STATEFUL_SETS, KubeError, MemberError
 
@@ -227,7 +227,7 @@ class Life:
             spec, seen = await other._observe(objects, fresh=True)
             spec, seen = await other._observe(objects, fresh=True)  # with the token that the first look found
             assert spec is not None
-            decision = rules(spec, seen)
+            decision = decide(spec, seen)
             if isinstance(decision, Action):
                 self.late = (Executor(self.world.kube, FakeMembers(self.world), spec, seen), decision)
 

@@ -353,7 +353,8 @@ def recovery_preparation(view: ClusterView, member: MemberView) -> Preparation |
         return None
     issued = view.identity(member)
     ids = (
-        f"from={hex_id(cluster_identity.abandoned)},cluster={hex_id(issued.cluster_id)},member={hex_id(issued.member_id)},"
+        f"from={hex_id(cluster_identity.abandoned)},cluster={hex_id(issued.cluster_id)},"
+        f"member={hex_id(issued.member_id)},"
         f"disk={issued.disk_uuid}"
     )
     log_buffer = (

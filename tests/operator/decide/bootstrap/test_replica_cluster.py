@@ -17,7 +17,7 @@ from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, STATEFUL_SETS
-from raftkv_operator.observe.replication import TRIES, FollowPhase, FollowState
+from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowPhase, FollowState
 from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.follower import follower
 
@@ -124,7 +124,7 @@ def test_a_cutover_that_fails_is_tried_three_times_and_again_when_asked() -> Non
     for _ in range(20):
         world.step(loop)
     claims = world.move.claims
-    assert claims >= TRIES
+    assert claims >= MAX_CUTOVER_ATTEMPTS
     for _ in range(20):
         world.step(loop)
     assert world.move.claims == claims, "nobody looks at it any more"

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 from raftkv_operator.act.executor import ActionDeniedError, Executor
-from raftkv_operator.decide import rules
+from raftkv_operator.decide import decide
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.observe.admin_types import RestartTicket
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, KubeError
@@ -26,7 +26,7 @@ def decided(world: World) -> tuple[Executor, RestartMember]:
             assert objects is not None
             spec, seen = await operator._observe(objects, fresh=True)
         assert spec is not None
-        action = rules(spec, seen)
+        action = decide(spec, seen)
         executor = Executor(world.kube, FakeMembers(world), spec, seen)
         if isinstance(action, RestartMember):
             return executor, action
