@@ -54,7 +54,7 @@ def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_
         assert node.stop() == 0
         wanted = IssuedMember(node.data_dir, issued(node, disk), "default", "demo", formatted=True, origin="a.db")
         others = issued(node, os.urandom(16))
-        with pytest.raises(ForeignDirectory, match="for which the ids were issued"):
+        with pytest.raises(ForeignDirectory, match="for which the member's IDs were issued"):
             restore_issued(held, replace(wanted, request=others))
         with pytest.raises(StoreCorrupt):
             restore_issued(replace(held, stored=[*held.stored, held.stored[0]]), wanted)
@@ -64,7 +64,9 @@ def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_
         assert node.stop() == 0
         restore_issued(held, wanted)
         assert is_restored(wanted)
-        with pytest.raises(ForeignDirectory, match=r"made of a\.db already, and can no more be made of b\.db"):
+        with pytest.raises(
+            ForeignDirectory, match=r"already restored from a\.db, and cannot be restored again from b\.db"
+        ):
             is_restored(replace(wanted, origin="b.db"))
         node.start()
         described = node.describe()
