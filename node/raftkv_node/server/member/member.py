@@ -79,7 +79,7 @@ from raftkv_node.server.snapshots.admin_reads import AdminReads
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
 from raftkv_node.server.snapshots.sender import SnapshotSender
-from raftkv_node.server.streams.chunked_ranges import AnswerTransport, ChunkedRanges
+from raftkv_node.server.streams.chunked_ranges import ChunkedRanges, ChunkTransport
 from raftkv_node.server.streams.multi_step_calls import MultiStepCalls
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import Watches
@@ -106,7 +106,7 @@ WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed fro
 _CONTEXT: Final = struct.Struct("<Q")
 
 
-class Engine(Transport, AnswerTransport, Protocol):
+class Engine(Transport, ChunkTransport, Protocol):
     """The parts of the engine that a member uses."""
 
     def flush(self) -> None: ...
