@@ -11,7 +11,7 @@ from raftkv_node import cli
 from raftkv_node.adr import Environment, Probe
 from raftkv_node.adr.environment import FileSystemInfo
 from raftkv_node.adr.manifest import Manifest, read_manifest
-from raftkv_node.server.member import member
+from raftkv_node.server.member import storage
 
 DATA = Path(__file__).parent / "data"
 
@@ -53,8 +53,8 @@ def manifest_of(folder: Path) -> Manifest:
 def main() -> None:
     """Takes `DIRECTORY ARGUMENTS`, and runs `raftkv ARGUMENTS` on the host that the member's manifest records."""
     machine = Recorded(manifest_of(Path(sys.argv[1])))
-    options = member.log_options
-    member.log_options = lambda config, identity: replace(options(config, identity), environment=machine)
+    options = storage.log_options
+    storage.log_options = lambda config, identity: replace(options(config, identity), environment=machine)
     sys.exit(cli.main(sys.argv[2:]))
 
 

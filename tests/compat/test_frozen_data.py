@@ -17,7 +17,7 @@ from raftkv_node.raft import Configuration, Entry, EntryType
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import data_loss, newer_data
 from raftkv_node.server.datadir.identity import load_or_format
-from raftkv_node.server.member.member import log_options, resolve_snapshot_install
+from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.store import Store, decode_batch
 from raftkv_node.store.backend import install

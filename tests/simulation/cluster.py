@@ -27,7 +27,7 @@ from raftkv_node.raft import (
     initial_configuration,
 )
 from raftkv_node.server.consensus.replica import Replica
-from raftkv_node.server.member.member import Failure
+from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.membership.members import encode_attributes, encode_settings
 from raftkv_node.store.errors import StoreError
 

@@ -24,7 +24,7 @@ from typing import Any
 from raftkv_node.adr import Refusal, Refused
 from raftkv_node.adr.errors import LogError
 from raftkv_node.raft import Configuration, ConfigurationChange
-from raftkv_node.server.member.member import Failure
+from raftkv_node.server.member.failure import Failure
 
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import MemberWorld

@@ -1,4 +1,4 @@
-"""The bugs of `planted_bugs`, and a few more, planted in the production member: raft, driver, recovery, store."""
+"""The bugs of `injected_bugs`, and some more, injected into the production member."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from raftkv_node.adr.segments import Segments
 from raftkv_node.raft import Message, Raft, Ready, Snapshot
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.member.storage import LogRetention
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.store.backend import install
@@ -122,9 +123,9 @@ class InstallsOverANewerLog(Raft):
         return False
 
 
-def releases_what_is_applied(self: Member) -> None:
+def releases_what_is_applied(self: LogRetention) -> None:
     """D14: the log is released up to what is applied, committed or not."""
-    self.log.release(self.store.applied_index + 1)
+    self._log.release(self._store.applied_index + 1)
 
 
 def steps_before_admission(self: Member, messages: Sequence[Message]) -> None:
@@ -262,7 +263,7 @@ BUGS = [
         "an acknowledgement before it takes part",
         "M5_TAKES_PART",
         shape=storms,
-        injected={Member: {"hear": steps_before_admission}},
+        injected={Member: {"step": steps_before_admission}},
     ),
     bug(
         "release past the synced commit",
@@ -272,7 +273,7 @@ BUGS = [
         "LIVENESS",
         "INDEXES_IN_ORDER",
         shape=absences,
-        injected={Member: {"_release": releases_what_is_applied}},
+        injected={LogRetention: {"release": releases_what_is_applied}},
     ),
     bug(
         "install over a newer log",

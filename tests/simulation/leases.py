@@ -33,7 +33,7 @@ ABANDON_PROBABILITY = 0.08
 """How likely a client turns to another lease, each time that it comes."""
 RARELY = 0.1
 """How often every other client does anything about its lease: so that much of it has passed when it is kept alive."""
-EARLY_CHECKPOINTS = {lessor_module: {"TOLD_SECONDS": 1}}
+EARLY_CHECKPOINTS = {lessor_module: {"CHECKPOINT_SECONDS": 1}}
 """What is left of a lease is told after a second, so that short ones have it, too (E6)."""
 
 

@@ -1,9 +1,8 @@
-"""A simulated member that is the production one: `raftkv_node.server.member.member.Member` with all that it drives.
+"""A simulated member that runs the production `Member` with all its components.
 
-Raft, log, recovery, store, applier, the queues of writes and reads, the key space's requests and answers: all of it is
-the code that a node runs, and it is the node's own driver that ties it together. What is replaced lies around it, and
-`installed.py` names every piece: the clock, randomness, threads (their loops' bodies are events here), links to
-peers, the engine, the disk (`disk.py`). Limits are made small, so that they are met.
+Raft, the log, recovery, the store, the applier, the write and read queues and the KV service are production code.
+`environment.py` and `installed.py` replace the clock, randomness, threads (their loop bodies become events), the peer
+connections, the engine and the disk. Limits are small enough for a run to reach them.
 """
 
 from __future__ import annotations
@@ -24,6 +23,7 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Message, Raft, Ready
 from raftkv_node.server.consensus.replica import EntriesUnavailable, Replica
+from raftkv_node.server.consensus.writes import WriteLimits
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import Member
@@ -37,6 +37,7 @@ from raftkv_node.store import Store
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
 from tests.simulation.disk import Place, SimFiles
+from tests.simulation.environment import SimEnvironment
 from tests.simulation.fakes import SimEngine, SimPeers, SimSink, SimStore, SimWorkers, StoreView
 from tests.simulation.node import CrashError
 from tests.simulation.truth import DurableLogModel
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
 
 CLUSTER = 7
 RING_BYTES = 8192 + (16 << 10)
+SMALL_LIMITS = WriteLimits(max_batch_requests=10, max_batch_bytes=RING_BYTES // 10)
 ZERO_AHEAD_BYTES = 1 << 10
 """Much less than a segment, so that it runs out all the time."""
 
@@ -179,6 +181,7 @@ class MemberNode:
             workers=workers,
             metrics=metrics,
             logger=Logger("error", stream=io.StringIO()),
+            environment=SimEnvironment(self, SMALL_LIMITS),
         )
         self._watch_snapshots()
         self.answers = answers
@@ -260,7 +263,7 @@ class MemberNode:
     def _watch_snapshots(self) -> None:
         """Points around what the member does with a snapshot, and counts."""
         member, world = self.member, self.world
-        open_sink, sent = member.open_sink, member.metrics.snapshots.count
+        open_sink, sent = member.storage.open_sink, member.metrics.snapshots.count
 
         def sink() -> SnapshotSink:
             made = open_sink()
@@ -275,7 +278,7 @@ class MemberNode:
             elif counts is member.metrics.snapshots.send_failures:
                 world.checks.count("snapshots given up")
 
-        member.open_sink = sink  # type: ignore[method-assign]
+        member.storage.open_sink = sink  # type: ignore[method-assign]
         member.metrics.snapshots.count = count  # type: ignore[method-assign]
 
     def _count_promotions(self) -> None:

@@ -1,4 +1,4 @@
-"""Clusters on hardware that fails, from seeds; planted bugs of ring, disk and recovery are found; failures shrink.
+"""Clusters on hardware that fails, from seeds; injected bugs of ring, disk and recovery are found; failures shrink.
 
 `make soak` plays many more seeds and says what happened in them. Here: some fixed ones, fresh ones for as long as the
 budget lasts, and the tests of the tests.
@@ -33,7 +33,7 @@ from tests.simulation.soak_shrink import shrink
 
 FRESH_SECONDS = 30 if os.environ.get("FRESH") else 0
 MAX_SEEDS = 30
-"""Seeds within which each planted bug must be found."""
+"""Seeds within which each injected bug must be found."""
 FEW_FAULTS = 6
 """A failure that needs one or two faults is shrunk to so many at most."""
 
@@ -77,7 +77,7 @@ def test_a_hard_run_replays_to_the_letter_from_its_line() -> None:
     assert (first.counts, first.trace) == (second.counts, second.trace)
 
 
-# -- planted -----------------------------------------------------------------------------------------------------------
+# -- injected --------------------------------------------------------------------------------------------------------
 
 
 def starts_without_its_ring(seen: Any) -> Verdict:
@@ -129,7 +129,7 @@ _sync = Segments.sync
 def end_when_in_trouble(self: Log) -> None:
     """Whatever the disk complained of, the next append ends the member: by no error of the disk's."""
     if self._trouble is not None:
-        raise LogFailed("planted")
+        raise LogFailed("injected")
 
 
 def found(world: HardWorld) -> str:
@@ -142,7 +142,7 @@ def found(world: HardWorld) -> str:
 
 @pytest.mark.interpreted("plants a bug")
 @pytest.mark.parametrize(
-    ("shape", "planted", "rules"),
+    ("shape", "injected", "rules"),
     [
         pytest.param(
             losses,
@@ -182,7 +182,7 @@ def found(world: HardWorld) -> str:
         ),
     ],
 )
-def test_planted_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rules: set[str]) -> None:
+def test_injected_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rules: set[str]) -> None:
     for seed in range(MAX_SEEDS):
         rule = found(HardWorld(seed, shape(random.Random(seed)), injected=injected))
         if rule:

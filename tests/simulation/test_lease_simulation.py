@@ -21,7 +21,7 @@ SEEDS = os.environ.get("RAFT_SIMULATION_SEEDS")
 FIRST, LAST = (int(part) for part in (SEEDS or "0:12").split(":"))
 FRESH = 4 if os.environ.get("FRESH") else 0
 MAX_SEEDS = 60
-"""Seeds within which each planted bug must be found."""
+"""Seeds within which each injected bug must be found."""
 
 pytestmark = pytest.mark.interpreted("tells what is left of short leases, too")
 
@@ -50,7 +50,7 @@ def test_fresh_seeds_of_leases() -> None:
         run(random.SystemRandom().randrange(1000, 1 << 32))
 
 
-# -- planted -----------------------------------------------------------------------------------------------------------
+# -- injected --------------------------------------------------------------------------------------------------------
 
 
 def answers_at_once(self: Lessor, leases: Sequence[int], now: float, answer: Any) -> None:
@@ -79,10 +79,10 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
 
 
 @pytest.mark.parametrize(
-    ("planted", "rules", "first"),
+    ("injected", "rules", "first"),
     [
         pytest.param({Lessor: {"renew": answers_at_once}}, {"E1_NEVER_EARLY", "E2_ENDED_BY_THE_LOG"}, 0, id="E5"),
-        pytest.param({Lessor: {"_is_settled": ignores_checkpoints}}, {"E1_NEVER_EARLY"}, 12, id="E6"),
+        pytest.param({Lessor: {"_can_answer": ignores_checkpoints}}, {"E1_NEVER_EARLY"}, 12, id="E6"),
         pytest.param(
             {"raftkv_node.store.apply.state_machine": {"apply_lease": counts_in_any_term}},
             {"STATE_MACHINE_SAFETY", "LIVENESS", "E2_ENDED_BY_THE_LOG"},
@@ -91,7 +91,7 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
         ),
     ],
 )
-def test_planted_bugs_of_leases_are_found(injected: Any, rules: set[str], first: int) -> None:
+def test_injected_bugs_of_leases_are_found(injected: Any, rules: set[str], first: int) -> None:
     """`first` is a seed that is not far from one that finds it."""
     for seed in range(first, first + MAX_SEEDS):
         try:

@@ -47,9 +47,9 @@ from raftkv_node.server.datadir import unfinished_restore
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, Identity, IdentityError
 from raftkv_node.server.membership.members import (
     bootstrap_configuration,
+    desired_settings,
     from_proto,
     initial_cluster_of,
-    wished_settings,
 )
 from raftkv_node.store.backend import install
 
@@ -149,7 +149,7 @@ def restore_issued(source: Source, member: IssuedMember) -> Identity:
         raise ForeignDirectory(
             f"{directory} is not the disk {issued.disk_uuid.hex()}, for which the member's IDs were issued"
         )
-    settings = wished_settings(member.request.settings, b"")
+    settings = desired_settings(member.request.settings, b"")
     settings.feature_level = FEATURE_LEVEL
     identity = replace(from_proto(issued, bootstrap_configuration(issued, settings).encode()), origin=member.origin)
     place = member.namespace, member.cluster_name

@@ -69,7 +69,7 @@ from raftkv_node.server.datadir.identity import (
     load_or_format,
     save,
 )
-from raftkv_node.server.member.member import Failure
+from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES

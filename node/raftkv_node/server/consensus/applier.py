@@ -84,6 +84,7 @@ class Applier:
         notify: Callable[[Sequence[RevisionEvents]], None],
         count_origin: Callable[[int, int], None],
         on_new_term: Callable[[int], None],
+        clock: Callable[[], float] = monotonic,
     ) -> None:
         self._own_id = own_id
         self._store = store
@@ -95,6 +96,7 @@ class Applier:
         self._queue, self._append, self._replicate = stages["queue"], stages["append"], stages["replicate"]
         self._quorum, self._applied, self._reply = stages["quorum"], stages["apply"], stages["reply"]
         self._prefetcher = prefetcher
+        self._clock = clock
         self._notify = notify
         self._count_origin = count_origin
         self._on_new_term = on_new_term
@@ -111,7 +113,7 @@ class Applier:
         store = self._store
         if not committed or self._replica.installing:
             return False
-        started = now = monotonic()
+        started = now = self._clock()
         blocked = False
         while committed and not store.backpressure:
             entry, committed_at = committed[0]
@@ -130,7 +132,7 @@ class Applier:
                 self._metrics.proposals_failed += 1
                 if call_id != NO_CALL:
                     self._answers.error(call_id, error)
-            now = monotonic()
+            now = self._clock()
             if now >= deadline:
                 break
         self._metrics.apply_duration.add(now - started)
@@ -146,7 +148,7 @@ class Applier:
         wants_results = origin == self._own_id and self._writes.find(first_seq) is not None
         fetched = self._prefetcher.fetched(entry)
         while not self._store.prepare(entry.index, entry.data, wants_results, fetched):
-            if monotonic() >= deadline:
+            if self._clock() >= deadline:
                 return False
         return True
 
@@ -178,7 +180,7 @@ class Applier:
 
     def _answer(self, proposal: Proposal, results: list[Result], committed_at: float) -> None:
         """Responds to the clients of an applied entry. The entry's stage timings are recorded once per request."""
-        applied_at = monotonic()
+        applied_at = self._clock()
         call_ids = proposal.call_ids
         if all(type(result) is bytes for result in results) and NO_CALL not in call_ids:
             self._answers.ok(call_ids, results)  # type: ignore[arg-type]  # checked above to be bytes
@@ -221,7 +223,7 @@ class Applier:
         self._replicate.add(acknowledged - durable, weight)
         self._quorum.add(max(0.0, committed_at - acknowledged), weight)
         self._applied.add(applied_at - committed_at, weight)
-        self._reply.add(monotonic() - applied_at, weight)
+        self._reply.add(self._clock() - applied_at, weight)
         self._metrics.commit.add(committed_at - proposal.received, weight)
 
     def finish_compactions(self) -> None:

@@ -9,6 +9,7 @@ saturated member's turns are long and change more keys than one slice examines.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
@@ -29,7 +30,8 @@ MAX_WORK_SECONDS: Final = 0.004
 class HistoryPurge:
     """Schedules the slices of the sweep that removes compacted history."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = monotonic) -> None:
+        self._clock = clock
         self.due_at: float | None = None
         """Time at which the next slice is due. None if there is no work, or if the rest waits for reads or for a
         commit."""
@@ -43,7 +45,7 @@ class HistoryPurge:
         if not store.compacting:
             self.due_at = None
             return
-        until = now = monotonic()
+        until = now = self._clock()
         changes = store.puts_total + store.deletes_total
         if self.due_at is not None:
             if now >= self._busy_due_at and changes - self._changes >= BUSY_CHANGES:
@@ -51,7 +53,7 @@ class HistoryPurge:
             elif now < self.due_at:
                 return
         while store.background():
-            began, now = now, monotonic()
+            began, now = now, self._clock()
             took = now - began
             if now + took > until:
                 self.due_at, self._busy_due_at = now + PAUSE_RATIO * took, now + BUSY_PAUSE_RATIO * took

@@ -69,11 +69,13 @@ class Replica:
         workers: Workers,
         metrics: Metrics,
         flush: Callable[[], None] = lambda: None,
+        clock: Callable[[], float] = monotonic,
     ) -> None:
         self.raft = raft
         self.log = log
         self._send = send
         self._flush = flush
+        self._clock = clock
         self._workers = workers
         self._metrics = metrics
         self._lazy_hard_state: RaftHardState | None = None
@@ -155,7 +157,7 @@ class Replica:
                 self.committed.clear()
                 self._restoring = (ready.number, ready.snapshot)
             if ready.committed_entries:
-                now = monotonic()
+                now = self._clock()
                 self.committed.extend([(entry, now) for entry in ready.committed_entries])
             for request in ready.fetch_requests:
                 self._fetch(request)
@@ -192,10 +194,10 @@ class Replica:
 
         A crash between two parts leaves a shorter log, which is safe because none of it was acknowledged.
         """
-        self.append_began = monotonic()
+        self.append_began = self._clock()
         try:
             lsn = self.log.append(batch)
-            self._metrics.append.add(monotonic() - self.append_began)
+            self._metrics.append.add(self._clock() - self.append_began)
         except RingFull:
             number = self._fitting(batch)
             if number == len(batch) or not self._append_part(batch[:number]):
@@ -251,7 +253,7 @@ class Replica:
             self._durable(number, messages)
 
     def _durable(self, number: int, messages: Sequence[Message]) -> None:
-        self.durable_at = monotonic()
+        self.durable_at = self._clock()
         if messages:
             self._send(messages)
         self.raft.persisted(number)

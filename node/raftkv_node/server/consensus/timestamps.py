@@ -7,6 +7,7 @@ cluster writes nothing. Every entry before a timestamp entry existed at that tim
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from time import time
 from typing import Final
 
@@ -27,7 +28,8 @@ def unix_milliseconds() -> int:
 class Timestamps:
     """Appends timestamp entries to the log while this member is the leader. Runs on the event loop thread."""
 
-    def __init__(self, raft: Raft, store: Store) -> None:
+    def __init__(self, raft: Raft, store: Store, wall_clock: Callable[[], int]) -> None:
+        self._wall_clock = wall_clock
         self._raft = raft
         self._store = store
         self._next = 0.0
@@ -43,7 +45,7 @@ class Timestamps:
             return
         if store.applied_term != raft.term:
             return  # timestamps from earlier leaders may not be applied yet
-        timestamp = unix_milliseconds()
+        timestamp = self._wall_clock()
         if timestamp <= max(self._last_timestamp, store.newest_time):
             return  # the clock was set back, or an earlier leader's clock was ahead
         payload = commands.TIMESTAMP.pack(timestamp)

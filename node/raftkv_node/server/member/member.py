@@ -13,17 +13,10 @@ The design depends on this order within a turn:
 
 from __future__ import annotations
 
-import random
-import struct
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from pathlib import Path
-from time import monotonic
 from typing import Final, Protocol
 
-from raftkv_node.adr import PRESSURE_FULL, PRESSURE_SHRINK, Level, Log, LogOptions, Recovered
-from raftkv_node.adr import Identity as LogIdentity
-from raftkv_node.adr.files import Files
 from raftkv_node.api.errors import NO_LEADER, STOPPED
 from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.config import NodeConfig
@@ -32,14 +25,10 @@ from raftkv_node.raft import (
     Configuration,
     Message,
     MessageType,
-    NotLeaderError,
-    ProposalError,
-    ProposalReason,
-    Raft,
     Ready,
     SoftState,
 )
-from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
+from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.consensus.alarms import ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.compaction import auto_compaction
@@ -47,73 +36,62 @@ from raftkv_node.server.consensus.history_purge import HistoryPurge
 from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.reads import Reads
-from raftkv_node.server.consensus.replica import Replica, initial_state, raft_config
+from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.consensus.timestamps import Timestamps
-from raftkv_node.server.consensus.writes import NO_CALL, WriteLimits, Writes
+from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.datadir import identity as identities
-from raftkv_node.server.datadir import newer_data
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.datadir.wal_dir import configured_entries
 from raftkv_node.server.leases.keep_alives import KeepAlives
 from raftkv_node.server.leases.lessor import Lessor
-from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, refusal
+from raftkv_node.server.member.configuration import ConfigurationTracker
+from raftkv_node.server.member.environment import MemberEnvironment
+from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.member.proposer import Proposer
+from raftkv_node.server.member.storage import LogRetention, MemberStorage
+from raftkv_node.server.membership.configuration_changes import ConfigurationChanges
 from raftkv_node.server.membership.feature_levels import FeatureLevels, feature_level_error, is_new
 from raftkv_node.server.membership.leader_transfers import LeaderTransfers
-from raftkv_node.server.membership.members import peer_url, peer_urls, role_settings, settings
+from raftkv_node.server.membership.members import role_settings, settings
 from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import Tickets
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.peers import generations as peer_generations
 from raftkv_node.server.peers.admission import Admission
 from raftkv_node.server.peers.generations import PeerGenerations
-from raftkv_node.server.peers.links import Peers, PeerTls, Transport
+from raftkv_node.server.peers.links import PeerTls, Transport
 from raftkv_node.server.peers.pending_requests import Done, PendingRequests
 from raftkv_node.server.peers.resolver import make_resolver
-from raftkv_node.server.runtime.descriptors import WAIT_SECONDS, WaitingFiles
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.admin_reads import AdminReads
-from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
-from raftkv_node.server.snapshots.reclaim import committed_index
+from raftkv_node.server.snapshots.receiver import SnapshotReceiver
 from raftkv_node.server.snapshots.sender import SnapshotSender
 from raftkv_node.server.streams.chunked_ranges import ChunkedRanges, ChunkTransport
 from raftkv_node.server.streams.multi_step_calls import MultiStepCalls
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import Watches
-from raftkv_node.server.transport.tls_settings import AUTO_TLS_DIRECTORY
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.auth.state import ROOT
-from raftkv_node.store.backend import install
-from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
-from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.errors import REPLICA_LOADING, UNAVAILABLE, EtcdError
-from raftkv_node.store.store import Store
 
 MAX_APPLY_GAP: Final = 5000
 """Maximum number of committed but unapplied entries. Above it, new writes fail with etcd's "too many requests"."""
 APPLY_BUDGET_SECONDS: Final = 0.002
-SEGMENT_BYTES: Final = 64 << 20
-"""Size of a log segment. It is capped at a quarter of the log retention, because only whole segments are released."""
 PUBLISH_RETRY_SECONDS: Final = 2.0
 COMMIT_NOTICE_SECONDS: Final = 0.002
 """Delay before a commit index that no append has carried is sent in a message of its own. A client that writes
 sequentially usually writes again within this time, which saves the followers one turn per write."""
 WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed from the cluster")
-_CONTEXT: Final = struct.Struct("<Q")
 
 
 class Engine(Transport, ChunkTransport, Protocol):
     """The parts of the engine that a member uses."""
 
     def flush(self) -> None: ...
-
-
-class Failure(Exception):
-    """A fatal error that stops the node. The message is one sentence."""
 
 
 class Member:
@@ -123,7 +101,7 @@ class Member:
         self,
         config: NodeConfig,
         identity: Identity,
-        founding: Configuration,
+        initial_configuration: Configuration,
         *,
         transport: Engine,
         answers: Responses,
@@ -131,8 +109,12 @@ class Member:
         metrics: Metrics,
         logger: Logger,
         tls: PeerTls | None = None,
+        environment: MemberEnvironment | None = None,
     ) -> None:
         """Opens the log and the store. Their errors are raised before anything is changed or sent."""
+        environment = environment or MemberEnvironment()
+        self._environment = environment
+        self._clock = environment.clock
         self.config = config
         self.identity = identity
         self.metrics = metrics
@@ -144,74 +126,53 @@ class Member:
         self._own_attributes = rpc_pb2.Member(
             ID=identity.member_id, name=config.name, clientURLs=config.client_urls
         ).SerializeToString(deterministic=True)
-        self._removed: frozenset[int] = frozenset()
-        self._just_removed: frozenset[int] = frozenset()
-        """Newly removed members. Their connections stay open until the next tick, because a client may have asked one
-        of them for its own removal and still waits for the response."""
         self._committed: Configuration | None = None
-        self.feature_level = 0
-        """The cluster's feature level, which every member supports, from the latest configuration known to be
-        committed."""
         self._settings: bytes | None = None
-        self._recorded_url = ""
-        """This member's peer URL in the configuration, which the other members dial."""
         self._opened = False
         self._last_leader = 0
-        self._log_alarms: frozenset[str] = frozenset()
-        self._released = 0
+        self.had_leader = False
+        """Whether this member has known a leader at any time since it started."""
         self._commit_sent = 0
         self.send_commit_at: float | None = None
         """Time at which to send the commit index to members that have no waiting clients. None if nothing is due."""
-        self.history_purge = HistoryPurge()
-        self._leader_rejects = False
-        """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
-        leader."""
+        self.history_purge = HistoryPurge(self._clock)
         self.removed_from_cluster = False
-        self._leader_lost_at: float | None = monotonic()
+        self._leader_lost_at: float | None = self._clock()
         peer_generations = PeerGenerations(
             config.data_dir,
             workers,
-            self._openings_stored,
+            self._generations_stored,
             lambda reason: logger.warn("openings of members are not kept", reason=reason),
         )
-        self._level_note = FeatureLevelFile(config.data_dir, workers, logger)
-        self._open_disk()
-        self._build_consensus(founding, peer_generations, tls)
+        self._level_file = FeatureLevelFile(config.data_dir, workers, logger)
+        self.storage = MemberStorage(config, identity, environment, metrics, logger)
+        self.log = self.storage.log
+        self.store = self.storage.store
+        self.recovered = self.storage.recovered
+        self.quota = Quota(self.store, logger)
+        self._build_consensus(initial_configuration, peer_generations, tls)
         self._build_membership()
         self._build_client_paths()
-        self._release()
-        self._configuration_changed(self.raft.configuration)
-        self._update_feature_level(self.raft.committed_configuration[1])
+        self._retention.release()
+        self._tracker.changed(self.raft.configuration, self.identity)
+        self._tracker.update_feature_level(self.raft.committed_configuration[1])
         if not identity.begun:
             self.save_identity(replace(self.identity, begun=True, began_level=FEATURE_LEVEL))
-        self.admission.check_gate(monotonic())
+        self.admission.check_gate(self._clock())
 
-    def _open_disk(self) -> None:
-        """Opens the log and the store, and resolves a snapshot installation that was interrupted."""
-        config = self.config
-        log_files = WaitingFiles()
-        self.log, recovered = Log.open(replace(log_options(config, self.identity), files=log_files))
-        log_files.wait_seconds = WAIT_SECONDS
-        self.recovered: Recovered = recovered
-        self._files = Files()
-        if resolve_snapshot_install(self._files, config.data_dir, recovered):
-            index = recovered.snapshot.index if recovered.snapshot is not None else 0
-            self._logger.info("the installation of a snapshot is finished", index=index)
-        self._prefix_metrics = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
-        self.store = self._open_store(config.data_dir / install.BACKEND)
-        self.quota = Quota(self.store, self._logger)
-
-    def _build_consensus(self, founding: Configuration, peer_generations: PeerGenerations, tls: PeerTls | None) -> None:
+    def _build_consensus(
+        self, initial_configuration: Configuration, peer_generations: PeerGenerations, tls: PeerTls | None
+    ) -> None:
         """Creates the Raft core, the peer connections and the snapshot transfer components."""
-        config, identity = self.config, self.identity
-        self._initial_configuration = founding.encode()
-        self.raft = Raft(
-            raft_config(identity.member_id, config.election_ticks, config.pre_vote, random.SystemRandom().randint),
-            initial_state(self.recovered, self.log, self.store, founding),
+        config, identity, environment = self.config, self.identity, self._environment
+        self._initial_configuration = initial_configuration.encode()
+        self.raft = environment.create_raft(
+            raft_config(identity.member_id, config.election_ticks, config.pre_vote, environment.random.randint),
+            initial_state(self.recovered, self.log, self.store, initial_configuration),
         )
         self.admission = Admission(
             identity,
-            founding,
+            initial_configuration,
             gate_timeout_seconds=config.newest_disk_patience,
             peer_generations=peer_generations,
             log=self.log,
@@ -223,19 +184,30 @@ class Member:
         self.store.set_term(self.raft.term)
         self.store.set_durable_index(self.raft.durable_index)
         self.resolver = make_resolver(config.resolver)
-        self.peers = Peers(
-            self._transport,
-            self.admission,
-            resolver=self.resolver,
-            tls=tls or PeerTls(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file),
-            metrics=self.metrics,
-            logger=self._logger,
+        tls = tls or PeerTls(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
+        self.peers = environment.create_peers(
+            self._transport, self.admission, self.resolver, tls, self.metrics, self._logger
         )
         self.pending_requests = PendingRequests(self.peers)
-        self.replica = Replica(self.raft, self.log, self.peers.send, self._workers, self.metrics, self._transport.flush)
+        self.replica = environment.create_replica(
+            self.raft, self.log, self.peers, self._workers, self.metrics, self._transport.flush
+        )
         self.snapshot_sender = SnapshotSender(self.raft, self._workers, self.metrics, self._logger, self._open_source)
         self.admin_reads = AdminReads(self._workers, self.log, self._open_source, identity.cluster_id)
-        self.snapshot_receiver = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self)
+        self.snapshot_receiver = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self.storage)
+        self._retention = LogRetention(
+            config, self.log, self.store, self.replica, self.snapshot_sender, self.snapshot_receiver
+        )
+        self._tracker = ConfigurationTracker(
+            config,
+            identity.member_id,
+            self.raft,
+            self.admission,
+            self.peers,
+            self._level_file,
+            self._logger,
+            self.was_removed,
+        )
 
     def _build_membership(self) -> None:
         """Creates the components with which the leader manages membership, restarts, leadership and feature levels."""
@@ -264,14 +236,16 @@ class Member:
     def _build_client_paths(self) -> None:
         """Creates the components that serve clients: the write path, reads, leases and streams."""
         config, store, transport, metrics = self.config, self.store, self._transport, self.metrics
+        environment = self._environment
         timeout, limit_bytes = config.request_timeout_seconds, config.max_request_bytes
-        self.writes = Writes(
-            random.SystemRandom().randrange(1, 1 << 63), WriteLimits(max_batch_bytes=config.max_batch_bytes), timeout
-        )
+        self.writes = Writes(environment.random.randrange(1, 1 << 63), environment.write_limits(config), timeout)
         self.writes.passed_index = store.applied_index
+        self._proposer = Proposer(
+            self.identity.member_id, self.replica, self.writes, self._answers, metrics, self._clock
+        )
         self._auto_compaction = auto_compaction(config)
         self.alarms = ClusterAlarms(self.identity.member_id, store, self.quota, self.writes, self._logger)
-        self._timestamps = Timestamps(self.raft, store)
+        self._timestamps = Timestamps(self.raft, store, environment.unix_milliseconds)
         self.reads = Reads(timeout)
         self.watches = Watches(
             store, transport, self._workers, metrics, limit_bytes, config.watch_progress_notify_interval
@@ -289,7 +263,7 @@ class Member:
             election_seconds=config.election_timeout / 1000,
         )
         self.keep_alives = KeepAlives(store, self.lessor, self.ask_leader, transport, metrics, timeout)
-        self.prefetcher = Prefetcher(self.identity.member_id, store, self.writes, self._workers)
+        self.prefetcher = Prefetcher(self.identity.member_id, store, self.writes, self._workers, self._clock)
         self.applier = Applier(
             self.identity.member_id,
             store=store,
@@ -301,6 +275,7 @@ class Member:
             notify=self.watches.notify,
             count_origin=self.transfers.origins.add,
             on_new_term=self._on_new_term,
+            clock=self._clock,
         )
 
     # -- state ---------------------------------------------------------------------------------------------------------
@@ -309,6 +284,11 @@ class Member:
     def configuration(self) -> Configuration:
         """The Raft configuration currently in effect."""
         return self.raft.configuration
+
+    @property
+    def feature_level(self) -> int:
+        """The cluster's feature level, from the latest configuration known to be committed."""
+        return self._tracker.feature_level
 
     @property
     def opened(self) -> bool:
@@ -379,14 +359,14 @@ class Member:
         """Returns the attributes (name and client URLs) that members have published, by member ID."""
         return {peer: rpc_pb2.Member.FromString(encoded) for peer, encoded in self.store.members.items()}
 
-    # -- the `AdmissionHost` interface (introductions.py) --------------------------------------------------------------
+    # -- the `AdmissionHost` interface --------------------------------------------------------------------------------
 
     def save_identity(self, identity: Identity) -> None:
         """Durably saves an updated identity, with the same IDs, before anything depends on the change."""
         identities.save(self.config.data_dir, identity)
         self.identity = identity
 
-    def _openings_stored(self) -> None:
+    def _generations_stored(self) -> None:
         self.admission.broadcast_generations()
 
     @property
@@ -443,13 +423,11 @@ class Member:
                 self.raft.campaign()
             self.raft.tick()
         self.peers.tick(now)
-        if self._just_removed:
-            self.peers.refuse_removed(self._just_removed)
-            self._just_removed = frozenset()
+        self._tracker.disconnect_removed()
         self.admission.tick(now)
-        self._leader_rejects = False
+        self._proposer.leader_rejects = False
         has_leader = self.leader_id != 0
-        self._fail(self.writes.expire(now, has_leader))
+        self._proposer.fail(self.writes.expire(now, has_leader))
         self.reads.expire(now)
         self.pending_requests.tick(now)
         self.lessor.tick(now)
@@ -461,15 +439,15 @@ class Member:
         self.watches.tick(now)
         self.chunked_ranges.advance()
         self._publish(now)
-        self._log_alarm_changes()
-        self._level_note.write()
+        self.storage.log_alarm_changes()
+        self._level_file.write()
         self.quota.check()
         if self.leader_id:
             self.alarms.tick(now, self.feature_level, self.raft.is_leader, self.peers.connected)
         self.snapshot_sender.tick(now)
         self.admin_reads.tick(now)
         self.snapshot_receiver.tick(now)
-        self._release()
+        self._retention.release()
         if self.raft.is_leader:
             self.tickets.tick(now)
             change = self.changes.adjust_roles(now, self._roles_changed)
@@ -477,7 +455,7 @@ class Member:
                 voters = ",".join(format_id(peer) for peer in sorted(change.voters))
                 self._logger.info("voters are to change", voters=voters, cause=str(change.cause))
             self.levels.tick(now)
-            if self._accepting:
+            if self._proposer.accepting:
                 self._timestamps.tick(now, self.feature_level)
         move = self.transfers.tick(
             self.peers.connected, lambda: not self.changes.changing and not self.tickets.held(now)
@@ -497,7 +475,7 @@ class Member:
         """
         self.keep_alives.advance(now)
         leases_left = self.lessor.advance()
-        self._propose(now)
+        self._proposer.propose(now, self._tracker.feature_level)
         self.raft.eager = bool(self.writes.pending or self.reads.waiting or self.watches.count)
         if self.send_commit_at is not None and now >= self.send_commit_at:
             self.raft.tell_commit()
@@ -517,9 +495,9 @@ class Member:
         if self.peers.dropped:
             self._report_dropped()
         if self.writes.pending:
-            self._record_timings()
+            self._proposer.record_timings()
         self.store.set_durable_index(self.raft.durable_index)
-        more = bool(self.replica.committed) and self.applier.run(monotonic() + APPLY_BUDGET_SECONDS)
+        more = bool(self.replica.committed) and self.applier.run(self._clock() + APPLY_BUDGET_SECONDS)
         if self.store.follows and self.store.following.loading:
             self._abandon_streams(REPLICA_LOADING)
         if self.raft.has_ready():
@@ -537,7 +515,7 @@ class Member:
         self.changes.settle(now)
         self.history_purge.run(self.store)
         self._check()
-        return more or leases_left or (self.writes.may_propose() and self._accepting)
+        return more or leases_left or (self.writes.may_propose() and self._proposer.accepting)
 
     def _compact(self, now: float) -> None:
         """Proposes an automatic compaction if one is due, with the same command that a client would use."""
@@ -559,52 +537,9 @@ class Member:
         self.peers.dropped.clear()
 
     @property
-    def _accepting(self) -> bool:
-        """Whether a proposal can be submitted now: the leader accepts proposals and the log buffer is not full."""
-        return self._leader_accepts and self.log.pressure() < PRESSURE_FULL
-
-    @property
-    def _leader_accepts(self) -> bool:
-        """Whether the leader would accept a proposal. Proposals wait during a leadership transfer."""
-        return not (self.raft.leader_id == 0 or self._leader_rejects or self.raft.transferee)
-
-    @property
     def overloaded(self) -> bool:
         """Whether the applied index is so far behind the commit index that new writes are rejected."""
         return self.raft.commit_index - self.store.applied_index > MAX_APPLY_GAP
-
-    def _propose(self, now: float) -> None:
-        """Batches queued writes into one entry, and appends it locally or forwards it to the leader."""
-        writes = self.writes
-        if not writes.may_propose() or not self._leader_accepts:
-            return
-        pressure = self.log.pressure()
-        if pressure >= PRESSURE_FULL:
-            return
-        proposal = writes.take(now, small=pressure >= PRESSURE_SHRINK)
-        if self.feature_level < commands.HIGHEST_LEVEL:
-            self._check_level(proposal.kinds)
-        data = commands.encode_batch(self.identity.member_id, proposal.first_seq, proposal.kinds, proposal.payloads)
-        self.metrics.batch_requests.add(len(proposal.call_ids))
-        proposal.proposed = monotonic()
-        try:
-            if self.raft.is_leader:
-                ref = self.raft.propose(data)
-                writes.appended(proposal, ref.term, ref.index)
-            else:
-                proposal.submitted_term = self.raft.term
-                self.raft.forward(data, _CONTEXT.pack(proposal.first_seq))
-        except ProposalError as error:
-            self._fail(writes.refused(proposal.first_seq, refusal(error)))
-
-    def _check_level(self, kinds: bytes) -> None:
-        """Raises `Failure` if a command needs a higher feature level than the cluster has (L5_NOTHING_EARLY).
-
-        Older members would stop at a command that they do not know. `node.py` rejects such calls before this check.
-        """
-        level = commands.level_of(kinds)
-        if level > self.feature_level:
-            raise Failure(f"L5_NOTHING_EARLY: a command of feature level {level}, at level {self.feature_level}")
 
     def _handle_ready(self, ready: Ready, now: float) -> None:
         """Handles the parts of a `Ready` other than log writes and ordinary messages."""
@@ -612,7 +547,7 @@ class Member:
         if ready.soft_state is not None:
             self._leader_may_have_changed(ready.soft_state, now)
         if ready.configuration is not None:
-            self._configuration_changed(ready.configuration.configuration)
+            self._tracker.changed(ready.configuration.configuration, self.identity)
         for state in ready.read_states:
             duration = self.reads.confirmed(state.context, state.index, now)
             if duration is not None:
@@ -620,7 +555,7 @@ class Member:
         for failure in ready.read_failures:
             self.reads.failed(failure.context, failure.reason, now)
         for rejected in ready.rejected_proposals:
-            self._rejected(_CONTEXT.unpack(rejected.context)[0], rejected.reason)
+            self._proposer.rejected(rejected.context, rejected.reason)
         for peer in ready.snapshot_requests:
             self.snapshot_sender.wanted(peer, now)
         for message in ready.snapshot_messages:
@@ -631,30 +566,7 @@ class Member:
         committed = self.raft.committed_configuration[1]
         if committed is not self._committed:
             self._committed = committed
-            self._configuration_committed(committed)
-
-    def _configuration_committed(self, configuration: Configuration) -> None:
-        """Acts on the parts of a configuration that are irreversible once committed: removals and the feature level."""
-        removed = configuration.removed
-        if removed != self._removed:
-            self._just_removed |= removed - self._removed
-            self.admission.forget(removed)
-            self._removed = removed
-            if self.identity.member_id in removed:
-                self.was_removed()
-        self._update_feature_level(configuration)
-
-    def _update_feature_level(self, committed: Configuration) -> None:
-        """Adopts a higher feature level from the committed configuration, and disconnects peers that lack it (L4).
-
-        The level never decreases. Raises `Newer` if this member does not support the level.
-        """
-        level = settings(committed.settings).feature_level
-        if level > self.feature_level:
-            newer_data.check_configuration(committed.encode())
-            self.feature_level = level
-            self._level_changed(level)
-            self.peers.disconnect(self.admission.too_old)
+            self._tracker.committed(committed)
 
     def _on_new_term(self, term: int) -> None:
         """Lets the leader check the feature level once the first entry of its term is applied.
@@ -663,11 +575,11 @@ class Member:
         before it serves clients, or soon after.
         """
         if self.raft.is_leader and self.raft.term == term:
-            self.levels.check(monotonic())
+            self.levels.check(self._clock())
 
-    def feature_level_error(self, what: str, level: int) -> EtcdError:
+    def feature_level_error(self, feature: str, level: int) -> EtcdError:
         """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
-        return feature_level_error(what, level, self.feature_level, self.configuration, self.admission.runs)
+        return feature_level_error(feature, level, self.feature_level, self.configuration, self.admission.runs)
 
     @property
     def level_may_rise(self) -> bool:
@@ -680,31 +592,15 @@ class Member:
         uncommitted = settings(known.settings).feature_level > self.feature_level
         return not self.leader_id or uncommitted or is_new(known, self.admission.runs)
 
-    def _level_changed(self, level: int) -> None:
-        """Logs and records the feature level, when the cluster reaches it or when this member starts."""
-        self._logger.info("feature level", reached=level, oldest_release=FIRST_RELEASE.get(level, "unknown"))
-        self._level_note.raised(level)
-
-    def _rejected(self, first_seq: int, reason: ProposalReason) -> None:
-        """Handles a forwarded proposal that the leader rejected.
-
-        If leadership has moved or is moving, the proposal is queued again for the next leader. Otherwise it fails.
-        """
-        if reason in (ProposalReason.TRANSFERRING, ProposalReason.NOT_LEADER):
-            self.writes.requeue(first_seq)
-            self._leader_rejects = True
-        else:
-            error = NO_LEADER if reason == ProposalReason.NO_LEADER else refusal(_rejection(reason))
-            self._fail(self.writes.refused(first_seq, error))
-
     def _leader_may_have_changed(self, state: SoftState, now: float) -> None:
         raft = self.raft
         self.store.set_term(raft.term)
         is_leader = raft.is_leader
-        self._leader_rejects = False
+        self._proposer.leader_rejects = False
         if state.leader_id:
             if self._last_leader != state.leader_id:
                 self._last_leader = state.leader_id
+                self.had_leader = True
                 self.metrics.leader_changes += 1
                 self._logger.info("leader", id=format_id(state.leader_id), term=state.term, own=is_leader)
             self._leader_lost_at = None
@@ -713,62 +609,12 @@ class Member:
             self._leader_lost_at = now
             self._logger.warn("no leader", term=state.term)
 
-    def _configuration_changed(self, configuration: Configuration) -> None:
-        """Updates the peer connections and the members' disk bindings after a new configuration takes effect."""
-        own = self.identity.member_id
-        urls = peer_urls(configuration, own)
-        if own not in configuration.ids:
-            # A joining member is not in its own configuration until it hears from the leader. Until then it uses the
-            # peers that it was given when it joined.
-            known = {peer.member_id: peer.peer_url for peer in self.identity.peers if peer.member_id != own}
-            urls = {peer: url for peer, url in {**known, **urls}.items() if peer not in configuration.removed}
-        self._check_peer_url(configuration)
-        self.admission.configured(configuration)
-        self.peers.set_members(urls)
-        if self.raft.is_leader:
-            self.peers.disconnect(self.admission.too_old)
-
-    def _check_peer_url(self, configuration: Configuration) -> None:
-        """Warns if this member's peer URL in the configuration is not one that it advertises.
-
-        A member that cannot be dialed communicates only with the peers that it dials itself. Two such members can never
-        communicate with each other.
-        """
-        recorded = peer_url(configuration, self.identity.member_id)
-        if recorded == self._recorded_url:
-            return
-        self._recorded_url = recorded
-        advertised = [address.url for address in self.config.initial_advertise_peer_urls]
-        if recorded and recorded not in advertised:
-            self._logger.warn(
-                "other members look for this one elsewhere",
-                recorded=recorded,
-                advertised=",".join(advertised),
-                repair=f"etcdctl member update {format_id(self.identity.member_id)} --peer-urls={advertised[0]}",
-            )
-
     def _roles_changed(self, error: EtcdError | None, index: int) -> None:
         if error is None:
             self.metrics.learner_promote_successes += 1
             self._logger.info("voters have changed", configuration=index)
         else:
             self._logger.debug("change of voters refused", reason=error.message)
-
-    def _record_timings(self) -> None:
-        """Records when this member's proposals were logged, became durable and were first acknowledged by a peer."""
-        now = monotonic()
-        durable, acknowledged = self.raft.durable_index, self.replica.acknowledged_index
-        for proposal in self.writes.appended_entries():
-            if not proposal.logged:
-                proposal.logged = self.replica.append_began
-            if not proposal.durable and proposal.index <= durable:
-                proposal.durable = self.replica.durable_at
-            if not proposal.acknowledged and proposal.index <= acknowledged:
-                proposal.acknowledged = now
-
-    def _fail(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
-        self.metrics.proposals_failed += len(errors)
-        self._answers.errors([peer for peer in errors if peer[0] != NO_CALL])
 
     def _check(self) -> None:
         """Raises `Failure` if the log or the store has failed, because the member must then stop (fail closed)."""
@@ -777,49 +623,10 @@ class Member:
         if self.store.failed is not None:
             raise Failure(f"the store failed: {self.store.failed}") from self.store.failed
 
-    def _log_alarm_changes(self) -> None:
-        """Logs each alarm of the Raft log once when it is raised and once when it clears."""
-        alarms = self.log.alarms()
-        if alarms.keys() == self._log_alarms:
-            return
-        for name in sorted(alarms.keys() - self._log_alarms):
-            self._logger.warn("the log is degraded", alarm=name, reason=alarms[name])
-        for name in sorted(self._log_alarms.difference(alarms)):
-            self._logger.info("the log has recovered", alarm=name)
-        self._log_alarms = frozenset(alarms)
-
-    # -- snapshots and log truncation ----------------------------------------------------------------------------------
-
-    def _open_store(self, directory: Path, start_thread: bool = True) -> Store:
-        return Store.open(
-            directory,
-            cluster_id=self.identity.cluster_id,
-            member_id=self.identity.member_id,
-            quota_backend_bytes=self.config.quota_backend_bytes,
-            start_thread=start_thread,
-            listed=self._prefix_metrics,
-        )
+    # -- snapshots -----------------------------------------------------------------------------------------------------
 
     def _open_source(self) -> SnapshotSource:
         return SnapshotSource(self.store.backend, self.identity.cluster_id, self._initial_configuration)
-
-    def open_sink(self) -> SnapshotSink:
-        """Creates the destination for an incoming snapshot. Runs on a worker thread."""
-        map_bytes = self.store.backend.map_bytes
-        return SnapshotSink(self.config.data_dir / install.PARTIAL, self.identity.cluster_id, map_bytes)
-
-    def complete(self, sink: SnapshotSink) -> Prepared:
-        """Makes a fully received snapshot durable and opens it as a store. Runs on a worker thread."""
-        began = monotonic()
-        snapshot = sink.finish()
-        directory = install.complete(self._files, self.config.data_dir)
-        self.metrics.snapshots.sync_seconds.add(monotonic() - began)
-        return Prepared(snapshot, self._open_store(directory, start_thread=False))
-
-    def discard(self, store: Store) -> None:
-        """Closes and deletes a snapshot that was made durable but is not needed. Runs on a worker thread."""
-        store.close(commit=False)
-        install.discard(self._files, self.config.data_dir)
 
     def _install(self, now: float) -> None:
         """Switches to the snapshot's store after the snapshot has durably replaced the log.
@@ -831,36 +638,14 @@ class Member:
         revision = self.store.revision
         old = self.store.replace(prepared.store)
         self.replica.store_replaced()
-        self._fail(self.writes.skipped_to(self.store.applied_index))
+        self._proposer.fail(self.writes.skipped_to(self.store.applied_index))
         self.watches.hub.restored(revision)
 
         def swap() -> None:
             old.retire()
-            install.swap(self._files, self.config.data_dir)
+            self.storage.swap_directories()
 
         self.snapshot_receiver.installed(now, swap)
-
-    def _release(self) -> None:
-        """Releases log entries that are covered by a synced backend commit (D14) and not retained for lagging members.
-
-        While a snapshot is being sent, the entries after it are kept, up to twice the retention size, because the
-        receiver requests them next.
-        """
-        if self.replica.installing or self.snapshot_receiver.renaming:
-            return
-        log, config = self.log, self.config
-        committed = self.store.committed_index
-        below = max(committed + 1 - config.log_retention_entries, log.tail_index(config.log_retention_bytes))
-        sent = self.snapshot_sender.lowest_index()
-        if sent is not None:
-            below = max(min(below, sent + 1), log.tail_index(2 * config.log_retention_bytes))
-        below = min(below, committed + 1)
-        if below > 1:
-            log.release(below)
-        released = log.first_index - 1
-        if released > self._released:
-            self._released = released
-            self.raft.entries_released(released)
 
     # -- published attributes ------------------------------------------------------------------------------------------
 
@@ -908,7 +693,7 @@ class Member:
 
     def abandon(self) -> None:
         """Fails all pending requests and closes all streams with `STOPPED`."""
-        self._fail(self.writes.abandon(STOPPED))
+        self._proposer.fail(self.writes.abandon(STOPPED))
         self.reads.abandon(STOPPED)
         self.changes.abandon(STOPPED)
         self._abandon_streams(STOPPED)
@@ -922,44 +707,3 @@ class Member:
         self.admin_reads.abandon()
         self.store.close(commit=clean)
         self.log.close(clean)
-
-
-def _rejection(reason: ProposalReason) -> ProposalError:
-    return NotLeaderError(0) if reason == ProposalReason.NO_LEADER else ProposalError(reason, "the leader refused")
-
-
-def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
-    """Builds the log's options from the flags and the member's identity."""
-    return LogOptions(
-        data_dir=config.data_dir,
-        identity=LogIdentity(
-            cluster_id=identity.cluster_id,
-            member_id=identity.member_id,
-            number=identity.number,
-            disk_uuid=identity.disk_uuid,
-            namespace=config.namespace,
-            cluster_name=config.cluster_name,
-        ),
-        adr_path=config.adr_path,
-        adr_size_bytes=config.adr_size,
-        drain_dir=config.adr_drain_dir,
-        drain_interval_seconds=config.adr_drain_interval,
-        drain_size_bytes=config.adr_drain_size,
-        minimum_durability=Level(config.minimum_durability),
-        segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
-        identity_files=configured_entries(config)
-        | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY},
-        begun=identity.begun,
-        begins_cluster=bool(identity.founding) and not identity.begun,
-        committed_index=lambda: committed_index(config.data_dir),
-        check_configuration=newer_data.check_configuration,
-    )
-
-
-def resolve_snapshot_install(files: Files, data_dir: Path, recovered: Recovered) -> bool:
-    """Finishes or discards an interrupted snapshot installation. Must run before the store is opened.
-
-    Returns True if an installation was finished.
-    """
-    mark = recovered.snapshot
-    return install.recover_interrupted(files, data_dir, (mark.index, mark.term) if mark is not None else None)

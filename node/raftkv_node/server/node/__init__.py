@@ -1,0 +1,1 @@
+"""The node's event loop, and the dispatch of calls and events to the services."""

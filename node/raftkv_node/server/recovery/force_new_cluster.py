@@ -49,7 +49,7 @@ from raftkv_node.raft import Configuration, EntryType
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.member.member import log_options, resolve_snapshot_install
+from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import encode_attributes, encode_settings, peer_url, settings
 from raftkv_node.server.peers import generations as openings
 from raftkv_node.store.backend import install

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import ALARM_FULL, ALARM_STALLED, PRESSURE_FULL, PRESSURE_SHRINK
 from raftkv_node.server.datadir import identity as identities
-from raftkv_node.server.member import member as member_module
+from raftkv_node.server.member import environment, storage
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.services import metric_values as gauges_module
 
@@ -37,13 +37,13 @@ def lines() -> io.StringIO:
 
 @pytest.fixture
 def lone(tmp_path: Path, disk: FaultyDisk, lines: io.StringIO, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lone]:
-    options = member_module.LogOptions
+    options = storage.LogOptions
     monkeypatch.setattr(
-        member_module,
+        storage,
         "LogOptions",
         lambda **given: dataclasses.replace(options(**given), stalled_after_seconds=0.1),
     )
-    monkeypatch.setattr(member_module, "WaitingFiles", lambda: disk)
+    monkeypatch.setattr(environment, "WaitingFiles", lambda: disk)
     member = Lone(tmp_path, disk, lines)
     yield member
     disk.flowing.set()

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from raftkv_node.raft import NotLeaderError
-from raftkv_node.server.consensus import timestamps
 from raftkv_node.server.consensus.timestamps import Timestamps
 from raftkv_node.store import commands
 
@@ -31,15 +30,13 @@ class _Raft:
 
 
 @pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    found = SimpleNamespace(milliseconds=5000)
-    monkeypatch.setattr(timestamps, "unix_milliseconds", lambda: found.milliseconds)
-    return found
+def clock() -> SimpleNamespace:
+    return SimpleNamespace(milliseconds=5000)
 
 
 def test_the_time_is_told_behind_what_is_new_and_once_a_second(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=2, newest_time=0)
-    marks = Timestamps(raft, store)  # type: ignore[arg-type]
+    marks = Timestamps(raft, store, lambda: clock.milliseconds)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
     assert raft.proposed == []  # what the leader before has said may not be applied here yet
     store.applied_term = 3
@@ -60,7 +57,7 @@ def test_the_time_is_told_behind_what_is_new_and_once_a_second(clock: SimpleName
 
 def test_the_time_never_goes_back(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=3, newest_time=5000)
-    marks = Timestamps(raft, store)  # type: ignore[arg-type]
+    marks = Timestamps(raft, store, lambda: clock.milliseconds)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
     assert raft.proposed == []
     clock.milliseconds = 5001
@@ -73,4 +70,4 @@ def test_the_time_never_goes_back(clock: SimpleNamespace) -> None:
 def test_a_leader_that_was_deposed_is_no_error(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=3, newest_time=0)
     raft.leads = False
-    Timestamps(raft, store).tick(1.0, 1)  # type: ignore[arg-type]
+    Timestamps(raft, store, lambda: clock.milliseconds).tick(1.0, 1)  # type: ignore[arg-type]

@@ -9,9 +9,10 @@ import pytest
 from raftkv_node.api import methods
 from raftkv_node.api.methods import ALWAYS_SERVED, BY_NUMBER, Method
 from raftkv_node.releases import FEATURE_LEVEL
-from raftkv_node.server.member.member import Failure, Member
+from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.member.proposer import check_level
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.node import node as node_module
+from raftkv_node.server.node import unary_calls
 from raftkv_node.server.node.node import Node
 from raftkv_node.store import commands
 from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
@@ -32,12 +33,10 @@ def test_l5_what_0_1_0_knows_needs_nothing() -> None:
     assert commands.level_of(b"") == 0
 
 
-@pytest.mark.interpreted("a stand-in for the member")
 def test_l5_a_member_that_would_propose_too_early_ends() -> None:
-    at_level_0 = cast(Member, SimpleNamespace(feature_level=0))
-    Member._check_level(at_level_0, bytes((commands.PUT,)))
+    check_level(bytes((commands.PUT,)), 0)
     with pytest.raises(Failure, match="L5_NOTHING_EARLY: a command of feature level 1, at level 0"):
-        Member._check_level(at_level_0, bytes((commands.PUT, commands.LEASE_GRANT)))
+        check_level(bytes((commands.PUT, commands.LEASE_GRANT)), 0)
 
 
 class Early:
@@ -56,38 +55,34 @@ class Early:
             store=SimpleNamespace(accounts=SimpleNamespace(enabled=False), follows=False),
         )
         self.node = cast(Any, object.__new__(Node))
-        self.node.metrics, self.node.member, self.node.stopping, self.node._waiting_for_level = (
-            Metrics(),
-            self.member,
-            False,
-            [],
-        )
-        self.node._cancelled_while_waiting = set()
+        self.node.metrics, self.node.member, self.node.stopping = Metrics(), self.member, False
+        self.calls = unary_calls.UnaryDispatcher(self.node)
+        self.node.auth_gate = SimpleNamespace(waiting=0)
         self.node.corruption = SimpleNamespace(serves=True)
         self.node.answers = SimpleNamespace(errors=self.refused.extend)
-        cluster = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
-        self.node._services = {Method.MEMBER_LIST: cluster}
+        cluster: Any = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
+        self.calls.services = {Method.MEMBER_LIST: cluster}
         self.node.config = SimpleNamespace(request_timeout_seconds=7.0)
 
     def call(self, call_id: int, came: float) -> None:
-        self.node._unary(int(Method.MEMBER_LIST), [call_id], [b"request"], None, came)
+        self.calls.dispatch(int(Method.MEMBER_LIST), [call_id], [b"request"], None, came)
 
 
 @pytest.fixture
 def early(monkeypatch: pytest.MonkeyPatch) -> Early:
     monkeypatch.setattr(Method.MEMBER_LIST, "level", 1)
-    monkeypatch.setattr(node_module, "HIGHEST_LEVEL", 1)
-    monkeypatch.setattr(node_module, "monotonic", lambda: 100.0)
+    monkeypatch.setattr(unary_calls, "HIGHEST_LEVEL", 1)
+    monkeypatch.setattr(unary_calls, "monotonic", lambda: 100.0)
     return Early()
 
 
 @pytest.mark.interpreted("a stand-in for the member")
 def test_l5_a_call_of_a_later_level_waits_only_where_the_level_may_rise_at_any_moment(early: Early) -> None:
     early.call(1, 99.0)
-    early.node._retry_waiting_for_level()
+    early.calls.tick()
     assert (early.refused, early.served) == ([], [])
     early.member.level_may_rise = False
-    early.node._retry_waiting_for_level()
+    early.calls.tick()
     assert (early.refused, early.served) == ([(1, REFUSAL)], [])
 
 
@@ -97,17 +92,17 @@ def test_l5_a_call_that_waited_is_served_once_the_level_is_there_and_not_for_eve
     early.call(2, 92.0)
     assert early.refused == [(2, REFUSAL)], "it has waited for as long as a request may"
     early.member.feature_level = 1
-    early.node._retry_waiting_for_level()
+    early.calls.tick()
     assert early.served == [b"request"]
-    early.node._retry_waiting_for_level()
+    early.calls.tick()
     assert early.served == [b"request"]
 
 
 @pytest.mark.interpreted("a stand-in for the member")
 def test_l5_so_many_wait_and_no_more(early: Early) -> None:
-    for call_id in range(1, node_module._MAX_WAITING_FOR_LEVEL + 2):
+    for call_id in range(1, unary_calls._MAX_WAITING_FOR_LEVEL + 2):
         early.call(call_id, 99.0)
-    assert early.refused == [(node_module._MAX_WAITING_FOR_LEVEL + 1, REFUSAL)]
+    assert early.refused == [(unary_calls._MAX_WAITING_FOR_LEVEL + 1, REFUSAL)]
 
 
 @pytest.mark.interpreted("a stand-in for the member")
@@ -115,7 +110,7 @@ def test_a_call_whose_client_gave_up_meanwhile_is_not_served(early: Early) -> No
     """A lock would be held for nobody."""
     for call_id in (1, 2):
         early.call(call_id, 99.0)
-    early.node._cancelled_while_waiting = {1}
+    early.calls._cancelled_while_waiting = {1}
     early.member.feature_level = 1
-    early.node._retry_waiting_for_level()
+    early.calls.tick()
     assert early.served == [b"request"] and not early.refused

@@ -26,7 +26,7 @@ newer_data.check_configuration = lambda encoded: None
 level_file.FeatureLevelFile.raised = lambda note, level: None
 from raftkv_node.server.peers import hello
 hello.with_fragment = lambda url, runs: url
-from raftkv_node.server import member
+from raftkv_node.server.member import member
 member.FEATURE_LEVEL = 0
 from raftkv_node.cli import main
 sys.exit(main())

@@ -25,7 +25,7 @@ from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, EntryType, Raft
 from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
-from raftkv_node.server.member.member import log_options
+from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.membership.members import encode_attributes, initial_cluster_of, peer_url
 from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 from raftkv_node.server.recovery import force_new_cluster as forcing
@@ -358,7 +358,7 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
     whole = tmp_path / "before"
     shutil.copytree(config.data_dir, whole)
     monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", Mortal)
-    monkeypatch.setattr("raftkv_node.server.member.member.LogOptions", mortal_options)
+    monkeypatch.setattr("raftkv_node.server.member.storage.LogOptions", mortal_options)
     undecided = decided = ended = 0
     for step in range(STEPS):
         shutil.rmtree(config.data_dir)

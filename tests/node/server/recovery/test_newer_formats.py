@@ -43,7 +43,8 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, EntryType
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import load_or_format
-from raftkv_node.server.member.member import Member, log_options
+from raftkv_node.server.member.configuration import ConfigurationTracker
+from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.node.node import Node
 from raftkv_node.store import StoreNewer, commands
 
@@ -314,6 +315,6 @@ def test_what_a_worker_finds_ends_the_node_alike() -> None:
 @pytest.mark.interpreted("a stand-in for the member")
 def test_a_member_ends_when_its_cluster_comes_to_a_level_that_it_cannot_do() -> None:
     """As one may hear that is started with an older release while the entry is on its way."""
-    member = cast(Member, SimpleNamespace(feature_level=FEATURE_LEVEL))
+    tracker = cast(ConfigurationTracker, SimpleNamespace(feature_level=FEATURE_LEVEL))
     with pytest.raises(Newer, match=f"feature level {FEATURE_LEVEL + 1}"):
-        Member._look_at_level(member, Configuration.decode(raised(Configuration().encode())))
+        ConfigurationTracker.update_feature_level(tracker, Configuration.decode(raised(Configuration().encode())))

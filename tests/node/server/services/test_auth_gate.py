@@ -10,6 +10,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.node import Node
+from raftkv_node.server.node.unary_calls import UnaryDispatcher
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, HAS_LEADER, AuthGate, CallBatch
 from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.errors import EtcdError
@@ -34,10 +35,10 @@ def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple
 
     node = cast(Any, object.__new__(Node))
     node.metrics, node.stopping = Metrics(), False
-    node.metrics.leader_changes = 1  # Before its first leader, a member lets such calls wait.
     node.member = SimpleNamespace(
         is_learner=is_learner,
         leader_id=leader_id,
+        had_leader=True,  # before its first leader, a member lets such calls wait
         opened=True,
         removed_from_cluster=False,
         feature_level=99,
@@ -47,7 +48,7 @@ def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple
     node.answers = SimpleNamespace(errors=refused.extend)
     node.auth_gate = SimpleNamespace(dispatch=auth_gate)
     stale, sure = (rpc_pb2.RangeRequest(key=b"k", serializable=one).SerializeToString() for one in (True, False))
-    node._unary(
+    UnaryDispatcher(node).dispatch(
         int(Method.RANGE),
         [1, 2, 3],
         [sure, stale, stale],

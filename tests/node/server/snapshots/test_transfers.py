@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Flag, Message, MessageType, Snapshot
-from raftkv_node.server.member.member import Member
+from raftkv_node.server.member.storage import LogRetention
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.snapshots import receiver as receiving_module
@@ -418,16 +418,15 @@ def test_the_log_behind_a_snapshot_on_its_way_is_kept_for_its_receiver(sent: int
     released: list[int] = []
     tails = {1000: 800, 2000: 500}
     log = SimpleNamespace(tail_index=tails.__getitem__, release=released.append, first_index=1)
-    member: Any = SimpleNamespace(
-        replica=SimpleNamespace(installing=False),
-        receiving=SimpleNamespace(swapping=False),
-        log=log,
-        config=SimpleNamespace(log_retention_entries=100, log_retention_bytes=1000),
-        store=SimpleNamespace(committed_index=1000),
-        sending=SimpleNamespace(lowest_index=lambda: sent),
-        _released=0,
-    )
-    Member._release(member)
+    parts: dict[str, Any] = {
+        "config": SimpleNamespace(log_retention_entries=100, log_retention_bytes=1000),
+        "log": log,
+        "store": SimpleNamespace(committed_index=1000),
+        "replica": SimpleNamespace(installing=False),
+        "sender": SimpleNamespace(lowest_index=lambda: sent),
+        "receiver": SimpleNamespace(renaming=False),
+    }
+    LogRetention(**parts).release()
     assert released == [first_kept]
 
 

@@ -1,0 +1,128 @@
+"""Turns queued client writes into Raft proposals, and handles the proposals that the leader rejects."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from raftkv_node.adr import PRESSURE_FULL, PRESSURE_SHRINK
+from raftkv_node.api.errors import NO_LEADER
+from raftkv_node.raft import (
+    NotLeaderError,
+    ProposalError,
+    ProposalReason,
+)
+from raftkv_node.server.consensus.replica import Replica
+from raftkv_node.server.consensus.writes import NO_CALL, Writes
+from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.membership.configuration_changes import refusal
+from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.store import commands
+from raftkv_node.store.errors import EtcdError
+
+_CONTEXT: Final = struct.Struct("<Q")
+
+
+class Proposer:
+    """Proposes this member's writes: appends them on the leader, or forwards them to the leader."""
+
+    def __init__(
+        self,
+        own_id: int,
+        replica: Replica,
+        writes: Writes,
+        answers: Responses,
+        metrics: Metrics,
+        clock: Callable[[], float],
+    ) -> None:
+        self._own_id = own_id
+        self._replica = replica
+        self._raft = replica.raft
+        self._log = replica.log
+        self._writes = writes
+        self._answers = answers
+        self._metrics = metrics
+        self._clock = clock
+        self.leader_rejects = False
+        """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
+        leader."""
+
+    @property
+    def accepting(self) -> bool:
+        """Whether a proposal can be submitted now: the leader accepts proposals and the log buffer is not full."""
+        return self._leader_accepts and self._log.pressure() < PRESSURE_FULL
+
+    @property
+    def _leader_accepts(self) -> bool:
+        """Whether the leader would accept a proposal. Proposals wait during a leadership transfer."""
+        return not (self._raft.leader_id == 0 or self.leader_rejects or self._raft.transferee)
+
+    def propose(self, now: float, feature_level: int) -> None:
+        """Batches queued writes into one entry, and appends it locally or forwards it to the leader."""
+        writes = self._writes
+        if not writes.may_propose() or not self._leader_accepts:
+            return
+        pressure = self._log.pressure()
+        if pressure >= PRESSURE_FULL:
+            return
+        proposal = writes.take(now, small=pressure >= PRESSURE_SHRINK)
+        if feature_level < commands.HIGHEST_LEVEL:
+            check_level(proposal.kinds, feature_level)
+        data = commands.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
+        self._metrics.batch_requests.add(len(proposal.call_ids))
+        proposal.proposed = self._clock()
+        try:
+            if self._raft.is_leader:
+                ref = self._raft.propose(data)
+                writes.appended(proposal, ref.term, ref.index)
+            else:
+                proposal.submitted_term = self._raft.term
+                self._raft.forward(data, _CONTEXT.pack(proposal.first_seq))
+        except ProposalError as error:
+            self.fail(writes.refused(proposal.first_seq, refusal(error)))
+
+    def rejected(self, context: bytes, reason: ProposalReason) -> None:
+        """Handles a forwarded proposal that the leader rejected.
+
+        If leadership has moved or is moving, the proposal is queued again for the next leader. Otherwise it fails.
+        """
+        first_seq: int = _CONTEXT.unpack(context)[0]
+        if reason in (ProposalReason.TRANSFERRING, ProposalReason.NOT_LEADER):
+            self._writes.requeue(first_seq)
+            self.leader_rejects = True
+        else:
+            error = NO_LEADER if reason == ProposalReason.NO_LEADER else refusal(_rejection(reason))
+            self.fail(self._writes.refused(first_seq, error))
+
+    def record_timings(self) -> None:
+        """Records when this member's proposals were logged, became durable and were first acknowledged by a peer."""
+        now = self._clock()
+        durable, acknowledged = self._raft.durable_index, self._replica.acknowledged_index
+        for proposal in self._writes.appended_entries():
+            if not proposal.logged:
+                proposal.logged = self._replica.append_began
+            if not proposal.durable and proposal.index <= durable:
+                proposal.durable = self._replica.durable_at
+            if not proposal.acknowledged and proposal.index <= acknowledged:
+                proposal.acknowledged = now
+
+    def fail(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
+        """Counts failed proposals, and returns each error to its client if one is waiting."""
+        self._metrics.proposals_failed += len(errors)
+        self._answers.errors([failed for failed in errors if failed[0] != NO_CALL])
+
+
+def check_level(kinds: bytes, feature_level: int) -> None:
+    """Raises `Failure` if a command needs a higher feature level than the cluster has (L5_NOTHING_EARLY).
+
+    Older members would stop at a command that they do not know. `UnaryDispatcher` rejects such calls before this check.
+    """
+    level = commands.level_of(kinds)
+    if level > feature_level:
+        raise Failure(f"L5_NOTHING_EARLY: a command of feature level {level}, at level {feature_level}")
+
+
+def _rejection(reason: ProposalReason) -> ProposalError:
+    return NotLeaderError(0) if reason == ProposalReason.NO_LEADER else ProposalError(reason, "the leader refused")

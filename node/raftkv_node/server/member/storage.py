@@ -1,0 +1,179 @@
+"""A member's log and store on disk: opens them, stores received snapshots, and releases old log entries."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from raftkv_node.adr import Identity as LogIdentity
+from raftkv_node.adr import Level, Log, LogOptions, Recovered
+from raftkv_node.adr.files import Files
+from raftkv_node.config import NodeConfig
+from raftkv_node.server.consensus.replica import Replica
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir import newer_data
+from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.datadir.wal_dir import configured_entries
+from raftkv_node.server.member.environment import MemberEnvironment
+from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.peers import generations as peer_generations
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
+from raftkv_node.server.snapshots.reclaim import committed_index
+from raftkv_node.server.snapshots.sender import SnapshotSender
+from raftkv_node.server.transport.tls_settings import AUTO_TLS_DIRECTORY
+from raftkv_node.store.backend import install
+from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
+from raftkv_node.store.backend.snapshot import SnapshotSink
+from raftkv_node.store.store import Store
+
+SEGMENT_BYTES: Final = 64 << 20
+"""Size of a log segment. It is capped at a quarter of the log retention, because only whole segments are released."""
+
+
+class MemberStorage:
+    """Owns the log and the store, and the snapshot files in the data directory."""
+
+    def __init__(
+        self, config: NodeConfig, identity: Identity, environment: MemberEnvironment, metrics: Metrics, logger: Logger
+    ) -> None:
+        """Opens the log and the store, and resolves a snapshot installation that was interrupted."""
+        self._data_dir = config.data_dir
+        self._quota_bytes = config.quota_backend_bytes
+        self._identity = identity
+        self._environment = environment
+        self._files = environment.files
+        self._metrics = metrics
+        self._logger = logger
+        self._log_alarms: frozenset[str] = frozenset()
+        self._prefix_metrics = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
+        log, recovered = environment.open_log(log_options(config, identity))
+        self.log: Log = log
+        self.recovered: Recovered = recovered
+        if resolve_snapshot_install(self._files, config.data_dir, recovered):
+            index = recovered.snapshot.index if recovered.snapshot is not None else 0
+            logger.info("the installation of a snapshot is finished", index=index)
+        self.store = self._open_store(config.data_dir / install.BACKEND)
+
+    def _open_store(self, directory: Path, start_thread: bool = True) -> Store:
+        return self._environment.open_store(
+            directory,
+            cluster_id=self._identity.cluster_id,
+            member_id=self._identity.member_id,
+            quota_backend_bytes=self._quota_bytes,
+            start_thread=start_thread,
+            listed=self._prefix_metrics,
+        )
+
+    def log_alarm_changes(self) -> None:
+        """Logs each alarm of the Raft log once when it is raised and once when it clears."""
+        alarms = self.log.alarms()
+        if alarms.keys() == self._log_alarms:
+            return
+        for name in sorted(alarms.keys() - self._log_alarms):
+            self._logger.warn("the log is degraded", alarm=name, reason=alarms[name])
+        for name in sorted(self._log_alarms.difference(alarms)):
+            self._logger.info("the log has recovered", alarm=name)
+        self._log_alarms = frozenset(alarms)
+
+    def open_sink(self) -> SnapshotSink:
+        """Creates the destination for an incoming snapshot. Runs on a worker thread."""
+        map_bytes = self.store.backend.map_bytes
+        return SnapshotSink(self._data_dir / install.PARTIAL, self._identity.cluster_id, map_bytes)
+
+    def complete(self, sink: SnapshotSink) -> Prepared:
+        """Makes a fully received snapshot durable and opens it as a store. Runs on a worker thread."""
+        started = self._environment.clock()
+        snapshot = sink.finish()
+        directory = install.complete(self._files, self._data_dir)
+        self._metrics.snapshots.sync_seconds.add(self._environment.clock() - started)
+        return Prepared(snapshot, self._open_store(directory, start_thread=False))
+
+    def discard(self, store: Store) -> None:
+        """Closes and deletes a snapshot that was made durable but is not needed. Runs on a worker thread."""
+        store.close(commit=False)
+        install.discard(self._files, self._data_dir)
+
+    def swap_directories(self) -> None:
+        """Moves the installed snapshot into the place of the old backend. Runs on a worker thread."""
+        install.swap(self._files, self._data_dir)
+
+
+class LogRetention:
+    """Decides which log entries are no longer needed, and releases them."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        log: Log,
+        store: Store,
+        replica: Replica,
+        sender: SnapshotSender,
+        receiver: SnapshotReceiver,
+    ) -> None:
+        self._config = config
+        self._log = log
+        self._store = store
+        self._replica = replica
+        self._sender = sender
+        self._receiver = receiver
+        self._released = 0
+
+    def release(self) -> None:
+        """Releases log entries that are covered by a synced backend commit (D14) and not retained for lagging members.
+
+        While a snapshot is being sent, the entries after it are kept, up to twice the retention size, because the
+        receiver requests them next.
+        """
+        if self._replica.installing or self._receiver.renaming:
+            return
+        log, config = self._log, self._config
+        committed = self._store.committed_index
+        below = max(committed + 1 - config.log_retention_entries, log.tail_index(config.log_retention_bytes))
+        sent = self._sender.lowest_index()
+        if sent is not None:
+            below = max(min(below, sent + 1), log.tail_index(2 * config.log_retention_bytes))
+        below = min(below, committed + 1)
+        if below > 1:
+            log.release(below)
+        released = log.first_index - 1
+        if released > self._released:
+            self._released = released
+            self._replica.raft.entries_released(released)
+
+
+def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
+    """Builds the log's options from the flags and the member's identity."""
+    return LogOptions(
+        data_dir=config.data_dir,
+        identity=LogIdentity(
+            cluster_id=identity.cluster_id,
+            member_id=identity.member_id,
+            number=identity.number,
+            disk_uuid=identity.disk_uuid,
+            namespace=config.namespace,
+            cluster_name=config.cluster_name,
+        ),
+        adr_path=config.adr_path,
+        adr_size_bytes=config.adr_size,
+        drain_dir=config.adr_drain_dir,
+        drain_interval_seconds=config.adr_drain_interval,
+        drain_size_bytes=config.adr_drain_size,
+        minimum_durability=Level(config.minimum_durability),
+        segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
+        identity_files=configured_entries(config)
+        | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY},
+        begun=identity.begun,
+        begins_cluster=bool(identity.founding) and not identity.begun,
+        committed_index=lambda: committed_index(config.data_dir),
+        check_configuration=newer_data.check_configuration,
+    )
+
+
+def resolve_snapshot_install(files: Files, data_dir: Path, recovered: Recovered) -> bool:
+    """Finishes or discards an interrupted snapshot installation. Must run before the store is opened.
+
+    Returns True if an installation was finished.
+    """
+    mark = recovered.snapshot
+    return install.recover_interrupted(files, data_dir, (mark.index, mark.term) if mark is not None else None)

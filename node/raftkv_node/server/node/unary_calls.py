@@ -1,0 +1,258 @@
+"""Dispatches unary calls, from clients or forwarded by peers, to the services, or rejects them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv_node import _engine
+from raftkv_node.api.errors import NO_LEADER, learner_error
+from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.member.member import Member
+from raftkv_node.server.peers.forwarded import PeerCall
+from raftkv_node.server.runtime.calls import ClientCall
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS
+from raftkv_node.server.services.auth_gate import (
+    API_VERSION,
+    AUTHORIZATION,
+    HAS_LEADER,
+    CallBatch,
+)
+from raftkv_node.server.services.unary import UnaryService
+from raftkv_node.store.errors import (
+    MALFORMED_REQUEST,
+    REPLICA_LOADING,
+    EtcdError,
+)
+
+if TYPE_CHECKING:
+    from raftkv_node.server.node.node import Node
+
+_MAX_WAITING_FOR_LEVEL: Final = 1000
+"""Maximum number of call batches that wait for the cluster's feature level to rise. Further ones are rejected."""
+
+
+class UnaryDispatcher:
+    """Checks that the node can serve a batch of unary calls, and passes the batch to its service."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.services: dict[int, UnaryService] = {}
+        """The service for each method that is served one call at a time. Empty until the node has an identity."""
+        self.leader_services: dict[int, UnaryService] = {}
+        """The services for the methods that other members may forward to the leader."""
+        self._cancelled_while_waiting: set[int] = set()
+        """Calls that were cancelled while some calls were waiting to be retried. They may be among the waiting
+        calls."""
+        self._waiting_for_level: list[tuple[int, list[int], list[bytes], list[_engine.Metadata] | None, float]] = []
+        """Calls that wait for the cluster's feature level to rise, with their arrival times."""
+
+    def tick(self) -> None:
+        """Retries the calls that wait for a feature level, and forgets cancellations once no call is waiting."""
+        if self._waiting_for_level:
+            self._retry_waiting_for_level()
+        elif self._cancelled_while_waiting and self._node.member is not None and not self._node.auth_gate.waiting:
+            self._cancelled_while_waiting.clear()
+
+    def cancel(self, member: Member, call_ids: set[int]) -> None:
+        """Drops the queued writes and the waiting calls that their clients have cancelled."""
+        member.writes.cancel(call_ids)
+        if self._waiting_for_level or self._node.auth_gate.waiting:
+            self._cancelled_while_waiting |= call_ids
+
+    def dispatch(
+        self,
+        method: int,
+        call_ids: list[int],
+        messages: list[bytes],
+        metadata: list[_engine.Metadata] | None,
+        now: float,
+    ) -> None:
+        """Serves, queues or rejects the calls to one method that arrived in a turn."""
+        if method not in ALWAYS_SERVED:
+            refusal = self._node.refusal()
+            if refusal is not None and not (refusal is REPLICA_LOADING and method == Method.AUTHENTICATE):
+                self.reject(method, call_ids, refusal)
+                return
+            member = self._node.member
+            assert member is not None
+            if metadata is not None and not member.leader_id and not self._node.is_starting(now):
+                requires_leader = [values is not None and values[HAS_LEADER] == b"true" for values in metadata]
+                call_ids, messages, metadata = self._reject_flagged(
+                    requires_leader, NO_LEADER, method, call_ids, messages, metadata
+                )
+            if member.is_learner and method != Method.STATUS:  # as in etcd, a learner also serves serializable ranges
+                others = [method != Method.RANGE or not _is_serializable(message) for message in messages]
+                for at, call_id in enumerate(call_ids):
+                    if others[at]:
+                        self.reject(method, [call_id], learner_refusal(metadata[at] if metadata else None))
+                call_ids, messages, metadata = _without(others, call_ids, messages, metadata)
+            if not call_ids:
+                return
+            if member.feature_level < HIGHEST_LEVEL and member.feature_level < BY_NUMBER[method].level:
+                self._wait_for_level(member, method, call_ids, messages, metadata, now)
+                return
+        member = self._node.member
+        if member is not None and member.store.accounts.enabled:
+            self._node.auth_gate.dispatch(method, call_ids, messages, metadata, now)
+        elif method in KEY_SPACE:
+            self._node.kv.handle(method, call_ids, messages, now)
+        else:
+            self._serve_each(method, call_ids, messages, metadata, now, "")
+
+    def serve_calls(self, calls: CallBatch, now: float, user: str) -> None:
+        """Serves authorized calls that all belong to `user`, which is empty for anonymous calls."""
+        if calls.method in KEY_SPACE:
+            current_user = self._node.auth_gate.current_user_of(calls, user)
+            self._node.kv.handle(calls.method, calls.call_ids, calls.messages, now, user, current_user)
+        else:
+            self._serve_each(calls.method, calls.call_ids, calls.messages, calls.metadata, now, user)
+
+    def _wait_for_level(
+        self,
+        member: Member,
+        method: int,
+        call_ids: list[int],
+        messages: list[bytes],
+        metadata: list[_engine.Metadata] | None,
+        received_at: float,
+    ) -> None:
+        """Queues or rejects calls that require a higher feature level than the cluster has (L5).
+
+        The calls wait if the level may rise at any moment, for at most the request timeout.
+        """
+        in_time = monotonic() < received_at + self._node.config.request_timeout_seconds
+        if in_time and member.level_may_rise and len(self._waiting_for_level) < _MAX_WAITING_FOR_LEVEL:
+            self._waiting_for_level.append((method, call_ids, messages, metadata, received_at))
+        else:
+            self.reject(method, call_ids, member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level))
+
+    def _retry_waiting_for_level(self) -> None:
+        """Retries the calls that wait for a higher feature level. Some of them may be queued again."""
+        waiting, self._waiting_for_level = self._waiting_for_level, []
+        for method, call_ids, messages, metadata, received_at in waiting:
+            self._retry(method, call_ids, messages, metadata, received_at)
+
+    def retry_identified(self, calls: CallBatch, received_at: float) -> None:
+        """Retries calls that had to wait until their caller was identified."""
+        self._retry(calls.method, calls.call_ids, calls.messages, calls.metadata, received_at)
+
+    def _retry(
+        self,
+        method: int,
+        call_ids: list[int],
+        messages: list[bytes],
+        metadata: list[_engine.Metadata] | None,
+        received_at: float,
+    ) -> None:
+        # Skip cancelled calls, which could otherwise acquire a lock for a client that is gone.
+        if self._cancelled_while_waiting:
+            cancelled = [call_id in self._cancelled_while_waiting for call_id in call_ids]
+            self._cancelled_while_waiting.difference_update(call_ids)
+            call_ids, messages, metadata = _without(cancelled, call_ids, messages, metadata)
+            if not call_ids:
+                return
+        try:
+            self.dispatch(method, call_ids, messages, metadata, received_at)
+        except REQUEST_FAULTS as error:
+            if method in ADMIN_METHODS:
+                raise
+            self._node.log_fault(error, method)
+            self.reject(method, call_ids, INTERNAL_FAULT)
+
+    def _serve_each(
+        self,
+        method: int,
+        call_ids: list[int],
+        messages: list[bytes],
+        metadata: list[_engine.Metadata] | None,
+        now: float,
+        user: str,
+    ) -> None:
+        for position, (call_id, message) in enumerate(zip(call_ids, messages, strict=True)):
+            call = ClientCall(call_id, method, self._node.answers, self._node.metrics, user)
+            if method in ADMIN_METHODS:
+                values = metadata[position] if metadata is not None else None
+                self._node.admin.handle(call, message, values[AUTHORIZATION] if values else None, now)
+            elif method == Method.HEALTH_CHECK:
+                self._node.health.check(call, message)
+            else:
+                self.services[method].dispatch(call, message, now)
+
+    def reject(self, method: int, call_ids: Sequence[int], error: EtcdError) -> None:
+        """Fails the calls with `error`."""
+        self._node.metrics.handled(method, error.grpc_code, len(call_ids))
+        self._node.answers.errors([(call_id, error) for call_id in call_ids])
+
+    def _reject_flagged(
+        self,
+        refused: list[bool],
+        error: EtcdError,
+        method: int,
+        call_ids: list[int],
+        messages: list[bytes],
+        metadata: list[_engine.Metadata] | None,
+    ) -> tuple[list[int], list[bytes], list[_engine.Metadata] | None]:
+        """Rejects the calls flagged in `refused` with `error`, and returns the remaining calls."""
+        if not any(refused):
+            return call_ids, messages, metadata
+        self.reject(
+            method, [call_id for call_id, is_refused in zip(call_ids, refused, strict=True) if is_refused], error
+        )
+        return _without(refused, call_ids, messages, metadata)
+
+    def dispatch_forwarded(self, member: Member, now: float) -> None:
+        """Serves the calls that other members have forwarded to this member."""
+        requests, member.peers.requests = member.peers.requests, []
+        for request in requests:
+            call = PeerCall(request.connection, request.request_id, request.method, member.peers, request.user)
+            if request.method == Method.HASH_KV:
+                self._node.corruption.handle_hash_request(call, request.message, now)
+                continue
+            if request.method != Method.LEASE_KEEP_ALIVE and request.method not in self.leader_services:
+                call.error(MALFORMED_REQUEST)
+                continue
+            method = BY_NUMBER[request.method]
+            if method.level > member.feature_level:
+                call.error(member.feature_level_error(method.rpc, method.level))
+            elif method == Method.LEASE_KEEP_ALIVE:
+                member.keep_alives.renew_forwarded(call, request.message, now)
+            else:
+                admitted = partial(self._serve_forwarded, call, request.message, now)
+                self._node.auth_gate.admit(method, request.message, request.user, now, admitted)
+
+    def _serve_forwarded(self, call: PeerCall, message: bytes, now: float, refusal: EtcdError | None) -> None:
+        if refusal is not None:
+            call.error(refusal)
+        else:
+            self.leader_services[call.method].dispatch(call, message, now)
+
+
+def _without(
+    excluded: list[bool], call_ids: list[int], messages: list[bytes], metadata: list[_engine.Metadata] | None
+) -> tuple[list[int], list[bytes], list[_engine.Metadata] | None]:
+    """Returns the calls not flagged in `excluded`. Each keeps its own message and metadata, which identify its
+    caller."""
+    kept = [at for at, is_excluded in enumerate(excluded) if not is_excluded]
+    return (
+        [call_ids[at] for at in kept],
+        [messages[at] for at in kept],
+        [metadata[at] for at in kept] if metadata is not None else None,
+    )
+
+
+def learner_refusal(metadata: _engine.Metadata) -> EtcdError:
+    """Returns the error with which a learner rejects a call. It depends on the client's API version."""
+    return learner_error(metadata[API_VERSION] if metadata is not None else None)
+
+
+def _is_serializable(message: bytes) -> bool:
+    try:
+        return bool(rpc_pb2.RangeRequest.FromString(message).serializable)
+    except DecodeError:
+        return False
