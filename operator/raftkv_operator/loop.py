@@ -271,7 +271,7 @@ class ClusterLoop:
         found = self._backoff.failed(action, error, observed.now)
         if is_conflict(error) and not found.deferred:
             return Pass(action, PROGRESS_SECONDS)
-        log.log(logging.WARNING if found.new_drift else logging.INFO, "%s/%s: %s", *self.key, found.message)
+        log.log(logging.WARNING if found.newly_deferred else logging.INFO, "%s/%s: %s", *self.key, found.message)
         return Pass(action, 0.0 if found.deferred else found.pause_seconds, error=found.message)
 
     def _with_backoff(self, observed: Observed) -> Observed:
