@@ -116,7 +116,7 @@ class StartError(Exception):
 
 def main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv node`` and returns its exit code."""
-    if any(one in ("-h", "-help", "--help") for one in arguments):
+    if any(argument in ("-h", "-help", "--help") for argument in arguments):
         print(flags_help())
         return 0
     with outputs():
@@ -140,8 +140,8 @@ def _main(arguments: Sequence[str]) -> int:
     except OSError as error:
         return _fail_start(os_errors.describe_error(error), EXIT_UNUSABLE)
     logger = open_logger(config)
-    for one in warnings:
-        logger.warn("a setting has no effect", setting=",".join(one.names), reason=one.reason)
+    for warning in warnings:
+        logger.warn("a setting has no effect", setting=",".join(warning.names), reason=warning.reason)
     keep_free_blocks()
     raise_limit()
     try:
@@ -159,11 +159,11 @@ def _main(arguments: Sequence[str]) -> int:
     except OSError as error:
         return _fail_start(os_errors.describe_error(error), EXIT_UNUSABLE)
     except MemoryError:
-        return _fail_start("there is not enough memory to read what is on disk: give the node more", EXIT_UNUSABLE)
+        return _fail_start("not enough memory to load the data directory: raise the memory limit", EXIT_UNUSABLE)
     except ConfigurationTooNew as error:
         return _fail_start(str(_newer(error)), EXIT_NEWER)
     except (InvariantViolation, LostLogError) as error:
-        return _fail_start(f"log and backend contradict each other: {error}", EXIT_CORRUPT, config)
+        return _fail_start(f"the log and the backend are inconsistent: {error}", EXIT_CORRUPT, config)
     if node is None:
         return 0
     # Logged only after a successful start, so that a failed start prints a single sentence.
@@ -241,9 +241,9 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     kind = Environment().disks.mount_of(config.data_dir).kind
     if is_network(kind):
         logger.warn(
-            "the data folder is on a network file system",
+            "the data directory is on a network file system",
             file_system=kind,
-            reason="LMDB, the member's database, is not made for it: replace this member by one on a local disk",
+            reason="LMDB, the member's database, does not support this: replace the member with one on a local disk",
         )
     logger.info(
         "serving",
@@ -262,8 +262,8 @@ def _clear_stale_log_buffers(node: Node, logger: Logger) -> None:
         return
     removed = member.raft.committed_configuration[1].removed
     own = (member.identity.cluster_id, member.identity.number)
-    for folder in clean_up_removed_rings(Files(), adr_path, own, removed):
-        logger.info("a removed member's log buffer was cleared away", folder=str(folder))
+    for directory in clean_up_removed_rings(Files(), adr_path, own, removed):
+        logger.info("deleted the log buffer of a removed member", folder=str(directory))
 
 
 def _print(text: str) -> None:
@@ -276,18 +276,18 @@ def _record_loss(config: NodeConfig, identity: Identity, reason: str, logger: Lo
     try:
         data_loss.note(config, identity, reason)
     except OSError as error:
-        logger.error("the loss cannot be noted", reason=os_errors.describe_error(error))
+        logger.error("cannot record the data loss in the data directory", reason=os_errors.describe_error(error))
 
 
-def _create_data_dir(folder: Path) -> None:
+def _create_data_dir(directory: Path) -> None:
     try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise StartError(f"the data folder cannot be made: {os_errors.describe_error(error)}") from None
-    if os.statvfs(folder).f_flag & os.ST_RDONLY:
-        raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(folder))
-    if not os_errors.has_access(folder):
-        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(folder))
+        raise StartError(f"cannot create the data directory: {os_errors.describe_error(error)}") from None
+    if os.statvfs(directory).f_flag & os.ST_RDONLY:
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(directory))
+    if not os_errors.has_access(directory):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(directory))
 
 
 def identity_of(config: NodeConfig, identity: Identity) -> tuple[Identity, Configuration]:
@@ -298,13 +298,18 @@ def identity_of(config: NodeConfig, identity: Identity) -> tuple[Identity, Confi
     """
     if config.operated and config.number and identity.number not in (0, config.number):
         raise StartError(
-            f"the disk in {config.data_dir} is of number {identity.number}, not {config.number}: a wrong volume",
+            f"the disk in {config.data_dir} belongs to member number {identity.number}, not {config.number}: "
+            "mount this member's own volume",
             EXIT_MISMATCH,
         )
     if identity.issued:
         if identity.operated != config.operated:
-            kind = "with --operated" if identity.operated else "by hand"
-            raise StartError(f"the member in {config.data_dir} was started {kind} and stays so", EXIT_USAGE)
+            mode = "with" if identity.operated else "without"
+            raise StartError(
+                f"the member in {config.data_dir} was created {mode} --operated, which cannot be changed: "
+                f"start it {mode} that flag",
+                EXIT_USAGE,
+            )
         founding = Configuration.decode(identity.founding) if identity.founding else Configuration()
         return identity, founding
     check_founding(config)
@@ -345,7 +350,7 @@ def _load_signed_tokens(config: NodeConfig, logger: Logger) -> SignedTokens | No
     except ValueError as error:
         raise StartError(f"--auth-token: {error}", EXIT_USAGE) from None
     if signed.weakness:
-        logger.warn("users' tokens are signed with a weak key", reason=signed.weakness)
+        logger.warn("auth tokens are signed with a weak key", reason=signed.weakness)
     return signed
 
 
@@ -391,21 +396,21 @@ def _run(node: Node, logger: Logger) -> int:
         logger.error("the log of this member is proven lost", reason=str(error))
         return _crash(EXIT_PROVEN_LOST)
     except LogFailed as error:
-        logger.error("cannot go on", reason=str(error))
+        logger.error("exiting after a fatal error", reason=str(error))
         return _crash(EXIT_FAILED)
     except LogError as error:  # opening the log for a newly issued identity failed, or peers rejected this disk
         if error.exit_code == EXIT_PROVEN_LOST:
             _record_loss(node.config, node.identity, str(error), logger)
-        logger.error("this member must not take part", reason=str(error))
+        logger.error("exiting because this member cannot safely join its cluster", reason=str(error))
         return _crash(error.exit_code)
     except ConfigurationTooNew as error:
-        logger.error("this member must not take part", reason=str(_newer(error)))
+        logger.error("exiting because this member cannot safely join its cluster", reason=str(_newer(error)))
         return _crash(EXIT_NEWER)
     except (InvariantViolation, Failure, StoreError) as error:
-        logger.error("cannot go on", reason=str(error))
+        logger.error("exiting after a fatal error", reason=str(error))
         return _crash(EXIT_FAILED)
     except Exception as error:
-        logger.error("cannot go on", reason=repr(error))
+        logger.error("exiting after a fatal error", reason=repr(error))
         traceback.print_exc()
         return _crash(EXIT_FAILED)
 
@@ -471,15 +476,15 @@ def _retire(node: Node, identity: Identity) -> None:
 
 def wipe(config: NodeConfig, identity: Identity) -> None:
     """Deletes this member's log buffers, its segments and everything in the data directory, the identity file last."""
-    folder = config.data_dir
+    directory = config.data_dir
     if identity.issued:
-        segments = config.adr_drain_dir if config.adr_drain_dir is not None else folder / SEGMENT_DIRECTORY
-        wipe_log(Files(), folder, segments, config.adr_path, (identity.cluster_id, identity.number), Environment())
-    for entry in folder.iterdir():
+        segments = config.adr_drain_dir if config.adr_drain_dir is not None else directory / SEGMENT_DIRECTORY
+        wipe_log(Files(), directory, segments, config.adr_path, (identity.cluster_id, identity.number), Environment())
+    for entry in directory.iterdir():
         if entry.name == FILE_NAME:
             continue
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry, ignore_errors=True)
         else:
             entry.unlink(missing_ok=True)
-    (folder / FILE_NAME).unlink(missing_ok=True)
+    (directory / FILE_NAME).unlink(missing_ok=True)

@@ -24,7 +24,7 @@ from raftkv_node.adr import Environment
 from raftkv_node.cli import main
 Environment.mountinfo = Path(sys.argv.pop(1))
 sys.exit(main())"""
-WARNING = "the data folder is on a network file system"
+WARNING = "the data directory is on a network file system"
 
 
 class Remote(NodeProcess):

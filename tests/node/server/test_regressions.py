@@ -218,7 +218,7 @@ def test_a_volume_of_another_number_is_refused(nodes: list[NodeProcess]) -> None
     member.arguments = ["--operated", "--number", "2"]
     member.start()
     assert member.wait() == EXIT_MISMATCH, member.log_text()
-    assert "is of number 1, not 2" in member.log_text()
+    assert "belongs to member number 1, not 2" in member.log_text()
 
 
 def test_a_full_disk_under_the_backend_was_called_an_input_output_error(

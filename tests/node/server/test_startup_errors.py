@@ -73,7 +73,7 @@ def test_a_port_in_use(node: NodeProcess, tmp_path: Path) -> None:
 def test_a_disk_that_cannot_be_written(node: NodeProcess) -> None:
     node.folder.mkdir(parents=True)
     (node.folder / "data").write_text("a file where the folder should be")
-    refused(node, EXIT_UNUSABLE, "data folder")
+    refused(node, EXIT_UNUSABLE, "data directory")
 
 
 @pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")

@@ -81,9 +81,9 @@ class ClusterAlarms:
 
     def _log_changes(self, raised: AlarmSet) -> None:
         for alarm, member in sorted(raised - self._logged):
-            self._logger.warn("an alarm is raised", alarm=alarm_name(alarm), member=format_id(member))
+            self._logger.warn("alarm raised", alarm=alarm_name(alarm), member=format_id(member))
         for alarm, member in sorted(self._logged - raised):
-            self._logger.info("an alarm is disarmed", alarm=alarm_name(alarm), member=format_id(member))
+            self._logger.info("alarm disarmed", alarm=alarm_name(alarm), member=format_id(member))
         self._logged = raised
 
     def _disconnected(self, now: float, connected: Collection[int]) -> list[int]:

@@ -44,15 +44,15 @@ class Quota:
             return
         self.exceeded = exceeded
         if exceeded:
-            self._logger.warn("the backend is at its quota", alarm=ALARM_NO_SPACE, reason=self.reason())
+            self._logger.warn("the backend has reached its quota", alarm=ALARM_NO_SPACE, reason=self.reason())
         else:
             self._refused_bytes = 0
-            self._logger.info("the backend has room again", in_use_bytes=store.db_size_in_use_bytes)
+            self._logger.info("the backend is below its quota again", in_use_bytes=store.db_size_in_use_bytes)
 
     def reason(self) -> str:
         """Returns a human-readable description of the problem and its remedy."""
         used, quota = self._store.db_size_in_use_bytes, self._store.quota_bytes
         return (
-            f"{used} of {quota} bytes are in use: writes are refused until keys are deleted and compacted, "
+            f"{used} of {quota} bytes are in use: writes are rejected until keys are deleted and compacted, "
             "or the member is started with a larger --quota-backend-bytes"
         )

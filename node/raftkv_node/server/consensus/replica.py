@@ -345,13 +345,13 @@ def initial_state(recovered: Recovered, log: Log, store: Store, initial_configur
     if base_index > last or [item.index for item in entries] != list(range(base_index + 1, last + 1)):
         raise Refused(
             Refusal.CORRUPT,
-            f"the backend has applied entry {base_index}, but the log holds {recovered.first_index} to {last}",
+            f"the backend has applied entry {base_index}, but the log has entries {recovered.first_index} to {last}",
         )
     logged_term = log.term(base_index)
     if logged_term not in (None, 0, base_term):
         raise Refused(
             Refusal.CORRUPT,
-            f"the backend has applied entry {base_index} of term {base_term}, but the log's is of term {logged_term}",
+            f"the backend has applied entry {base_index} of term {base_term}, but the log has term {logged_term}",
         )
     if store.configuration:
         index, configuration = store.configuration_index, Configuration.decode(store.configuration)

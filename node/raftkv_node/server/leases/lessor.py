@@ -181,7 +181,7 @@ class Lessor:
         """Moves a lease to the slot for lease time `end`, unless it is already in that slot or a later one."""
         if lease in self._expiring:
             raise LeaseRuleViolation(
-                Rule.E2_ENDED_BY_THE_LOG, f"lease {lease:x} is kept alive, and its end is proposed"
+                Rule.E2_ENDED_BY_THE_LOG, f"lease {lease:x} was renewed after its expiry was proposed"
             )
         slot = max(int(end // SLOT_SECONDS), self._last_elapsed_slot) + 1
         old = self._slot_of.get(lease)

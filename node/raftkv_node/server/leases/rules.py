@@ -8,13 +8,13 @@ from enum import Enum
 class Rule(Enum):
     """A lease rule. Its value is the sentence that is reported when the rule is violated."""
 
-    E1_NEVER_EARLY = "no lease ends before its time since the last grant or keep-alive that was acknowledged"
-    E2_ENDED_BY_THE_LOG = "a lease ends by an entry, all its keys with it, and nothing keeps alive what is to end"
-    E3_IN_ITS_TERM = "what a leader decides about a lease counts in its term, and for the lease that it knew"
-    E4_TIME_STANDS_STILL = "nobody's time passes while no keep-alive could be answered"
-    E5_CONFIRMED = "a keep-alive is answered by a leader whose quorum has confirmed it since"
-    E6_LEFT_IS_KNOWN = "no leader believes that less is left of a lease than was promised"
-    E7_ONE_AFTER_THE_OTHER = "leases that end together do not hold up others"
+    E1_NEVER_EARLY = "no lease expires before its TTL has passed since the last acknowledged grant or keep-alive"
+    E2_ENDED_BY_THE_LOG = "one log entry expires a lease with all its keys, and an expiring lease is never renewed"
+    E3_IN_ITS_TERM = "a leader's decision applies only in its term, and only to the lease that it observed"
+    E4_TIME_STANDS_STILL = "lease time is paused while no keep-alive can be answered"
+    E5_CONFIRMED = "a leader answers a keep-alive only after a quorum has confirmed its leadership"
+    E6_LEFT_IS_KNOWN = "no leader assumes a shorter remaining TTL than a client was promised"
+    E7_ONE_AFTER_THE_OTHER = "leases that expire together do not delay other leases"
 
 
 class LeaseRuleViolation(Exception):

@@ -86,7 +86,7 @@ class ConfigurationTracker:
         advertised = [address.url for address in self._config.initial_advertise_peer_urls]
         if recorded and recorded not in advertised:
             self._logger.warn(
-                "other members look for this one elsewhere",
+                "the cluster has a different peer URL for this member than it advertises",
                 recorded=recorded,
                 advertised=",".join(advertised),
                 repair=f"etcdctl member update {format_id(self._own_id)} --peer-urls={advertised[0]}",

@@ -142,7 +142,7 @@ class Member:
             config.data_dir,
             workers,
             self._generations_stored,
-            lambda reason: logger.warn("openings of members are not kept", reason=reason),
+            lambda reason: logger.warn("cannot save the log generations of other members", reason=reason),
         )
         self._level_file = FeatureLevelFile(config.data_dir, workers, logger)
         self.storage = MemberStorage(config, identity, environment, metrics, logger)
@@ -453,7 +453,7 @@ class Member:
             change = self.changes.adjust_roles(now, self._roles_changed)
             if change is not None:
                 voters = ",".join(format_id(peer) for peer in sorted(change.voters))
-                self._logger.info("voters are to change", voters=voters, cause=str(change.cause))
+                self._logger.info("proposed a change of voters", voters=voters, cause=str(change.cause))
             self.levels.tick(now)
             if self._proposer.accepting:
                 self._timestamps.tick(now, self.feature_level)
@@ -461,7 +461,7 @@ class Member:
             self.peers.connected, lambda: not self.changes.changing and not self.tickets.held(now)
         )
         if move is not None:
-            self._logger.info("the lead is to move", to=format_id(move.target), cause=str(move.cause))
+            self._logger.info("transferring leadership", to=format_id(move.target), cause=str(move.cause))
         if self._leader_lost_at is not None and now - self._leader_lost_at >= 3 * self.config.election_timeout / 1000:
             self.watches.cancel_without_leader(NO_LEADER)
             self.range_streams.cancel_without_leader(NO_LEADER)
@@ -612,9 +612,9 @@ class Member:
     def _roles_changed(self, error: EtcdError | None, index: int) -> None:
         if error is None:
             self.metrics.learner_promote_successes += 1
-            self._logger.info("voters have changed", configuration=index)
+            self._logger.info("the change of voters is committed", configuration=index)
         else:
-            self._logger.debug("change of voters refused", reason=error.message)
+            self._logger.debug("the change of voters was rejected", reason=error.message)
 
     def _check(self) -> None:
         """Raises `Failure` if the log or the store has failed, because the member must then stop (fail closed)."""

@@ -121,8 +121,14 @@ def check_level(kinds: bytes, feature_level: int) -> None:
     """
     level = commands.level_of(kinds)
     if level > feature_level:
-        raise Failure(f"L5_NOTHING_EARLY: a command of feature level {level}, at level {feature_level}")
+        raise Failure(
+            f"L5_NOTHING_EARLY: a command requires feature level {level}, but the cluster is at {feature_level}"
+        )
 
 
 def _rejection(reason: ProposalReason) -> ProposalError:
-    return NotLeaderError(0) if reason == ProposalReason.NO_LEADER else ProposalError(reason, "the leader refused")
+    return (
+        NotLeaderError(0)
+        if reason == ProposalReason.NO_LEADER
+        else ProposalError(reason, "the leader rejected the proposal")
+    )

@@ -52,7 +52,7 @@ class MemberStorage:
         self.recovered: Recovered = recovered
         if resolve_snapshot_install(self._files, config.data_dir, recovered):
             index = recovered.snapshot.index if recovered.snapshot is not None else 0
-            logger.info("the installation of a snapshot is finished", index=index)
+            logger.info("finished an interrupted snapshot installation", index=index)
         self.store = self._open_store(config.data_dir / install.BACKEND)
 
     def _open_store(self, directory: Path, start_thread: bool = True) -> Store:

@@ -72,11 +72,11 @@ class LeaderPreference:
         listed = tuple(words)
         zones = tuple(word for word in listed if word != WRITERS)
         if WRITERS in listed[:-1]:
-            raise ValueError(f'"{WRITERS}" stands once, and last: it decides between equally good zones')
+            raise ValueError(f'"{WRITERS}" must appear at most once, as the last item of the list')
         if len(zones) > MAX_ZONES or len(set(zones)) != len(zones):
-            raise ValueError(f"at most {MAX_ZONES} zones are listed, each once")
+            raise ValueError(f"list at most {MAX_ZONES} zones, without duplicates")
         if any(not 0 < len(zone) <= MAX_ZONE_CHARACTERS for zone in zones):
-            raise ValueError(f"a zone's name has 1 to {MAX_ZONE_CHARACTERS} characters")
+            raise ValueError(f"a zone name must have 1 to {MAX_ZONE_CHARACTERS} characters")
         return cls(zones, WRITERS in listed)
 
     def rank(self, zone: str) -> int:

@@ -61,19 +61,19 @@ def denial(observed: ObservedState, member: int) -> str | None:
     """Returns the reason why `member` cannot get a ticket, or None if it can."""
     configuration = observed.configuration
     if member not in configuration.ids:
-        return f"{member:x} is no member"
+        return f"{member:x} is not a member of this cluster"
     taken = _other_ticket(observed, member)
     if taken is not None:
         return taken
     if configuration.voters == {member}:
         return None
     if member == observed.leader_id:
-        return f"member {member:x} leads: move the lead to another voter first"
+        return f"member {member:x} is the leader: transfer leadership to another voter first"
     others = configuration.voters - {member}
     missing = sorted(voter for voter in others if not observed.has_rejoined(voter))
     if configuration.is_voter(member) and missing:
         shown = ", ".join(f"{voter:x}" for voter in missing)
-        return f"voter {shown} is missing or has not caught up"
+        return f"voter {shown} is unreachable or has not caught up"
     live = {voter for voter in others if observed.is_responsive(voter)}
     if not has_majority(configuration.voters, live):
         return f"without member {member:x} no quorum of live voters would remain"
@@ -88,7 +88,7 @@ def _other_ticket(observed: ObservedState, member: int) -> str | None:
         return None
     if observed.generations.get(other, 0) > ticket.generation and observed.has_rejoined(other):
         return None
-    return f"member {other:x} has a ticket and has not come back yet"
+    return f"member {other:x} has a restart ticket and has not rejoined yet"
 
 
 class Tickets:
@@ -111,7 +111,7 @@ class Tickets:
         """Returns the reason why `member` cannot get a ticket now, or None. Must be called only on the leader."""
         self.tick(now)
         if self._changes.changing:
-            return "a change of the configuration is in flight"
+            return "a configuration change is in progress"
         return denial(self._observe(now), member)
 
     def held(self, now: float) -> bool:

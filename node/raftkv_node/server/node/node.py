@@ -77,7 +77,9 @@ MAX_DEFERRED_FRAMES: Final = 1000
 READ_BUDGET_SECONDS: Final = 0.001
 """Time budget for reads in one turn. The remaining reads wait for the next turn."""
 NOT_OPEN: Final = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients yet")
-INITIAL_CHECK_PENDING: Final = EtcdError(UNAVAILABLE, "raftkv: this member compares its data with the others' first")
+INITIAL_CHECK_PENDING: Final = EtcdError(
+    UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
+)
 NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity yet")
 
 EXIT_DELAY_SECONDS: Final = 1.0
@@ -141,7 +143,9 @@ class Node:
         if identities.load_or_format(directory, self.config.number, self.config.name) != self.identity:
             # The data directory is locked only when the log is opened (D11). Two processes that wait for an identity in
             # the same directory detect each other here.
-            raise Failure(f"another process has changed the identity in {directory}")
+            raise Failure(
+                f"another process changed the identity file in {directory}: run only one node per data directory"
+            )
         identities.save(self.config.data_dir, identity)
         self.identity = identity
         if identity.founding:
@@ -320,7 +324,7 @@ class Node:
         """
         frames = traceback.extract_tb(error.__traceback__)[-4:]
         where = " ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
-        self.logger.error("a request could not be handled", error=repr(error), kind=number, where=where)
+        self.logger.error("internal error while handling a request", error=repr(error), kind=number, where=where)
 
     def _discovered(self, discovery: Discovery, identity: Identity | None) -> None:
         if identity is not None:
@@ -364,13 +368,13 @@ class Node:
         while self.workers.failures:
             failure = self.workers.failures.popleft()
             if isinstance(failure, EntriesUnavailable):
-                self.logger.warn("old entries cannot be read", error=str(failure))
+                self.logger.warn("cannot read old log entries for a lagging member", error=str(failure))
             elif isinstance(failure, RequestFault):
                 self.log_fault(failure.error, failure.method)
             elif isinstance(failure, Newer):
                 raise failure
             else:
-                raise Failure(f"a worker failed: {failure!r}") from failure
+                raise Failure(f"a worker thread failed: {failure!r}") from failure
         while self.workers.done:
             self.workers.done.popleft()()
 

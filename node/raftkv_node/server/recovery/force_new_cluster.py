@@ -75,17 +75,18 @@ class LossEstimate:
     lost_log_buffer: str = ""
     """Reason why the log buffer cannot be used. Empty if it is usable."""
     noted_loss: str = ""
-    """Description of a loss that this member recorded earlier (see `losses`). Empty if there is none."""
+    """Description of a loss that this member recorded earlier (see `data_loss.py`). Empty if there is none."""
 
     def report(self, identity: Identity) -> str:
         """Returns a description of the possible data loss, for the administrator who has to accept it."""
         own = identity.member_id
         others = sorted(self.configuration.voters - {own}) or sorted(self.configuration.ids - {own})
         shown = ", ".join(f"{one:x}" for one in others)
-        scope = "of others after this member's" if others else "after the"
+        scope = "on other members after this member's" if others else "after the"
         lines = [
-            f"This makes member {own:x} of cluster {identity.cluster_id:x} a new cluster of one. What may be lost:",
-            f"  entries {scope} last one, index {self.last_index} of term {self.last_term}",
+            f"Member {own:x} of cluster {identity.cluster_id:x} will become a new single-member cluster.",
+            "What may be lost:",
+            f"  entries {scope} last entry, index {self.last_index} of term {self.last_term}",
             f"  known to be committed here: index {self.commit}; applied: index {self.applied}",
         ]
         later = self.last_index - self.commit
@@ -95,12 +96,12 @@ class LossEstimate:
             lines.append(f"  members that may have acknowledged more: {shown}")
         lines.append(f"  durability of this member: {self.durability}")
         if self.lost_log_buffer:
-            lines.append(f"  what its log buffer had and its disk has not: {self.lost_log_buffer}")
-            lines.append(f"  (the log buffer's file, if there is one, is kept with {DAMAGED_SUFFIX} behind its name)")
+            lines.append(f"  entries that were only in its log buffer: {self.lost_log_buffer}")
+            lines.append(f"  (the log buffer's file, if there is one, is kept with the suffix {DAMAGED_SUFFIX})")
         if self.noted_loss:
-            lines.append(f"  what was proven lost before: {self.noted_loss}")
+            lines.append(f"  data loss that was recorded earlier: {self.noted_loss}")
         if others:
-            lines.append("The other members must never be started again: they would go on as the old cluster.")
+            lines.append("The other members must never be started again: they would continue as the old cluster.")
         return "\n".join(lines)
 
 
@@ -117,15 +118,13 @@ def force(config: NodeConfig, identity: Identity, report: Callable[[str], None])
     """
     if identity.forcing is None:
         if not identity.issued:
-            raise ForceError("--force-new-cluster: there is no member in the data folder")
+            raise ForceError("--force-new-cluster: there is no member in the data directory")
         if identity.operated:
-            raise ForceError(
-                "--force-new-cluster is for members that were started by hand; the operator has this one's id"
-            )
+            raise ForceError("--force-new-cluster is only for standalone members; the operator manages this member")
         accepted = config.force_new_cluster_accept_loss
         if identity.forced_from and accepted in ("", f"{identity.forced_from:x}"):
             report(
-                f"--force-new-cluster was done before: cluster {identity.forced_from:x} is now "
+                f"--force-new-cluster has already run: cluster {identity.forced_from:x} is now "
                 f"{identity.cluster_id:x}; remove the flags"
             )
             return identity
@@ -138,7 +137,7 @@ def _accept(config: NodeConfig, identity: Identity, accepted: str, report: Calla
     estimate = replace(estimate_loss(config, identity), noted_loss=lost)
     own = f"{identity.cluster_id:x}"
     if estimate.configuration.voters == {identity.member_id} and not (estimate.lost_log_buffer or lost):
-        raise ForceError("--force-new-cluster: this member is the only voter already; start it without the flag")
+        raise ForceError("--force-new-cluster: this member is already the only voter; start it without the flag")
     report(estimate.report(identity))
     if not accepted:
         raise ForceError(f"nothing was changed; to accept this loss, add --force-new-cluster-accept-loss={own}")

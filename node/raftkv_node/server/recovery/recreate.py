@@ -21,7 +21,7 @@ Each step is durable before the next begins:
 3. The log restarts after that index, as it does after a snapshot, and is closed cleanly. Joining members therefore
    receive a full snapshot. The earlier entries would leave them at a different revision.
 4. The segments and then the manifest get the new IDs, namespace and cluster name (`adr/adopt.py`).
-5. The identity file switches to the new member. The old member's remaining log buffers are deleted, as in `force`.
+5. The identity file switches to the new member. The old member's remaining log buffers are deleted.
 
 **If the disk is a copy, the log buffer is never touched.** The disk refers to the original's log buffer, which may be
 in use on this same host (`forget_ring` in `adr/adopt.py`).
@@ -86,8 +86,8 @@ def found_anew(config: NodeConfig, identity: Identity, report: Callable[[str], N
         identities.save(config.data_dir, identity)
     new = _finish(config, identity)
     report(
-        f"what member {identity.member_id:x} of cluster {identity.cluster_id:x} had is now the new cluster "
-        f"{new.cluster_id:x}"
+        f"created the new cluster {new.cluster_id:x} from the data of member {identity.member_id:x} of cluster "
+        f"{identity.cluster_id:x}"
     )
     return new
 
@@ -97,12 +97,13 @@ def _check(config: NodeConfig, identity: Identity, given_up: int) -> None:
         raise RecreateError(f"--found-anew: there is no member in {config.data_dir}: this disk is empty")
     if identity.cluster_id != given_up:
         raise RecreateError(
-            f"--found-anew: this disk is of cluster {identity.cluster_id:016x}, not of {given_up:016x}, which was "
-            "given up; nothing was changed"
+            f"--found-anew: this disk belongs to cluster {identity.cluster_id:016x}, not to the abandoned cluster "
+            f"{given_up:016x}; nothing was changed"
         )
     if not identity.operated or identity.number != config.number:
         raise RecreateError(
-            f"--found-anew: this disk is of number {identity.number}, not {config.number}; nothing was changed"
+            f"--found-anew: this disk belongs to member number {identity.number}, not {config.number}; "
+            "nothing was changed"
         )
 
 

@@ -82,7 +82,7 @@ def test_a_raised_no_space_refuses_puts_on_every_member_until_it_is_disarmed(thr
         assert list(errors) == [f"memberID:{own} alarm:NOSPACE "]
         assert one.get("/health") == (503, '{"health":"false","reason":"ALARM NOSPACE"}')
         assert one.get("/readyz")[0] == 200
-        wait_until("line in the log", lambda one=one: "an alarm is raised alarm=NOSPACE" in one.log_text())  # type: ignore[misc]
+        wait_until("line in the log", lambda one=one: "alarm raised alarm=NOSPACE" in one.log_text())  # type: ignore[misc]
     assert alarm(third, action=Alarm.DEACTIVATE, memberID=own, alarm=NOSPACE) == [(own, NOSPACE)]
     assert alarm(third, action=Alarm.DEACTIVATE, memberID=own, alarm=NOSPACE) == []
     assert all(works(put(one)) and alarm(one) == [] for one in three.members)

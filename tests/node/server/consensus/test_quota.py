@@ -69,7 +69,7 @@ def test_a_backend_at_its_quota_is_told_where_people_look(member: NodeProcess) -
         kv.Put(rpc_pb2.PutRequest(key=b"again", value=VALUE), timeout=30)
         assert (list(status().errors), member.metric("raftkv_backend_no_space")) == ([], 0)
     log = member.log_text()
-    assert (log.count("the backend is at its quota"), log.count("the backend has room again")) == (1, 1)
+    assert (log.count("the backend has reached its quota"), log.count("the backend is below its quota again")) == (1, 1)
 
 
 def test_the_alarm_stands_until_what_was_refused_would_be_taken() -> None:

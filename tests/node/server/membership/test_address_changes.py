@@ -13,7 +13,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, free_ports, wait_until
 
 Code = grpc.StatusCode
-ELSEWHERE = "other members look for this one elsewhere"
+ELSEWHERE = "the cluster has a different peer URL for this member"
 
 
 @pytest.fixture

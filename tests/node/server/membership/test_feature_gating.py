@@ -35,7 +35,7 @@ def test_l5_what_0_1_0_knows_needs_nothing() -> None:
 
 def test_l5_a_member_that_would_propose_too_early_ends() -> None:
     check_level(bytes((commands.PUT,)), 0)
-    with pytest.raises(Failure, match="L5_NOTHING_EARLY: a command of feature level 1, at level 0"):
+    with pytest.raises(Failure, match="L5_NOTHING_EARLY: a command requires feature level 1, but the cluster is at 0"):
         check_level(bytes((commands.PUT, commands.LEASE_GRANT)), 0)
 
 

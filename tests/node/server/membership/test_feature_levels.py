@@ -58,8 +58,10 @@ def test_l2_an_older_release_keeps_it_down_also_as_a_standby(member: int) -> Non
 
 def test_l2_silence_keeps_it_down() -> None:
     gone = replace(SCENE, runs=dict.fromkeys((1, 2, 9), PRESENT))
-    assert level_status(gone, DAY) == LevelStatus(1, "member 3 does not answer")
-    assert level_status(replace(SCENE, answering={1, 9}), DAY) == LevelStatus(1, "member 2 does not answer, and 1 more")
+    assert level_status(gone, DAY) == LevelStatus(1, "member 3 does not respond")
+    assert level_status(replace(SCENE, answering={1, 9}), DAY) == LevelStatus(
+        1, "member 2 does not respond, and 1 more"
+    )
 
 
 def test_l2_a_change_or_a_restart_that_is_under_way_goes_first() -> None:
@@ -233,4 +235,4 @@ def test_l5_a_call_that_comes_too_early_is_told_who_runs_what() -> None:
         "member 2 runs release 0.2.0"
     )
     waiting = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), dict.fromkeys(runs, LATER))
-    assert waiting.message.endswith("every member can, but it has not risen yet")
+    assert waiting.message.endswith("all members support it, but the upgrade is not finalized yet")

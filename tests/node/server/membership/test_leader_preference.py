@@ -131,7 +131,7 @@ def test_writers_decide_between_equally_good_zones() -> None:
     [
         ([WRITERS, "a"], "last"),
         ([WRITERS, WRITERS], "once"),
-        (["a", "a"], "each once"),
+        (["a", "a"], "without duplicates"),
         ([""], "characters"),
         (["z" * 64], "63"),
         ([f"z{one}" for one in range(17)], "at most 16"),

@@ -43,13 +43,13 @@ def test_m11_a_follower_is_restarted_while_all_others_are_there() -> None:
 
 
 def test_m11_the_leader_hands_over_first() -> None:
-    assert "leads" in str(denial(SCENE, LEADER))
+    assert "is the leader" in str(denial(SCENE, LEADER))
 
 
 @pytest.mark.parametrize("state", [SILENT, NEVER_HEARD, BEHIND])
 def test_m11_no_restart_while_a_voter_is_missing(state: MemberStatus) -> None:
     scene = with_states(m3=state)
-    assert "voter 3 is missing" in str(denial(scene, SECOND))
+    assert "voter 3 is unreachable" in str(denial(scene, SECOND))
     assert denial(scene, THIRD) is None, "the missing one itself may be restarted: that takes nothing away"
 
 
@@ -63,7 +63,7 @@ def test_m11_a_standby_takes_nothing_away_but_waits_its_turn() -> None:
     scene = with_states(m3=SILENT)
     assert denial(scene, STANDBY) is None
     held = replace(scene, configuration=configuration(3, admin_pb2.Ticket(member_id=THIRD, generation=4, number=1)))
-    assert "has a ticket" in str(denial(held, STANDBY))
+    assert "has a restart ticket" in str(denial(held, STANDBY))
 
 
 def test_m11_a_sole_voter_may_restart() -> None:
@@ -71,13 +71,13 @@ def test_m11_a_sole_voter_may_restart() -> None:
 
 
 def test_m11_who_is_no_member_gets_no_ticket() -> None:
-    assert "no member" in str(denial(SCENE, 77))
+    assert "not a member" in str(denial(SCENE, 77))
 
 
 def test_m11_one_at_a_time_until_the_member_is_back() -> None:
     """Back is a later opening and a match within M12: neither alone, and not a process that merely still answers."""
     held = replace(SCENE, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, generation=4, number=1)))
-    assert "member 2 has a ticket" in str(denial(held, THIRD))
+    assert "member 2 has a restart ticket" in str(denial(held, THIRD))
     assert denial(held, SECOND) is None, "whoever has it may ask again"
     still_there = replace(held, generations={SECOND: 4})
     assert denial(still_there, THIRD) is not None
@@ -92,7 +92,7 @@ def test_m11_a_ticket_that_is_not_used_ends_by_time() -> None:
     assert denial(replace(held, held_seconds=HOLD_SECONDS - 1), THIRD) is not None
     assert denial(replace(held, held_seconds=HOLD_SECONDS), THIRD) is None
     gone = replace(held, held_seconds=HOLD_SECONDS, states={**held.states, SECOND: SILENT})
-    assert "voter 2 is missing" in str(denial(gone, THIRD))
+    assert "voter 2 is unreachable" in str(denial(gone, THIRD))
 
 
 def test_m11_the_ticket_of_a_removed_member_holds_nobody() -> None:

@@ -136,7 +136,7 @@ def test_m6_d10_a_member_that_is_alone_goes_on_with_what_its_disk_holds(
         assert "replace this member" not in node.log_text().splitlines()[-1]
     told = run(node, FLAG)
     assert told.returncode == EXIT_USAGE, told.stderr
-    assert "What may be lost" in told.stdout and "what its log buffer had" in told.stdout
+    assert "What may be lost" in told.stdout and "only in its log buffer" in told.stdout
     assert "other members" not in told.stdout, "there are none"
     found = re.search(f"{ACCEPT}=([0-9a-f]+)", told.stderr)
     assert found is not None, told.stderr

@@ -83,7 +83,7 @@ def test_m6_a_member_that_is_left_alone_becomes_a_new_cluster_and_old_members_ar
         survivor.start()
         wait_until("healthy again", survivor.healthy)
         assert members(survivor) == (new_cluster, new_ids)
-        assert "was done before" in survivor.log_text()
+        assert "has already run" in survivor.log_text()
         survivor.kill()
         survivor.arguments = arguments
         survivor.start()
@@ -118,7 +118,7 @@ def test_m6_d12_a_member_whose_ring_is_lost_goes_on_with_what_is_on_its_disk(tmp
         shutil.rmtree(ring)
         ring.mkdir()
         told = run(survivor, FLAG)
-        assert "what its log buffer had and its disk has not" in told.stdout, told.stderr
+        assert "entries that were only in its log buffer" in told.stdout, told.stderr
         assert run(survivor).returncode == EXIT_ABSENT, "without the flag it stays absent"
         survivor.arguments += [FLAG, f"{ACCEPT}={old_cluster:x}"]
         survivor.start()
@@ -131,7 +131,7 @@ def test_m6_what_cannot_be_forced_is_refused(tmp_path: Path) -> None:
         node = alone.members[0]
         assert node.stop() == 0
         told = run(node, FLAG)
-        assert (told.returncode, "only voter already" in told.stderr) == (EXIT_USAGE, True)
+        assert (told.returncode, "already the only voter" in told.stderr) == (EXIT_USAGE, True)
         told = run(node, f"{ACCEPT}=1")
         assert (told.returncode, "means nothing without" in told.stderr) == (EXIT_USAGE, True)
         shutil.rmtree(node.data_dir)
@@ -261,7 +261,7 @@ def test_m6_new_ids_and_all_old_ones_removed(member: tuple[NodeConfig, Identity]
     check_new_life(identity, new, started(config, new))
     said: list[str] = []
     assert force(accepting(config, identity), new, said.append) == new
-    assert "was done before" in said[0]
+    assert "has already run" in said[0]
 
 
 def test_a_member_that_has_moved_is_looked_for_where_it_is(member: tuple[NodeConfig, Identity]) -> None:

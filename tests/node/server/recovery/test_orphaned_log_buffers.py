@@ -47,5 +47,5 @@ def test_the_ring_of_a_removed_member_is_deleted_after_its_retention(neighbours:
     os.utime(rings / "3" / "removed", (0, 0))
     second.start()
     wait_until("health", second.healthy)
-    assert "log buffer was cleared away" in second.log_text()
+    assert "deleted the log buffer of a removed member" in second.log_text()
     assert {one.name for one in rings.iterdir()} == {"1", "2"}

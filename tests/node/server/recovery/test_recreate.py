@@ -256,7 +256,7 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
 def test_m6_only_the_disk_that_was_meant(member: tuple[NodeConfig, Identity], tmp_path: Path) -> None:
     config, identity = member
     other = configured(config.data_dir, "--found-anew", FLAG.replace(f"from={CLUSTER_ID:x}", "from=1"))
-    with pytest.raises(RecreateError, match="not of 0000000000000001"):
+    with pytest.raises(RecreateError, match="not to the abandoned cluster 0000000000000001"):
         found_anew(other, identity, print)
     with pytest.raises(RecreateError, match="number 2, not 3"):
         found_anew(replace(config, number=3), identity, print)

@@ -283,13 +283,13 @@ def test_m11_members_restart_one_at_a_time_under_a_ticket_that_later_leaders_kno
     with pytest.raises(grpc.RpcError) as elsewhere:
         first.call("RestartTicket", admin_pb2.RestartTicketRequest(member_id=0xA0 + second.number))
     assert elsewhere.value.code() == grpc.StatusCode.FAILED_PRECONDITION
-    assert "leads" in ticket(cluster, 0xA0 + leader.number).reason
+    assert "is the leader" in ticket(cluster, 0xA0 + leader.number).reason
     leave = granted(cluster, 0xA0 + first.number)
     assert leave.valid_seconds < leave.hold_seconds
     assert not leave.sole_voter
     assert cluster.configuration().configuration_index == leave.configuration_index
     assert cluster.configuration().restart.member_id == 0xA0 + first.number
-    assert "has a ticket" in ticket(cluster, 0xA0 + second.number).reason
+    assert "has a restart ticket" in ticket(cluster, 0xA0 + second.number).reason
     # the operator's own settings change nothing about it, and a later leader knows it
     cluster.change("SetSettings", settings=settings(5, opened=True))
     with channel(leader.endpoint) as connection:
@@ -297,10 +297,12 @@ def test_m11_members_restart_one_at_a_time_under_a_ticket_that_later_leaders_kno
         rpc_pb2_grpc.MaintenanceStub(connection).MoveLeader(move, timeout=10)
     wait_until("another leader", lambda: (cluster.configuration() or configuration).leader_id == 0xA0 + second.number)
     wait_until(
-        "a ticket that holds", lambda: "has a ticket" in ticket(cluster, 0xA0 + leader.number).reason, seconds=30
+        "a ticket that holds",
+        lambda: "has a restart ticket" in ticket(cluster, 0xA0 + leader.number).reason,
+        seconds=30,
     )
     assert first.stop() == 0
-    assert "has a ticket" in ticket(cluster, 0xA0 + leader.number).reason
+    assert "has a restart ticket" in ticket(cluster, 0xA0 + leader.number).reason
     first.start()
     again = granted(cluster, 0xA0 + leader.number)
     assert again.number == leave.number + 1
