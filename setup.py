@@ -60,6 +60,7 @@ COMPILED = (
     "server/peers/links",
     "server/runtime/responses",
     "server/metrics/counters",
+    "server/runtime/client_streams",
     "server/services/kv",
     "server/streams/watches",
     "store/apply/compare_and_put",

@@ -175,11 +175,11 @@ def _newer(error: ConfigurationTooNew) -> Newer:
     return Newer("a configuration in the log", str(error))
 
 
-def _fail_start(describe_error: str, code: int, config: NodeConfig | None = None) -> int:
+def _fail_start(message: str, code: int, config: NodeConfig | None = None) -> int:
     if code == EXIT_CORRUPT and config is not None:
         data_loss.keep_log_buffer(config)
     with contextlib.suppress(OSError):  # the exit code matters even if standard error is closed
-        print(f"raftkv node: {describe_error}", file=sys.stderr)
+        print(f"raftkv node: {message}", file=sys.stderr)
     return code
 
 
@@ -212,7 +212,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     if is_due(config, identity):
         identity = force(config, identity, _print)
     data_loss.check(config, identity)
-    identity, founding = identity_of(config, identity)
+    identity, initial = identity_of(config, identity)
     max_message_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
     engine = _engine.Engine(
         max_message_bytes=max_message_bytes,
@@ -230,7 +230,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     # The member saves an identity derived from the flags once its log is open, and before any peer learns of it. A
     # failed start therefore does not bind the data directory to these flags.
     try:
-        node = Node(config, identity, founding, engine, logger, certificates, signed)
+        node = Node(config, identity, initial, engine, logger, certificates, signed)
     except Refused as refused:
         if refused.kind == Refusal.PROVEN_LOST:
             _record_loss(config, identity, refused.finding, logger)
@@ -310,8 +310,8 @@ def identity_of(config: NodeConfig, identity: Identity) -> tuple[Identity, Confi
                 f"start it {mode} that flag",
                 EXIT_USAGE,
             )
-        founding = Configuration.decode(identity.founding) if identity.founding else Configuration()
-        return identity, founding
+        initial = Configuration.decode(identity.founding) if identity.founding else Configuration()
+        return identity, initial
     check_founding(config)
     if config.operated or config.initial_cluster_state == "existing":
         return identity, Configuration()

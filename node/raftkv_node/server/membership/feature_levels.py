@@ -24,10 +24,11 @@ from raftkv_node.server.membership.members import encode_settings, settings
 from raftkv_node.server.membership.tickets import Tickets
 from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
 
-HELD = "it is held until a time is set for it (by hand --finalize-upgrade-after, else spec.upgrade.finalizeAfter)"
-ROLLBACK_PERIOD = "every member can, but the time in which the upgrade can be taken back is not over"
-CHANGING = "a change of the configuration is in flight"
-RESTARTING = "a member has leave to restart, and is not back yet"
+HELD = "the upgrade is held: set spec.upgrade.finalizeAfter, or --finalize-upgrade-after for a standalone cluster"
+ROLLBACK_PERIOD = "all members support the new level, but the rollback period has not ended"
+NOT_FINALIZED = "all members support it, but the upgrade is not finalized yet"
+CHANGING = "a configuration change is in progress"
+RESTARTING = "a restarting member has not rejoined yet"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +80,7 @@ def missing(members: Collection[int], runs: Mapping[int, ReleaseInfo], answering
     if older:
         return f"member {older[0]:x} runs release {runs[older[0]].release}{_more(older)}"
     silent = sorted(member for member in members if member not in runs or member not in answering)
-    return f"member {silent[0]:x} does not answer{_more(silent)}" if silent else ""
+    return f"member {silent[0]:x} does not respond{_more(silent)}" if silent else ""
 
 
 def _more(members: Collection[int]) -> str:
@@ -134,7 +135,7 @@ class FeatureLevels:
         self._runs = runs
         self._finalize_after_seconds = finalize_after_seconds
         self._ready = (0, 0)
-        """The (term, level) for which all members are ready. `_ready_ticks` counts the ticks for which that has held."""
+        """The (term, level) for which all members are ready. `_ready_ticks` counts the ticks since then."""
         self._ready_ticks = 0
 
     def tick(self, now: float) -> None:
@@ -196,8 +197,9 @@ def feature_level_error(
     feature: str, needed: int, level: int, configuration: Configuration, runs: Mapping[int, ReleaseInfo]
 ) -> EtcdError:
     """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
-    blocker = missing(configuration.ids, runs, runs.keys(), needed) or "every member can, but it has not risen yet"
+    blocker = missing(configuration.ids, runs, runs.keys(), needed) or NOT_FINALIZED
     return EtcdError(
         FAILED_PRECONDITION,
-        f"raftkv: {feature} needs feature level {needed} ({releases_supporting(needed)}), and this cluster is at {level}: {blocker}",
+        f"raftkv: {feature} needs feature level {needed} ({releases_supporting(needed)}), "
+        f"and this cluster is at {level}: {blocker}",
     )

@@ -71,8 +71,8 @@ def zones(configuration: Configuration) -> dict[int, str]:
     """Returns each member's zone: from the operator's settings, or else from its identity. Empty if unknown."""
     listed = settings(configuration.settings).zones
     return {
-        one: listed[one] if one in listed else attributes(encoded).zone
-        for one, encoded in configuration.members.items()
+        member: listed[member] if member in listed else attributes(encoded).zone
+        for member, encoded in configuration.members.items()
     }
 
 
@@ -88,9 +88,9 @@ def leader_preference(encoded: bytes) -> LeaderPreference:
 def peer_urls(configuration: Configuration, own_id: int) -> dict[int, str]:
     """Returns the peer URLs of the other members, by member ID."""
     return {
-        one: attributes(encoded).peer_url
-        for one, encoded in configuration.members.items()
-        if one != own_id and attributes(encoded).peer_url
+        member: attributes(encoded).peer_url
+        for member, encoded in configuration.members.items()
+        if member != own_id and attributes(encoded).peer_url
     }
 
 
@@ -103,8 +103,8 @@ def peer_url(configuration: Configuration, member: int) -> str:
 def bindings(configuration: Configuration) -> dict[int, bytes]:
     """Returns the disk UUIDs by member ID, for the members whose binding is in the configuration (M4)."""
     return {
-        one: attributes(encoded).disk_uuid
-        for one, encoded in configuration.members.items()
+        member: attributes(encoded).disk_uuid
+        for member, encoded in configuration.members.items()
         if attributes(encoded).disk_uuid
     }
 
@@ -124,7 +124,7 @@ def to_proto(identity: Identity) -> admin_pb2.Identity:
 
 
 def from_proto(
-    identity: admin_pb2.Identity, founding: bytes = b"", peers: Iterable[admin_pb2.Identity] = ()
+    identity: admin_pb2.Identity, initial: bytes = b"", peers: Iterable[admin_pb2.Identity] = ()
 ) -> Identity:
     """Builds the identity that Bootstrap (with an initial configuration) or Join (with peers) requests."""
     return Identity(
@@ -137,9 +137,11 @@ def from_proto(
         client_urls=tuple(identity.client_urls),
         zone=identity.zone,
         operated=True,
-        founding=founding,
+        founding=initial,
         peers=tuple(
-            Peer(one.member_id, one.peer_url, one.disk_uuid) for one in peers if one.member_id != identity.member_id
+            Peer(peer.member_id, peer.peer_url, peer.disk_uuid)
+            for peer in peers
+            if peer.member_id != identity.member_id
         ),
     )
 
@@ -181,15 +183,15 @@ def initial_cluster_of(
 def member_list(configuration: Configuration, published: Mapping[int, rpc_pb2.Member]) -> list[rpc_pb2.Member]:
     """Returns the members in etcd's API format, sorted by ID."""
     result = []
-    for one in sorted(configuration.members):
-        known, announced = attributes(configuration.members[one]), published.get(one)
+    for member in sorted(configuration.members):
+        known, announced = attributes(configuration.members[member]), published.get(member)
         result.append(
             rpc_pb2.Member(
-                ID=one,
+                ID=member,
                 name=announced.name if announced else known.name,
                 peerURLs=[known.peer_url],
                 clientURLs=announced.clientURLs if announced else known.client_urls,
-                isLearner=not configuration.is_voter(one),
+                isLearner=not configuration.is_voter(member),
             )
         )
     return result

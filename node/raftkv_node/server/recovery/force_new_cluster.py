@@ -51,7 +51,7 @@ from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import encode_attributes, encode_settings, peer_url, settings
-from raftkv_node.server.peers import generations as openings
+from raftkv_node.server.peers import generations
 from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
 
@@ -81,7 +81,7 @@ class LossEstimate:
         """Returns a description of the possible data loss, for the administrator who has to accept it."""
         own = identity.member_id
         others = sorted(self.configuration.voters - {own}) or sorted(self.configuration.ids - {own})
-        shown = ", ".join(f"{one:x}" for one in others)
+        shown = ", ".join(f"{member:x}" for member in others)
         scope = "on other members after this member's" if others else "after the"
         lines = [
             f"Member {own:x} of cluster {identity.cluster_id:x} will become a new single-member cluster.",
@@ -158,7 +158,7 @@ def estimate_loss(config: NodeConfig, identity: Identity) -> LossEstimate:
 
     A usable log is opened as in a normal start. A log whose buffer is lost is left unchanged.
     """
-    founding = Configuration.decode(identity.founding) if identity.founding else Configuration()
+    bootstrap = Configuration.decode(identity.founding) if identity.founding else Configuration()
     with contextlib.ExitStack() as stack:
         try:
             log, recovered = Log.open(log_options(config, identity))
@@ -170,13 +170,13 @@ def estimate_loss(config: NodeConfig, identity: Identity) -> LossEstimate:
             # or the store would appear empty.
             install.finish_interrupted_swap(Files(), config.data_dir)
             store = stack.enter_context(_opened_store(config, identity))
-            known = Configuration.decode(store.configuration) if store.configuration else founding
+            known = Configuration.decode(store.configuration) if store.configuration else bootstrap
             applied = store.applied_index
             return LossEstimate(applied, store.applied_term, applied, applied, known, "-", refused.finding)
         stack.callback(log.close)
         resolve_snapshot_install(Files(), config.data_dir, recovered)
         store = stack.enter_context(_opened_store(config, identity))
-        found = configurations(recovered, log, store, founding)
+        found = configurations(recovered, log, store, bootstrap)
         return LossEstimate(
             recovered.last_index,
             recovered.last_term,
@@ -201,13 +201,13 @@ def _opened_store(config: NodeConfig, identity: Identity) -> Iterator[Store]:
         store.close(commit=False)
 
 
-def configurations(recovered: Recovered, log: Log, store: Store, founding: Configuration) -> list[Configuration]:
+def configurations(recovered: Recovered, log: Log, store: Store, bootstrap: Configuration) -> list[Configuration]:
     """Returns the backend's configuration and those in the log after it. The last one is in effect."""
     if store.applied_index > recovered.last_index:
-        return [Configuration.decode(store.configuration) if store.configuration else founding]
-    initial = initial_state(recovered, log, store, founding)
+        return [Configuration.decode(store.configuration) if store.configuration else bootstrap]
+    initial = initial_state(recovered, log, store, bootstrap)
     found = [initial.base_configuration]
-    return found + [Configuration.decode(one.data) for one in initial.entries if one.type == EntryType.CONFIG]
+    return found + [Configuration.decode(entry.data) for entry in initial.entries if entry.type == EntryType.CONFIG]
 
 
 def finish(config: NodeConfig, identity: Identity) -> Identity:
@@ -229,7 +229,7 @@ def finish(config: NodeConfig, identity: Identity) -> Identity:
         _commit_single_member(config, identity, new, replace(old_options, accept_loss=True))
     adopt_log(old_options, new_options.identity)
     identities.save(config.data_dir, new)
-    for name in (openings.FILE_NAME, LOSS_FILE):
+    for name in (generations.FILE_NAME, LOSS_FILE):
         (config.data_dir / name).unlink(missing_ok=True)
     if config.adr_path is not None:
         with contextlib.suppress(OSError):
@@ -239,13 +239,13 @@ def finish(config: NodeConfig, identity: Identity) -> Identity:
 
 def _commit_single_member(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
     """Appends a committed configuration entry in which the new member is the only member (step 2)."""
-    founding = Configuration.decode(old.founding) if old.founding else Configuration()
+    bootstrap = Configuration.decode(old.founding) if old.founding else Configuration()
     with contextlib.ExitStack() as stack:
         log, recovered = Log.open(options)
         stack.callback(log.close)
         resolve_snapshot_install(Files(), config.data_dir, recovered)
         store = stack.enter_context(_opened_store(config, old))
-        known = configurations(recovered, log, store, founding)
+        known = configurations(recovered, log, store, bootstrap)
         if known[-1].voters == {new.member_id}:
             return
         last_index, last_term = recovered.last_index, recovered.last_term
@@ -273,7 +273,7 @@ def single_member_configuration(known: Iterable[Configuration], new: Identity) -
     For a standalone member, automatic role changes are turned off.
     """
     known = list(known)
-    removed: frozenset[int] = frozenset().union(*(one.ids | one.removed | one.members.keys() for one in known))
+    removed: frozenset[int] = frozenset().union(*(old.ids | old.removed | old.members.keys() for old in known))
     desired = admin_pb2.Settings()
     desired.CopyFrom(settings(known[-1].settings))
     desired.ClearField("leaving")

@@ -46,7 +46,7 @@ from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
-from raftkv_node.server.peers import generations as openings
+from raftkv_node.server.peers import generations
 from raftkv_node.server.recovery.force_new_cluster import configurations, single_member_configuration
 from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
@@ -133,7 +133,7 @@ def _finish(config: NodeConfig, identity: Identity) -> Identity:
         _rewrite_state(config, identity, new, old_options)
     adopt_log(old_options, new_options.identity)
     identities.save(config.data_dir, new)
-    for name in (openings.FILE_NAME, LOSS_FILE):
+    for name in (generations.FILE_NAME, LOSS_FILE):
         (config.data_dir / name).unlink(missing_ok=True)
     if config.adr_path is not None and not is_copy:
         with contextlib.suppress(OSError):
@@ -158,13 +158,13 @@ def _rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: Lo
         log, recovered = Log.open(options)
         stack.callback(log.close)
         resolve_snapshot_install(Files(), config.data_dir, recovered)
-        founding = Configuration.decode(old.founding) if old.founding else Configuration()
+        bootstrap = Configuration.decode(old.founding) if old.founding else Configuration()
         store = Store.open(config.data_dir / install.BACKEND, quota_backend_bytes=config.quota_backend_bytes)
         try:
-            known = configurations(recovered, log, store, founding)
+            known = configurations(recovered, log, store, bootstrap)
             if not store.configuration or Configuration.decode(store.configuration).voters != {new.member_id}:
                 if store.applied_index <= recovered.last_index:
-                    for entry in initial_state(recovered, log, store, founding).entries:
+                    for entry in initial_state(recovered, log, store, bootstrap).entries:
                         _wait_for_backend(store)
                         apply_offline(store, entry)
                 single = single_member_configuration(known, new)
