@@ -8,7 +8,7 @@ pub use crate::transport::fuzz::{grpc, h2, http1, json, peer_frame};
 #[cfg(test)]
 pub fn replay(name: &str, target: fn(&[u8])) {
     const MUTATIONS: u64 = 300;
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../tests/fuzz/seeds")
         .join(name);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
@@ -19,7 +19,7 @@ pub fn replay(name: &str, target: fn(&[u8])) {
         state ^= state << 17;
         state
     };
-    let mut seeds: Vec<_> = std::fs::read_dir(folder)
+    let mut seeds: Vec<_> = std::fs::read_dir(directory)
         .expect("a target has seeds")
         .map(|entry| entry.expect("a seed").path())
         .collect();

@@ -22,7 +22,7 @@ mod transport;
 #[pymodule]
 fn _engine(m: &Bound<'_, PyModule>) -> PyResult<()> {
     m.add("__version__", env!("CARGO_PKG_VERSION"))?;
-    panics::tell_without_waiting();
+    panics::install_nonblocking_hook();
     transport::register(m)?;
     pmem::register(m)?;
     bolt::register(m)?;

@@ -9,22 +9,22 @@ use std::os::fd::AsFd;
 use std::panic;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Installs a panic hook that drops the message if standard error does not become writable within [`PATIENCE`].
-pub fn tell_without_waiting() {
-    let tell = panic::take_hook();
+/// Installs a panic hook that drops the message if standard error does not become writable within [`WRITE_TIMEOUT`].
+pub fn install_nonblocking_hook() {
+    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        if takes(std::io::stderr(), PATIENCE) {
-            tell(panic);
+        if is_writable(std::io::stderr(), WRITE_TIMEOUT) {
+            default_hook(panic);
         }
     }));
 }
 
-/// Returns whether `file` becomes writable within the timeout `patience`. A writable pipe accepts 4 KiB without
+/// Returns whether `file` becomes writable within the timeout `max_wait`. A writable pipe accepts 4 KiB without
 /// blocking.
-fn takes(file: impl AsFd, patience: Duration) -> bool {
-    let Ok(timeout) = Timespec::try_from(patience) else {
+fn is_writable(file: impl AsFd, max_wait: Duration) -> bool {
+    let Ok(timeout) = Timespec::try_from(max_wait) else {
         return false;
     };
     let mut asked = [PollFd::new(&file, PollFlags::OUT)];
@@ -40,14 +40,14 @@ mod tests {
     #[test]
     fn only_what_nobody_reads_is_not_written_to() {
         let (mut writer, mut reader) = UnixStream::pair().unwrap();
-        assert!(takes(&writer, Duration::ZERO));
+        assert!(is_writable(&writer, Duration::ZERO));
         writer.set_nonblocking(true).unwrap();
         let mut written = 0;
         while let Ok(size) = writer.write(&[0; 4096]) {
             written += size;
         }
-        assert!(!takes(&writer, Duration::from_millis(1)));
+        assert!(!is_writable(&writer, Duration::from_millis(1)));
         reader.read_exact(&mut vec![0; written]).unwrap();
-        assert!(takes(&writer, Duration::ZERO));
+        assert!(is_writable(&writer, Duration::ZERO));
     }
 }

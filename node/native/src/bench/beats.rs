@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-struct Rhythm {
+struct Schedule {
     operation: u32,
     period_ns: u64,
     jitter_ns: u64,
@@ -21,9 +21,9 @@ struct Rhythm {
 
 #[derive(Default)]
 pub struct Beats {
-    /// Min-heap of (due time, index in `rhythms`, key).
+    /// Min-heap of (due time, index in `schedules`, key).
     due: BinaryHeap<Reverse<(u64, u32, u32)>>,
-    rhythms: Vec<Rhythm>,
+    schedules: Vec<Schedule>,
 }
 
 fn nanoseconds(duration: Duration) -> u64 {
@@ -41,7 +41,7 @@ fn up_to(most: u64, choice: &mut Choice) -> u64 {
 impl Beats {
     /// Creates the schedule. The first calls are spread randomly over one period from `begun`.
     pub fn new(operations: &[Operation], begun: u64, choice: &mut Choice) -> Self {
-        let (mut due, mut rhythms) = (Vec::new(), Vec::new());
+        let (mut due, mut schedules) = (Vec::new(), Vec::new());
         for (number, operation) in operations.iter().enumerate() {
             let Some(beat) = &operation.beat else {
                 continue;
@@ -50,9 +50,9 @@ impl Beats {
             let watched = beat.lost_after.map_or(0, |_| beat.keys as usize);
             for key in 0..beat.keys {
                 let at = begun + up_to(period_ns, choice);
-                due.push(Reverse((at, rhythms.len() as u32, key as u32)));
+                due.push(Reverse((at, schedules.len() as u32, key as u32)));
             }
-            rhythms.push(Rhythm {
+            schedules.push(Schedule {
                 operation: number as u32,
                 period_ns,
                 jitter_ns: nanoseconds(beat.jitter),
@@ -61,7 +61,7 @@ impl Beats {
             });
         }
         let due = due.into();
-        Beats { due, rhythms }
+        Beats { due, schedules }
     }
 
     pub fn next_due(&self) -> Option<u64> {
@@ -72,9 +72,9 @@ impl Beats {
     pub fn take(&mut self, now: u64, choice: &mut Choice) -> (usize, u64) {
         let mut first = self.due.peek_mut().expect("something is due");
         let Reverse((at, number, key)) = &mut *first;
-        let rhythm = &self.rhythms[*number as usize];
-        *at = now + rhythm.period_ns + up_to(rhythm.jitter_ns, choice);
-        (rhythm.operation as usize, u64::from(*key))
+        let schedule = &self.schedules[*number as usize];
+        *at = now + schedule.period_ns + up_to(schedule.jitter_ns, choice);
+        (schedule.operation as usize, u64::from(*key))
     }
 
     /// Returns the number of calls that are due before `end`.
@@ -86,22 +86,22 @@ impl Beats {
     /// Records a successful call for `key`. Returns true if the key counted as lost, because its previous success was
     /// longer than `lost_after_ns` ago.
     pub fn heard(&mut self, operation: usize, key: u64, now: u64) -> bool {
-        let found = |one: &&mut Rhythm| one.operation as usize == operation;
-        let Some(rhythm) = self.rhythms.iter_mut().find(found) else {
+        let found = |one: &&mut Schedule| one.operation as usize == operation;
+        let Some(schedule) = self.schedules.iter_mut().find(found) else {
             return false;
         };
-        let Some(last) = rhythm.heard.get_mut(key as usize) else {
+        let Some(last) = schedule.heard.get_mut(key as usize) else {
             return false;
         };
-        now.saturating_sub(std::mem::replace(last, now)) > rhythm.lost_after_ns
+        now.saturating_sub(std::mem::replace(last, now)) > schedule.lost_after_ns
     }
 
     /// Returns (operation, number of keys that count as lost at the time `end`) for each periodic operation.
     pub fn lost_by(&self, end: u64) -> impl Iterator<Item = (usize, u64)> + '_ {
-        self.rhythms.iter().map(move |rhythm| {
-            let lost = |last: &&u64| end.saturating_sub(**last) > rhythm.lost_after_ns;
-            let count = rhythm.heard.iter().filter(lost).count();
-            (rhythm.operation as usize, count as u64)
+        self.schedules.iter().map(move |schedule| {
+            let lost = |last: &&u64| end.saturating_sub(**last) > schedule.lost_after_ns;
+            let count = schedule.heard.iter().filter(lost).count();
+            (schedule.operation as usize, count as u64)
         })
     }
 }

@@ -255,7 +255,7 @@ impl Connection {
     }
 
     /// Queues another message on an open streaming call.
-    pub fn say(&mut self, stream_id: u32, message: &[u8]) {
+    pub fn send_message(&mut self, stream_id: u32, message: &[u8]) {
         self.hold(stream_id, prefixed(message), false);
     }
 
@@ -281,8 +281,8 @@ impl Connection {
         let mut waiting = std::mem::take(&mut self.held);
         waiting.retain_mut(|held| {
             while held.at < held.bytes.len() {
-                let room = self.send_window.min(held.window).max(0) as usize;
-                let size = room.min(MAX_FRAME_BYTES).min(held.bytes.len() - held.at);
+                let window = self.send_window.min(held.window).max(0) as usize;
+                let size = window.min(MAX_FRAME_BYTES).min(held.bytes.len() - held.at);
                 if size == 0 {
                     return true;
                 }

@@ -132,9 +132,9 @@ fn a_body_larger_than_the_window_goes_out_as_the_server_allows() {
         (65_535..67_000).contains(&sent),
         "{sent}: one window and its frames"
     );
-    let room = 300_000_u32.to_be_bytes();
+    let window = 300_000_u32.to_be_bytes();
     connection
-        .parse(&frame(FRAME_WINDOW_UPDATE, 0, 0, &room), &mut seen)
+        .parse(&frame(FRAME_WINDOW_UPDATE, 0, 0, &window), &mut seen)
         .unwrap();
     assert_eq!(
         connection.sock.pending() - before,
@@ -142,7 +142,7 @@ fn a_body_larger_than_the_window_goes_out_as_the_server_allows() {
         "the stream's own window is full"
     );
     connection
-        .parse(&frame(FRAME_WINDOW_UPDATE, 0, 1, &room), &mut seen)
+        .parse(&frame(FRAME_WINDOW_UPDATE, 0, 1, &window), &mut seen)
         .unwrap();
     assert!(connection.sock.pending() - before > 200_000);
     assert!(connection.held.is_empty());

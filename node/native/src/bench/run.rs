@@ -34,7 +34,7 @@ const TIMER: Token = Token(usize::MAX - 2);
 /// Interval between checks for call timeouts and lost connections.
 const TICK: Duration = Duration::from_millis(50);
 const RECONNECT_FIRST: Duration = Duration::from_millis(50);
-const RECONNECT_MOST: Duration = Duration::from_secs(1);
+const RECONNECT_MAX: Duration = Duration::from_secs(1);
 const CODE_DEADLINE_EXCEEDED: u32 = 4;
 
 /// A connection slot. `connection` is `None` while the connection is down.
@@ -329,8 +329,8 @@ impl Load {
             let Some(client) = self.idle.pop_front() else {
                 return;
             };
-            if !self.has_room(client) {
-                continue; // `has_room` has parked the client
+            if !self.has_capacity(client) {
+                continue; // `has_capacity` has parked the client
             }
             let operation = self.choice.operation(&self.plan.operations);
             if !self.plan.operations[operation].same_key {
@@ -355,8 +355,8 @@ impl Load {
             let Some(client) = self.idle.pop_front() else {
                 return;
             };
-            if !self.has_room(client) {
-                continue; // `has_room` has parked the client
+            if !self.has_capacity(client) {
+                continue; // `has_capacity` has parked the client
             }
             let (operation, key) = self.beats.take(now, &mut self.choice);
             self.clients.all[client].key = key;
@@ -391,17 +391,17 @@ impl Load {
 
     /// Returns whether the client's connection can take another call. If it cannot, parks the client on that
     /// connection.
-    fn has_room(&mut self, client: usize) -> bool {
+    fn has_capacity(&mut self, client: usize) -> bool {
         let has_stream = self.clients.all[client].kept_stream != 0;
         let link = &mut self.links[self.clients.all[client].link];
-        let room = link
+        let available = link
             .connection
             .as_ref()
             .is_some_and(|c| c.takes_calls() && (has_stream || link.owners.len() < c.max_streams));
-        if !room {
+        if !available {
             link.parked.push(client);
         }
-        room
+        available
     }
 
     fn start(&mut self, client: usize, operation: usize, intended: u64, stats: &mut Stats) {
@@ -430,7 +430,7 @@ impl Load {
             (false, _) => connection.request(plan.method, &self.message),
             (true, 0) => connection.open(plan.method, std::slice::from_ref(&self.message)),
             (true, open) => {
-                connection.say(open, &self.message);
+                connection.send_message(open, &self.message);
                 open
             }
         };
@@ -463,7 +463,7 @@ impl Load {
                 continue;
             };
             if let Err(error) = connection.sock.flush() {
-                self.lose(at, Some(&error), stats);
+                self.on_connection_lost(at, Some(&error), stats);
             }
         }
     }
@@ -496,14 +496,14 @@ impl Load {
             stats.events_elapsed_ns = now.saturating_sub(self.begun);
         }
         if established && !was_established {
-            self.came_up(at, stats);
+            self.on_connected(at, stats);
         }
         self.after_answers(at, stats);
         self.mark_dirty(at);
         match outcome {
             Ok(more) => more,
             Err(error) => {
-                self.lose(at, Some(&error), stats);
+                self.on_connection_lost(at, Some(&error), stats);
                 false
             }
         }
@@ -533,7 +533,7 @@ impl Load {
                 .values()
                 .any(|owner| matches!(owner, Owner::Client(c) if self.clients.all[*c].busy))
         {
-            self.lose(at, None, stats);
+            self.on_connection_lost(at, None, stats);
         }
         let parked = &mut self.links[at].parked;
         self.idle.extend(parked.drain(..));
@@ -542,7 +542,7 @@ impl Load {
         }
     }
 
-    fn came_up(&mut self, at: usize, stats: &mut Stats) {
+    fn on_connected(&mut self, at: usize, stats: &mut Stats) {
         stats.connected += 1;
         let link = &mut self.links[at];
         link.retry_after = RECONNECT_FIRST;
@@ -560,7 +560,7 @@ impl Load {
     }
 
     /// Closes connection `at`, records its calls as failed, and schedules a reconnect.
-    fn lose(&mut self, at: usize, error: Option<&io::Error>, stats: &mut Stats) {
+    fn on_connection_lost(&mut self, at: usize, error: Option<&io::Error>, stats: &mut Stats) {
         let link = &mut self.links[at];
         let Some(mut connection) = link.connection.take() else {
             return;
@@ -571,7 +571,7 @@ impl Load {
             .deregister(connection.sock.stream.source());
         stats.connected -= u64::from(connection.established);
         link.retry_at = Instant::now() + link.retry_after;
-        link.retry_after = (link.retry_after * 2).min(RECONNECT_MOST);
+        link.retry_after = (link.retry_after * 2).min(RECONNECT_MAX);
         let reason = error.map_or("retired".to_owned(), ToString::to_string);
         let why = status(
             http2::CODE_UNAVAILABLE,

@@ -134,7 +134,7 @@ pub struct Meta {
 /// The result of looking for a meta page at a position in the file.
 #[derive(Debug, PartialEq)]
 pub enum Found {
-    Whole(Meta),
+    Valid(Meta),
     /// A meta page of another format version.
     Version(u32),
     /// The magic number matches, but the page is incomplete or its checksum is wrong.
@@ -164,7 +164,7 @@ impl Meta {
             return Found::Nothing;
         }
         match u32_at(bytes, 4) {
-            Some(VERSION) => Self::decode(bytes).map_or(Found::Damaged, Found::Whole),
+            Some(VERSION) => Self::decode(bytes).map_or(Found::Damaged, Found::Valid),
             Some(version) => Found::Version(version),
             None => Found::Damaged,
         }

@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
-use super::reader::{Fault, Reader};
+use super::reader::{ReadError, Reader};
 use super::writer::Writer;
 
 create_exception!(
@@ -20,17 +20,17 @@ create_exception!(
     "A file cannot be read: (kind, text)."
 );
 
-impl From<Fault> for PyErr {
-    fn from(fault: Fault) -> Self {
-        let kind = match &fault {
-            Fault::Io(_) => "",
-            Fault::Foreign(_) => "foreign",
-            Fault::Newer(_) => "newer",
-            Fault::Truncated(_) => "truncated",
-            Fault::Damaged(_) => "damaged",
+impl From<ReadError> for PyErr {
+    fn from(read_error: ReadError) -> Self {
+        let kind = match &read_error {
+            ReadError::Io(_) => "",
+            ReadError::Foreign(_) => "foreign",
+            ReadError::Newer(_) => "newer",
+            ReadError::Truncated(_) => "truncated",
+            ReadError::Damaged(_) => "damaged",
         };
-        match fault {
-            Fault::Io(error) => error.into(),
+        match read_error {
+            ReadError::Io(error) => error.into(),
             other => BoltError::new_err((kind, other.to_string())),
         }
     }
@@ -91,7 +91,7 @@ impl BoltWriter {
 }
 
 /// Converts a writer error to a Python exception. Invalid input becomes `ValueError`, because it is not an I/O error.
-fn told(error: std::io::Error) -> PyErr {
+fn to_py_error(error: std::io::Error) -> PyErr {
     if error.kind() == std::io::ErrorKind::InvalidInput {
         PyValueError::new_err(error.to_string())
     } else {
@@ -114,7 +114,7 @@ impl BoltWriter {
 
     fn begin(&mut self, py: Python<'_>, bucket: &[u8]) -> PyResult<()> {
         let writer = self.open()?;
-        py.detach(|| writer.begin(bucket)).map_err(told)
+        py.detach(|| writer.begin(bucket)).map_err(to_py_error)
     }
 
     fn add(&mut self, py: Python<'_>, items: Vec<(PyBackedBytes, PyBackedBytes)>) -> PyResult<()> {
@@ -124,13 +124,13 @@ impl BoltWriter {
                 .iter()
                 .try_for_each(|(key, value)| writer.add(key, value))
         });
-        written.map_err(told)
+        written.map_err(to_py_error)
     }
 
     fn finish(&mut self, py: Python<'_>) -> PyResult<u64> {
         self.open()?;
         let writer = self.0.take();
         py.detach(|| writer.map_or(Ok(0), Writer::finish))
-            .map_err(told)
+            .map_err(to_py_error)
     }
 }

@@ -13,13 +13,13 @@ use super::page::{
 const MAX_DEPTH: usize = 32;
 /// Maximum size of a page including its overflow pages. This is far more than a stored value may have.
 const MAX_PAGE_BYTES: u64 = 1 << 30;
-const SMALLEST_PAGE_BYTES: u64 = 1024;
-const LARGEST_PAGE_BYTES: u64 = 1 << 20;
+const MIN_PAGE_SIZE_BYTES: u64 = 1024;
+const MAX_PAGE_SIZE_BYTES: u64 = 1 << 20;
 const META_END: usize = 80;
 
 /// The reason that a file cannot be read.
 #[derive(Debug)]
-pub enum Fault {
+pub enum ReadError {
     Io(io::Error),
     /// The file is not a Bolt file, or has an unsupported bucket structure.
     Foreign(String),
@@ -31,26 +31,26 @@ pub enum Fault {
     Damaged(String),
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
-        Fault::Io(error)
+        ReadError::Io(error)
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ReadError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Io(error) => error.fmt(out),
-            Fault::Foreign(text)
-            | Fault::Newer(text)
-            | Fault::Truncated(text)
-            | Fault::Damaged(text) => out.write_str(text),
+            ReadError::Io(error) => error.fmt(out),
+            ReadError::Foreign(text)
+            | ReadError::Newer(text)
+            | ReadError::Truncated(text)
+            | ReadError::Damaged(text) => out.write_str(text),
         }
     }
 }
 
-fn damaged<T>(text: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault::Damaged(text.into()))
+fn damaged<T>(text: impl Into<String>) -> Result<T, ReadError> {
+    Err(ReadError::Damaged(text.into()))
 }
 
 /// A source of bytes that supports reads at any offset.
@@ -71,7 +71,7 @@ struct Page {
 }
 
 impl Page {
-    fn new(header: Header, bytes: Vec<u8>) -> Result<Self, Fault> {
+    fn new(header: Header, bytes: Vec<u8>) -> Result<Self, ReadError> {
         if header.kind != BRANCH && header.kind != LEAF {
             return damaged(format!(
                 "page {} is neither a branch nor a leaf page",
@@ -84,7 +84,7 @@ impl Page {
         Ok(Page { header, bytes })
     }
 
-    fn element(&self, index: usize) -> Result<Element<'_>, Fault> {
+    fn element(&self, index: usize) -> Result<Element<'_>, ReadError> {
         element(&self.bytes, self.header.kind, index).map_or_else(
             || {
                 damaged(format!(
@@ -97,7 +97,7 @@ impl Page {
     }
 
     /// Returns the index of the first entry that may lead to a key greater than or equal to `start`.
-    fn seek(&self, start: &[u8]) -> Result<usize, Fault> {
+    fn seek(&self, start: &[u8]) -> Result<usize, ReadError> {
         let (mut low, mut high) = (0, usize::from(self.header.count));
         while low < high {
             let middle = usize::midpoint(low, high);
@@ -129,17 +129,17 @@ pub struct Reader<S> {
 
 impl<S: Source> Reader<S> {
     /// Opens the Bolt file in the first `length` bytes of `source`. Any bytes after those are ignored.
-    pub fn open(source: S, length: u64) -> Result<Self, Fault> {
+    pub fn open(source: S, length: u64) -> Result<Self, ReadError> {
         let meta = newest_meta(&source, length)?;
         let page_bytes = u64::from(meta.page_bytes);
         if !page_bytes.is_power_of_two()
-            || !(SMALLEST_PAGE_BYTES..=LARGEST_PAGE_BYTES).contains(&page_bytes)
+            || !(MIN_PAGE_SIZE_BYTES..=MAX_PAGE_SIZE_BYTES).contains(&page_bytes)
         {
             return damaged("its header has an invalid page size");
         }
         let needed = meta.pages.saturating_mul(page_bytes);
         if needed > length {
-            return Err(Fault::Truncated(format!(
+            return Err(ReadError::Truncated(format!(
                 "it has {length} bytes, and should have {needed}"
             )));
         }
@@ -151,7 +151,7 @@ impl<S: Source> Reader<S> {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
-    pub fn buckets(&self) -> Result<Vec<Vec<u8>>, Fault> {
+    pub fn buckets(&self) -> Result<Vec<Vec<u8>>, ReadError> {
         let found = self.scan(self.meta.root, None, b"", usize::MAX)?;
         Ok(found.into_iter().map(|entry| entry.key).collect())
     }
@@ -164,7 +164,7 @@ impl<S: Source> Reader<S> {
         bucket: &[u8],
         start: &[u8],
         limit_bytes: usize,
-    ) -> Result<Option<Vec<Item>>, Fault> {
+    ) -> Result<Option<Vec<Item>>, ReadError> {
         let Some(found) = self.scan(self.meta.root, None, bucket, 1)?.pop() else {
             return Ok(None);
         };
@@ -173,12 +173,12 @@ impl<S: Source> Reader<S> {
         }
         let root = Root::decode(&found.value).filter(|_| found.is_bucket);
         let Some(root) = root else {
-            return Err(Fault::Foreign("it has items outside of buckets".into()));
+            return Err(ReadError::Foreign("it has items outside of buckets".into()));
         };
         let inline = found.value.get(ROOT_BYTES..).filter(|_| root.page == 0);
         let entries = self.scan(root, inline, start, limit_bytes)?;
         if entries.iter().any(|entry| entry.is_bucket) {
-            return Err(Fault::Foreign("it has nested buckets".into()));
+            return Err(ReadError::Foreign("it has nested buckets".into()));
         }
         let items = entries.into_iter().map(|entry| (entry.key, entry.value));
         Ok(Some(items.collect()))
@@ -190,7 +190,7 @@ impl<S: Source> Reader<S> {
         inline: Option<&[u8]>,
         start: &[u8],
         limit_bytes: usize,
-    ) -> Result<Vec<Entry>, Fault> {
+    ) -> Result<Vec<Entry>, ReadError> {
         let first = match inline {
             Some(bytes) => inline_page(bytes)?,
             None => self.page(root.page)?,
@@ -240,7 +240,7 @@ impl<S: Source> Reader<S> {
         Ok(found)
     }
 
-    fn page(&self, id: u64) -> Result<Page, Fault> {
+    fn page(&self, id: u64) -> Result<Page, ReadError> {
         let page_bytes = u64::from(self.meta.page_bytes);
         if id < 2 || id >= self.meta.pages {
             return damaged(format!("it references page {id}, which does not exist"));
@@ -265,7 +265,7 @@ impl<S: Source> Reader<S> {
 }
 
 /// Decodes the page of an inline bucket, which is stored in the bucket's value.
-fn inline_page(bytes: &[u8]) -> Result<Page, Fault> {
+fn inline_page(bytes: &[u8]) -> Result<Page, ReadError> {
     match Header::decode(bytes) {
         Some(header) if header.kind == LEAF => Page::new(header, bytes.to_vec()),
         _ => damaged("an inline bucket has no valid leaf page"),
@@ -273,8 +273,8 @@ fn inline_page(bytes: &[u8]) -> Result<Page, Fault> {
 }
 
 /// Returns the meta page of the latest completely written transaction.
-fn newest_meta<S: Source>(source: &S, length: u64) -> Result<Meta, Fault> {
-    let look = |at: u64| -> Result<Found, Fault> {
+fn newest_meta<S: Source>(source: &S, length: u64) -> Result<Meta, ReadError> {
+    let read_meta = |at: u64| -> Result<Found, ReadError> {
         if at + META_END as u64 > length {
             return Ok(Found::Nothing);
         }
@@ -287,28 +287,28 @@ fn newest_meta<S: Source>(source: &S, length: u64) -> Result<Meta, Fault> {
             Meta::find(&bytes)
         })
     };
-    let first = look(0)?;
+    let first = read_meta(0)?;
     let mut second = Found::Nothing;
     // The offset of the second meta page is the page size. If the first meta page is invalid, try every possible size.
-    let mut at = SMALLEST_PAGE_BYTES;
-    while at <= LARGEST_PAGE_BYTES && second == Found::Nothing {
-        if !matches!(&first, Found::Whole(meta) if u64::from(meta.page_bytes) != at) {
-            second = look(at)?;
+    let mut at = MIN_PAGE_SIZE_BYTES;
+    while at <= MAX_PAGE_SIZE_BYTES && second == Found::Nothing {
+        if !matches!(&first, Found::Valid(meta) if u64::from(meta.page_bytes) != at) {
+            second = read_meta(at)?;
         }
         at *= 2;
     }
     match (first, second) {
-        (Found::Whole(one), Found::Whole(other)) if other.transaction > one.transaction => {
+        (Found::Valid(one), Found::Valid(other)) if other.transaction > one.transaction => {
             Ok(other)
         }
-        (Found::Whole(one), _) | (_, Found::Whole(one)) => Ok(one),
-        (Found::Version(version), _) | (_, Found::Version(version)) => Err(Fault::Newer(format!(
-            "it is a Bolt file of version {version}, but only version 2 is supported"
-        ))),
+        (Found::Valid(one), _) | (_, Found::Valid(one)) => Ok(one),
+        (Found::Version(version), _) | (_, Found::Version(version)) => Err(ReadError::Newer(
+            format!("it is a Bolt file of version {version}, but only version 2 is supported"),
+        )),
         (Found::Damaged, _) | (_, Found::Damaged) => damaged("both its headers are damaged"),
         _ if length < (HEADER_BYTES + META_END) as u64 => {
-            Err(Fault::Truncated(format!("it has only {length} bytes")))
+            Err(ReadError::Truncated(format!("it has only {length} bytes")))
         }
-        _ => Err(Fault::Foreign("it is not a Bolt file".into())),
+        _ => Err(ReadError::Foreign("it is not a Bolt file".into())),
     }
 }

@@ -14,20 +14,20 @@ pub const PAGE_BYTES: usize = 4096;
 const BUFFER_BYTES: usize = 1 << 20;
 /// Number of pages reserved at the start for the two meta pages and the empty freelist. They are written last.
 const FIRST_PAGES: u64 = 3;
-/// A page that would leave more than 1/`SPARE_PART` of its space unused continues in an overflow page instead.
-const SPARE_PART: usize = 8;
+/// A page that would leave more than 1/`SPARE_DIVISOR` of its space unused continues in an overflow page instead.
+const SPARE_DIVISOR: usize = 8;
 
 /// A page that is being filled.
-struct Draft {
+struct PageBuilder {
     kind: u16,
     /// For each entry: its flags (leaf) or child page (branch), its key length and its value length.
     entries: Vec<(u64, u32, u32)>,
     data: Vec<u8>,
 }
 
-impl Draft {
+impl PageBuilder {
     fn new(kind: u16) -> Self {
-        Draft {
+        PageBuilder {
             kind,
             entries: Vec::new(),
             data: Vec::new(),
@@ -41,12 +41,14 @@ impl Draft {
     /// Returns whether an entry with `bytes` bytes of key and value should be added to this page.
     ///
     /// A branch takes at least two entries. Otherwise, long keys would add tree levels without end.
-    fn takes(&self, bytes: usize) -> bool {
+    fn accepts(&self, bytes: usize) -> bool {
         let used = self.used_bytes();
-        let room = used.next_multiple_of(PAGE_BYTES);
-        let spare = room - used;
-        let fewest = if self.kind == BRANCH { 2 } else { 1 };
-        self.entries.len() < fewest || ELEMENT_BYTES + bytes <= spare || spare * SPARE_PART > room
+        let capacity = used.next_multiple_of(PAGE_BYTES);
+        let spare = capacity - used;
+        let min_entries = if self.kind == BRANCH { 2 } else { 1 };
+        self.entries.len() < min_entries
+            || ELEMENT_BYTES + bytes <= spare
+            || spare * SPARE_DIVISOR > capacity
     }
 
     fn push(&mut self, word: u64, key: &[u8], value: &[u8]) {
@@ -100,9 +102,9 @@ struct Output {
 
 impl Output {
     /// Writes a page and returns its number.
-    fn write(&mut self, draft: &Draft) -> io::Result<u64> {
+    fn write(&mut self, builder: &PageBuilder) -> io::Result<u64> {
         let id = self.next_page;
-        let mut page = draft.encode(id);
+        let mut page = builder.encode(id);
         page.resize(page.len().next_multiple_of(PAGE_BYTES), 0);
         self.file.write_all(&page)?;
         self.next_page += (page.len() / PAGE_BYTES) as u64;
@@ -111,11 +113,11 @@ impl Output {
 }
 
 /// A tree that grows at its right edge. Holds the page being filled for each level, starting with the leaf level.
-struct Tree(Vec<Draft>);
+struct Tree(Vec<PageBuilder>);
 
 impl Tree {
     fn new() -> Self {
-        Tree(vec![Draft::new(LEAF)])
+        Tree(vec![PageBuilder::new(LEAF)])
     }
 
     fn add(
@@ -126,7 +128,7 @@ impl Tree {
         value: &[u8],
         output: &mut Output,
     ) -> io::Result<()> {
-        if !self.0[level].takes(key.len() + value.len()) {
+        if !self.0[level].accepts(key.len() + value.len()) {
             self.close(level, output)?;
         }
         self.0[level].push(word, key, value);
@@ -135,11 +137,11 @@ impl Tree {
 
     /// Writes the current page of `level`, and adds an entry for it to the level above.
     fn close(&mut self, level: usize, output: &mut Output) -> io::Result<()> {
-        let next = Draft::new(self.0[level].kind);
+        let next = PageBuilder::new(self.0[level].kind);
         let full = std::mem::replace(&mut self.0[level], next);
         let id = output.write(&full)?;
         if level + 1 == self.0.len() {
-            self.0.push(Draft::new(BRANCH));
+            self.0.push(PageBuilder::new(BRANCH));
         }
         self.add(level + 1, id, full.first_key(), &[], output)
     }
@@ -167,7 +169,7 @@ pub struct Writer {
     bucket: Option<Bucket>,
 }
 
-fn refused(text: &str) -> io::Error {
+fn invalid_input(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, text)
 }
 
@@ -190,7 +192,7 @@ impl Writer {
     pub fn begin(&mut self, name: &[u8]) -> io::Result<()> {
         self.end()?;
         if name.is_empty() || name.len() > MAX_KEY_BYTES || self.roots.contains_key(name) {
-            return Err(refused(
+            return Err(invalid_input(
                 "a bucket name must be unique and 1 to 32768 bytes long",
             ));
         }
@@ -204,13 +206,15 @@ impl Writer {
 
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let Some(bucket) = &mut self.bucket else {
-            return Err(refused("begin a bucket before adding items"));
+            return Err(invalid_input("begin a bucket before adding items"));
         };
         if key <= bucket.last_key.as_slice() {
-            return Err(refused("keys must be non-empty and strictly ascending"));
+            return Err(invalid_input(
+                "keys must be non-empty and strictly ascending",
+            ));
         }
         if key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
-            return Err(refused("a key or value is too long for the format"));
+            return Err(invalid_input("a key or value is too long for the format"));
         }
         bucket.tree.add(0, 0, key, value, &mut self.output)?;
         bucket.last_key.clear();

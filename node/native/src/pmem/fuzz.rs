@@ -3,9 +3,9 @@
 //! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
 //! targets (see tests/fuzz). The crate's tests replay their seeds.
 
-use super::image::{judge, walk};
+use super::image::{classify_tail, walk};
 use super::index::LogIndex;
-use super::record::{self, Codec, Draft, ALIGN_BYTES};
+use super::record::{self, Codec, NewRecord, ALIGN_BYTES};
 
 /// Parses an LSN, a generation and a checksum seed from the start of the input, and returns them with the remaining
 /// bytes. Returns `None` if the input is too short.
@@ -29,8 +29,8 @@ pub fn log_bytes(data: &[u8]) {
     assert!((lsn..=limit).contains(&end) && (count > 0) == (end > lsn));
     let slots = (0..bytes.len()).step_by(ALIGN_BYTES);
     let found = slots.filter_map(|o| record::decode(&bytes[o..], codec, lsn + o as u64));
-    let (corrupt, behind) = judge(found, end);
-    assert!(corrupt.is_some() || behind <= bytes.len() as u64);
+    let (corrupt, torn_bytes) = classify_tail(found, end);
+    assert!(corrupt.is_some() || torn_bytes <= bytes.len() as u64);
     let index = LogIndex::default();
     let whole = &bytes[..(end - lsn) as usize];
     if let Ok((taken, _)) = index.absorb(whole, lsn, codec.generation, codec.seed, false) {
@@ -55,7 +55,7 @@ pub fn log_records(data: &[u8]) {
         let (payload, after) = tail.split_at(length);
         rest = after;
         let index = u64::from(u16::from_le_bytes([i0, i1]));
-        let draft = Draft {
+        let new_record = NewRecord {
             record_type: kind % 7,
             kind: what % 20,
             term: u64::from(term),
@@ -72,22 +72,22 @@ pub fn log_records(data: &[u8]) {
                 payload
             },
         };
-        if (record::ENTRY..=record::MARK).contains(&draft.record_type)
-            && written.check(&[draft]).is_ok()
+        if (record::ENTRY..=record::MARK).contains(&new_record.record_type)
+            && written.check(&[new_record]).is_ok()
         {
             let here = lsn + bytes.len() as u64;
             let before = bytes.len();
-            record::encode(&mut bytes, codec, &draft, here, lsn);
+            record::encode(&mut bytes, codec, &new_record, here, lsn);
             written
-                .extend(&[draft], &[(here, bytes.len() - before)])
+                .extend(&[new_record], &[(here, bytes.len() - before)])
                 .expect("what the check has let through");
         } else {
             // The engine never writes such a record. Reading it may succeed or fail, but must not panic.
             let mut foreign = Vec::new();
-            record::encode(&mut foreign, codec, &draft, lsn, lsn);
+            record::encode(&mut foreign, codec, &new_record, lsn, lsn);
             let _ = LogIndex::default().absorb(&foreign, lsn, codec.generation, codec.seed, false);
             let mut both = bytes.clone();
-            record::encode(&mut both, codec, &draft, lsn + bytes.len() as u64, lsn);
+            record::encode(&mut both, codec, &new_record, lsn + bytes.len() as u64, lsn);
             let _ = LogIndex::default().absorb(&both, lsn, codec.generation, codec.seed, true);
             let _ = LogIndex::default().absorb(&both, lsn, codec.generation, codec.seed, false);
         }

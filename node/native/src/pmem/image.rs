@@ -44,8 +44,8 @@ pub fn walk<'a>(
     let (mut lsn, mut count) = (start, 0);
     while lsn < limit {
         let bytes = at(lsn);
-        let room = bytes.len().min((limit - lsn) as usize);
-        let Some(found) = record::decode(&bytes[..room], codec, lsn) else {
+        let available = bytes.len().min((limit - lsn) as usize);
+        let Some(found) = record::decode(&bytes[..available], codec, lsn) else {
             break;
         };
         if let Some(message) = record::unsupported(bytes, &found) {
@@ -62,11 +62,11 @@ pub fn walk<'a>(
 /// `found` yields the valid records of the generation, at any position. The log is corrupt if one of them shows that
 /// the bytes at `end` were already durable. Returns a description of the corruption or `None`, and the size in bytes of
 /// the valid records after `end`.
-pub fn judge<'a>(
+pub fn classify_tail<'a>(
     found: impl Iterator<Item = record::Found<'a>>,
     end: u64,
 ) -> (Option<String>, u64) {
-    let mut behind = 0;
+    let mut torn_bytes = 0;
     for record in found {
         if record.fenced_lsn > end {
             let message = format!(
@@ -76,10 +76,10 @@ pub fn judge<'a>(
             return (Some(message), 0);
         }
         if record.lsn >= end {
-            behind += record.total_bytes as u64;
+            torn_bytes += record.total_bytes as u64;
         }
     }
-    (None, behind)
+    (None, torn_bytes)
 }
 
 #[pymethods]
@@ -136,8 +136,8 @@ impl RingImage {
                     0,
                 );
             }
-            let (corrupt, behind) = judge(self.records(codec), end);
-            (end, count, corrupt, behind)
+            let (corrupt, torn_bytes) = classify_tail(self.records(codec), end);
+            (end, count, corrupt, torn_bytes)
         }))
     }
 
@@ -220,8 +220,8 @@ pub fn log_scan(py: Python<'_>, data: &[u8], lsn: u64, generation: u64, seed: u3
         let slots = ((end - lsn) as usize..data.len()).step_by(ALIGN_BYTES);
         let found =
             slots.filter_map(|offset| record::decode(&data[offset..], codec, lsn + offset as u64));
-        let (corrupt, behind) = judge(found, end);
-        (end, count, corrupt, behind)
+        let (corrupt, torn_bytes) = classify_tail(found, end);
+        (end, count, corrupt, torn_bytes)
     })
 }
 

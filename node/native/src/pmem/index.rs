@@ -11,7 +11,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple};
 
-use super::record::{self, Codec, Draft, LogCorrupt};
+use super::record::{self, Codec, LogCorrupt, NewRecord};
 
 /// Maximum entry index. It ensures that adding a count to the index of a valid record never overflows.
 const MAX_INDEX: u64 = i64::MAX as u64;
@@ -40,10 +40,13 @@ struct State {
 }
 
 /// Returns whether the record's index sets the end or the start of the log.
-fn moves_the_end(draft: &Draft<'_>) -> bool {
-    draft.record_type == record::ENTRY
-        || (draft.record_type == record::MARK
-            && matches!(draft.kind, record::MARK_POSITION | record::MARK_SNAPSHOT))
+fn changes_last_index(new_record: &NewRecord<'_>) -> bool {
+    new_record.record_type == record::ENTRY
+        || (new_record.record_type == record::MARK
+            && matches!(
+                new_record.kind,
+                record::MARK_POSITION | record::MARK_SNAPSHOT
+            ))
 }
 
 impl State {
@@ -56,69 +59,87 @@ impl State {
     }
 
     /// Applies the record at `lsn` to the index. Returns an error message if the record cannot follow the earlier ones.
-    fn apply(&mut self, draft: &Draft<'_>, lsn: u64, total_bytes: usize) -> Result<(), String> {
-        if moves_the_end(draft) && draft.index > MAX_INDEX {
-            return Err(format!("index {} is out of range", draft.index));
+    fn apply(
+        &mut self,
+        new_record: &NewRecord<'_>,
+        lsn: u64,
+        total_bytes: usize,
+    ) -> Result<(), String> {
+        if changes_last_index(new_record) && new_record.index > MAX_INDEX {
+            return Err(format!("index {} is out of range", new_record.index));
         }
-        match draft.record_type {
+        match new_record.record_type {
             record::ENTRY => {
                 let (last_index, _) = self.last();
-                if draft.index == 0 || (self.base.is_some() && draft.index > last_index + 1) {
+                if new_record.index == 0
+                    || (self.base.is_some() && new_record.index > last_index + 1)
+                {
                     return Err(format!(
                         "entry {} does not follow entry {last_index}",
-                        draft.index
+                        new_record.index
                     ));
                 }
-                let base_index = self.base.map_or(draft.index - 1, |(index, _)| index);
-                if self.base.is_none() || draft.index <= base_index {
-                    self.base = Some((draft.index - 1, 0));
+                let base_index = self.base.map_or(new_record.index - 1, |(index, _)| index);
+                if self.base.is_none() || new_record.index <= base_index {
+                    self.base = Some((new_record.index - 1, 0));
                     self.entries.clear();
                 } else {
                     self.entries
-                        .truncate((draft.index - base_index - 1) as usize);
+                        .truncate((new_record.index - base_index - 1) as usize);
                 }
                 self.entries.push_back(Location {
                     lsn,
-                    term: draft.term,
+                    term: new_record.term,
                     total_bytes: total_bytes as u32,
                 });
             }
             record::HARD_STATE => {
-                let kept = draft.term == self.term && (self.vote == 0 || draft.aux == self.vote);
-                if draft.term < self.term || (draft.term == self.term && !kept) {
+                let kept =
+                    new_record.term == self.term && (self.vote == 0 || new_record.aux == self.vote);
+                if new_record.term < self.term || (new_record.term == self.term && !kept) {
                     return Err(format!(
                         "hard state of term {} and vote {:x} cannot follow term {} and vote {:x}",
-                        draft.term, draft.aux, self.term, self.vote
+                        new_record.term, new_record.aux, self.term, self.vote
                     ));
                 }
-                (self.term, self.vote, self.commit) = (draft.term, draft.aux, draft.index);
+                (self.term, self.vote, self.commit) =
+                    (new_record.term, new_record.aux, new_record.index);
             }
             record::CONFIGURATION => {
                 // Every segment starts with a configuration record. An empty payload means that no configuration exists
                 // yet.
-                self.configuration = (!draft.payload.is_empty())
-                    .then(|| (draft.term, draft.index, draft.payload.to_vec()));
+                self.configuration = (!new_record.payload.is_empty()).then(|| {
+                    (
+                        new_record.term,
+                        new_record.index,
+                        new_record.payload.to_vec(),
+                    )
+                });
             }
-            record::MARK if draft.kind == record::MARK_POSITION => {
-                let at = (draft.index, draft.term);
+            record::MARK if new_record.kind == record::MARK_POSITION => {
+                let at = (new_record.index, new_record.term);
                 if self.base.is_none() {
                     self.base = Some(at);
-                } else if self.last().0 != draft.index {
+                } else if self.last().0 != new_record.index {
                     return Err(format!(
                         "the log ends at {}, not at {} as marked",
                         self.last().0,
-                        draft.index
+                        new_record.index
                     ));
                 }
             }
             record::MARK => {
-                if draft.kind == record::MARK_SNAPSHOT {
-                    self.base = Some((draft.index, draft.term));
+                if new_record.kind == record::MARK_SNAPSHOT {
+                    self.base = Some((new_record.index, new_record.term));
                     self.entries.clear();
                 }
                 self.marks.insert(
-                    draft.kind,
-                    (draft.term, draft.index, draft.payload.to_vec()),
+                    new_record.kind,
+                    (
+                        new_record.term,
+                        new_record.index,
+                        new_record.payload.to_vec(),
+                    ),
                 );
             }
             _ => {}
@@ -137,9 +158,9 @@ pub struct Item<'py> {
 }
 
 impl Item<'_> {
-    pub fn draft(&self) -> PyResult<Draft<'_>> {
+    pub fn new_record(&self) -> PyResult<NewRecord<'_>> {
         let payload = self.payload.as_bytes();
-        let mut draft = Draft {
+        let mut new_record = NewRecord {
             record_type: self.record_type,
             kind: self.kind,
             term: self.term,
@@ -151,10 +172,10 @@ impl Item<'_> {
             let vote = payload
                 .try_into()
                 .map_err(|_| PyValueError::new_err("a hard state's payload must be 8 bytes"))?;
-            draft.aux = u64::from_le_bytes(vote);
-            draft.payload = &[];
+            new_record.aux = u64::from_le_bytes(vote);
+            new_record.payload = &[];
         }
-        Ok(draft)
+        Ok(new_record)
     }
 }
 
@@ -200,42 +221,47 @@ impl LogIndex {
     }
 
     /// Raises `ValueError` if a batch cannot follow the current log. Runs before any of the batch is written.
-    pub fn check(&self, drafts: &[Draft<'_>]) -> PyResult<()> {
+    pub fn check(&self, new_records: &[NewRecord<'_>]) -> PyResult<()> {
         let state = self.lock();
         let mut last = state.last().0;
         let mut known = state.base.is_some();
         // Released entries are in a synced backend commit, so they can no longer be superseded.
         let mut base = state.base.map_or(0, |(index, _)| index);
         let (mut term, mut vote) = (state.term, state.vote);
-        for draft in drafts {
-            let wrong = match draft.record_type {
-                _ if moves_the_end(draft) && draft.index > MAX_INDEX => {
-                    Some(format!("index {} is out of range", draft.index))
+        for new_record in new_records {
+            let wrong = match new_record.record_type {
+                _ if changes_last_index(new_record) && new_record.index > MAX_INDEX => {
+                    Some(format!("index {} is out of range", new_record.index))
                 }
                 record::ENTRY => {
-                    let wrong = draft.index <= base || (known && draft.index > last + 1);
-                    let high = std::mem::replace(&mut last, draft.index);
+                    let wrong = new_record.index <= base || (known && new_record.index > last + 1);
+                    let high = std::mem::replace(&mut last, new_record.index);
                     known = true;
-                    wrong.then(|| format!("entry {} does not follow {base} to {high}", draft.index))
-                }
-                record::HARD_STATE => {
-                    let back =
-                        draft.term < term || (draft.term == term && vote != 0 && draft.aux != vote);
-                    (term, vote) = (draft.term, draft.aux);
-                    back.then(|| {
+                    wrong.then(|| {
                         format!(
-                            "term {} is lower than the stored term, or changes its vote",
-                            draft.term
+                            "entry {} does not follow {base} to {high}",
+                            new_record.index
                         )
                     })
                 }
-                record::MARK if draft.kind == record::MARK_POSITION => {
-                    let wrong = known && last != draft.index;
-                    (last, known) = (draft.index, true);
-                    wrong.then(|| format!("the log does not end at {}", draft.index))
+                record::HARD_STATE => {
+                    let back = new_record.term < term
+                        || (new_record.term == term && vote != 0 && new_record.aux != vote);
+                    (term, vote) = (new_record.term, new_record.aux);
+                    back.then(|| {
+                        format!(
+                            "term {} is lower than the stored term, or changes its vote",
+                            new_record.term
+                        )
+                    })
                 }
-                record::MARK if draft.kind == record::MARK_SNAPSHOT => {
-                    (last, known, base) = (draft.index, true, draft.index);
+                record::MARK if new_record.kind == record::MARK_POSITION => {
+                    let wrong = known && last != new_record.index;
+                    (last, known) = (new_record.index, true);
+                    wrong.then(|| format!("the log does not end at {}", new_record.index))
+                }
+                record::MARK if new_record.kind == record::MARK_SNAPSHOT => {
+                    (last, known, base) = (new_record.index, true, new_record.index);
                     None
                 }
                 _ => None,
@@ -248,11 +274,11 @@ impl LogIndex {
     }
 
     /// Adds a batch that has passed `check` to the index. `places` holds each record's LSN and size in bytes.
-    pub fn extend(&self, drafts: &[Draft<'_>], places: &[(u64, usize)]) -> PyResult<()> {
+    pub fn extend(&self, new_records: &[NewRecord<'_>], places: &[(u64, usize)]) -> PyResult<()> {
         let mut state = self.lock();
-        for (draft, (lsn, total_bytes)) in drafts.iter().zip(places) {
+        for (new_record, (lsn, total_bytes)) in new_records.iter().zip(places) {
             state
-                .apply(draft, *lsn, *total_bytes)
+                .apply(new_record, *lsn, *total_bytes)
                 .map_err(PyValueError::new_err)?;
         }
         Ok(())
@@ -283,7 +309,7 @@ impl LogIndex {
         let codec = Codec { generation, seed };
         let mut state = self.lock();
         let (mut offset, mut count, mut highest) = (0, 0, 0);
-        let mut begun = 0;
+        let mut preamble_seen = 0;
         while offset < data.len() {
             let here = lsn + offset as u64;
             let rest = &data[offset..];
@@ -293,15 +319,15 @@ impl LogIndex {
                 return Err(LogCorrupt::new_err(message));
             }
             let starts = [record::HARD_STATE, record::CONFIGURATION, record::MARK];
-            if preamble && begun < starts.len() && found.record_type != record::PAD {
-                if found.record_type != starts[begun] {
+            if preamble && preamble_seen < starts.len() && found.record_type != record::PAD {
+                if found.record_type != starts[preamble_seen] {
                     return Err(LogCorrupt::new_err(format!(
                         "the segment at LSN {lsn} lacks its hard state"
                     )));
                 }
-                begun += 1;
+                preamble_seen += 1;
             }
-            let draft = Draft {
+            let new_record = NewRecord {
                 record_type: found.record_type,
                 kind: found.kind,
                 term: found.term,
@@ -310,7 +336,7 @@ impl LogIndex {
                 payload: found.payload,
             };
             state
-                .apply(&draft, here, found.total_bytes)
+                .apply(&new_record, here, found.total_bytes)
                 .map_err(|message| LogCorrupt::new_err(format!("at LSN {here}: {message}")))?;
             if found.record_type == record::ENTRY {
                 highest = highest.max(found.index);
@@ -333,9 +359,9 @@ impl LogIndex {
         let mut state = self.lock();
         // Entries are in LSN order, because a superseding entry also drops all entries after the one it replaces.
         while state.entries.front().is_some_and(|entry| entry.lsn < lsn) {
-            let gone = state.entries.pop_front().expect("a first entry");
+            let released = state.entries.pop_front().expect("a first entry");
             let index = state.base.map_or(0, |(index, _)| index) + 1;
-            state.base = Some((index, gone.term));
+            state.base = Some((index, released.term));
         }
     }
 
@@ -450,25 +476,25 @@ pub fn log_encode<'py>(
     index: &LogIndex,
 ) -> PyResult<Bound<'py, PyBytes>> {
     let items = items(records)?;
-    let drafts = items
+    let new_records = items
         .iter()
-        .map(Item::draft)
+        .map(Item::new_record)
         .collect::<PyResult<Vec<_>>>()?;
-    index.check(&drafts)?;
+    index.check(&new_records)?;
     let codec = Codec { generation, seed };
     let mut out = Vec::with_capacity(
-        drafts
+        new_records
             .iter()
             .map(|d| record::record_bytes(d.payload.len()))
             .sum(),
     );
-    let mut places = Vec::with_capacity(drafts.len());
-    for draft in &drafts {
+    let mut places = Vec::with_capacity(new_records.len());
+    for new_record in &new_records {
         let at = out.len();
-        record::encode(&mut out, codec, draft, lsn + at as u64, fenced_lsn);
+        record::encode(&mut out, codec, new_record, lsn + at as u64, fenced_lsn);
         places.push((lsn + at as u64, out.len() - at));
     }
-    index.extend(&drafts, &places)?;
+    index.extend(&new_records, &places)?;
     Ok(PyBytes::new(py, &out))
 }
 
@@ -485,7 +511,7 @@ mod tests {
             (record::MARK, record::MARK_SNAPSHOT),
         ] {
             for index in [MAX_INDEX + 1, u64::MAX] {
-                let draft = Draft {
+                let new_record = NewRecord {
                     record_type,
                     kind,
                     term: 1,
@@ -494,8 +520,8 @@ mod tests {
                     payload: &[],
                 };
                 let view = LogIndex::default();
-                assert!(view.check(&[draft]).is_err());
-                assert!(view.extend(&[draft], &[(0, 64)]).is_err());
+                assert!(view.check(&[new_record]).is_err());
+                assert!(view.extend(&[new_record], &[(0, 64)]).is_err());
                 assert_eq!(view.last(), (0, 0));
             }
         }

@@ -48,7 +48,7 @@ pub struct Codec {
 
 /// A record to be written, which borrows its payload. For a hard state record, `aux` holds the vote.
 #[derive(Clone, Copy, Debug)]
-pub struct Draft<'a> {
+pub struct NewRecord<'a> {
     pub record_type: u8,
     pub kind: u8,
     pub term: u64,
@@ -82,7 +82,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 fn header(
     codec: Codec,
-    draft: &Draft<'_>,
+    new_record: &NewRecord<'_>,
     length: u32,
     lsn: u64,
     fenced_lsn: u64,
@@ -90,27 +90,39 @@ fn header(
     let mut bytes = [0u8; HEADER_BYTES];
     bytes[4..8].copy_from_slice(&length.to_le_bytes());
     bytes[8] = VERSION;
-    bytes[9] = draft.record_type;
-    bytes[10] = draft.kind;
+    bytes[9] = new_record.record_type;
+    bytes[10] = new_record.kind;
     bytes[16..24].copy_from_slice(&codec.generation.to_le_bytes());
     bytes[24..32].copy_from_slice(&lsn.to_le_bytes());
     bytes[32..40].copy_from_slice(&fenced_lsn.to_le_bytes());
-    bytes[40..48].copy_from_slice(&draft.term.to_le_bytes());
-    bytes[48..56].copy_from_slice(&draft.index.to_le_bytes());
-    bytes[56..64].copy_from_slice(&draft.aux.to_le_bytes());
+    bytes[40..48].copy_from_slice(&new_record.term.to_le_bytes());
+    bytes[48..56].copy_from_slice(&new_record.index.to_le_bytes());
+    bytes[56..64].copy_from_slice(&new_record.aux.to_le_bytes());
     bytes
 }
 
 /// Appends the encoded record to `out`. `lsn` is the position at which the record will be stored.
-pub fn encode(out: &mut Vec<u8>, codec: Codec, draft: &Draft<'_>, lsn: u64, fenced_lsn: u64) {
-    let mut head = header(codec, draft, draft.payload.len() as u32, lsn, fenced_lsn);
+pub fn encode(
+    out: &mut Vec<u8>,
+    codec: Codec,
+    new_record: &NewRecord<'_>,
+    lsn: u64,
+    fenced_lsn: u64,
+) {
+    let mut head = header(
+        codec,
+        new_record,
+        new_record.payload.len() as u32,
+        lsn,
+        fenced_lsn,
+    );
     let crc = ::crc32c::crc32c_append(
         ::crc32c::crc32c_append(codec.seed, &head[4..]),
-        draft.payload,
+        new_record.payload,
     );
     head[..4].copy_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&head);
-    out.extend_from_slice(draft.payload);
+    out.extend_from_slice(new_record.payload);
     out.resize(out.len().next_multiple_of(ALIGN_BYTES), 0);
 }
 
@@ -121,7 +133,7 @@ pub fn encode_pad(
     lsn: u64,
     fenced_lsn: u64,
 ) -> [u8; HEADER_BYTES] {
-    let draft = Draft {
+    let new_record = NewRecord {
         record_type: PAD,
         kind: 0,
         term: 0,
@@ -131,7 +143,7 @@ pub fn encode_pad(
     };
     let mut head = header(
         codec,
-        &draft,
+        &new_record,
         (total_bytes - HEADER_BYTES) as u32,
         lsn,
         fenced_lsn,
@@ -220,7 +232,7 @@ mod tests {
 
     fn sample(payload: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
-        let draft = Draft {
+        let new_record = NewRecord {
             record_type: ENTRY,
             kind: 1,
             term: 3,
@@ -228,7 +240,7 @@ mod tests {
             aux: 0,
             payload,
         };
-        encode(&mut out, CODEC, &draft, 128, 64);
+        encode(&mut out, CODEC, &new_record, 128, 64);
         out
     }
 

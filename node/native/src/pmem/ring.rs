@@ -61,9 +61,9 @@ pub struct Ring {
 }
 
 /// A guard that clears the `appending` flag when dropped. The flag allows only one append at a time.
-struct Turnstile<'a>(&'a AtomicBool);
+struct AppendGuard<'a>(&'a AtomicBool);
 
-impl Drop for Turnstile<'_> {
+impl Drop for AppendGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -80,10 +80,14 @@ impl Ring {
 
     /// Computes the layout of a batch that starts at `lsn`. Returns the size in bytes of the pad before each record (0
     /// if none), and the end LSN.
-    fn lay_out(&self, drafts: &[record::Draft<'_>], mut lsn: u64) -> PyResult<(Vec<u64>, u64)> {
-        let mut pads = Vec::with_capacity(drafts.len());
-        for draft in drafts {
-            let total = record::record_bytes(draft.payload.len()) as u64;
+    fn lay_out(
+        &self,
+        new_records: &[record::NewRecord<'_>],
+        mut lsn: u64,
+    ) -> PyResult<(Vec<u64>, u64)> {
+        let mut pads = Vec::with_capacity(new_records.len());
+        for new_record in new_records {
+            let total = record::record_bytes(new_record.payload.len()) as u64;
             if total > self.data_bytes / RECORD_PART {
                 return Err(PyValueError::new_err(format!(
                     "a record of {total} bytes is larger than half of the log buffer ({} bytes)",
@@ -102,14 +106,14 @@ impl Ring {
     fn encode(
         &self,
         out: &mut Vec<u8>,
-        drafts: &[record::Draft<'_>],
+        new_records: &[record::NewRecord<'_>],
         pads: &[u64],
         start: u64,
     ) -> (Vec<Piece>, Vec<(u64, usize)>) {
-        let mut places = Vec::with_capacity(drafts.len());
+        let mut places = Vec::with_capacity(new_records.len());
         let mut pieces = Vec::with_capacity(2);
         let (mut lsn, mut piece_lsn, mut piece_start) = (start, start, 0);
-        for (draft, pad) in drafts.iter().zip(pads) {
+        for (new_record, pad) in new_records.iter().zip(pads) {
             if *pad > 0 {
                 out.extend_from_slice(&record::encode_pad(self.codec, *pad as usize, lsn, start));
                 pieces.push(Piece {
@@ -121,7 +125,7 @@ impl Ring {
                 (piece_lsn, piece_start) = (lsn, out.len());
             }
             let at = out.len();
-            record::encode(out, self.codec, draft, lsn, start);
+            record::encode(out, self.codec, new_record, lsn, start);
             places.push((lsn, out.len() - at));
             lsn += (out.len() - at) as u64;
             if lsn % self.data_bytes == 0 {
@@ -274,15 +278,15 @@ impl Ring {
                 "two threads are appending to the log buffer concurrently",
             ));
         }
-        let _turnstile = Turnstile(&self.appending);
+        let _guard = AppendGuard(&self.appending);
         let items = index::items(records)?;
-        let drafts = items
+        let new_records = items
             .iter()
-            .map(Item::draft)
+            .map(Item::new_record)
             .collect::<PyResult<Vec<_>>>()?;
-        index.check(&drafts)?;
+        index.check(&new_records)?;
         let start = self.durable.load(Ordering::Acquire);
-        let (pads, end) = self.lay_out(&drafts, start)?;
+        let (pads, end) = self.lay_out(&new_records, start)?;
         let held = end - self.reclaimed.load(Ordering::Acquire);
         if held > self.data_bytes {
             return Err(RingFull::new_err(format!(
@@ -290,13 +294,13 @@ impl Ring {
                 self.data_bytes
             )));
         }
-        if drafts.is_empty() {
+        if new_records.is_empty() {
             return Ok((start, end));
         }
         let mut scratch =
             std::mem::take(&mut *self.scratch.lock().unwrap_or_else(PoisonError::into_inner));
         scratch.clear();
-        let (pieces, places) = self.encode(&mut scratch, &drafts, &pads, start);
+        let (pieces, places) = self.encode(&mut scratch, &new_records, &pads, start);
         // The holder of the `memory` lock never waits for the GIL, so it is safe to take that lock with or without the
         // GIL.
         if scratch.len() >= DETACH_BYTES {
@@ -304,7 +308,7 @@ impl Ring {
         } else {
             self.write(&scratch, &pieces)?;
         }
-        index.extend(&drafts, &places)?;
+        index.extend(&new_records, &places)?;
         self.durable.store(end, Ordering::Release);
         *self.scratch.lock().unwrap_or_else(PoisonError::into_inner) = scratch;
         Ok((start, end))

@@ -71,7 +71,7 @@ impl Server<'_> {
         if call.finished {
             return;
         }
-        if call.owed > 0 {
+        if call.remaining_bytes > 0 {
             // A status cannot follow a partial message. Clients treat the reset as a transport failure and retry.
             return self.abort(ops, slot, code::INTERNAL_ERROR);
         }
@@ -121,7 +121,7 @@ impl Server<'_> {
         call.ending = Some(Ending::Status(0, Vec::new()));
         call.headers_sent = true;
         let bytes = call.queued() as u64;
-        self.owes(bytes);
+        self.add_unsent(bytes);
         let call = self.w.calls.get(slot);
         ops.respond(call.stream_id, slot, &begin(call), true);
     }
@@ -184,7 +184,7 @@ impl Server<'_> {
         }
         call.headers_sent = true;
         let bytes = call.queued() as u64;
-        self.owes(bytes);
+        self.add_unsent(bytes);
         let call = self.w.calls.get(slot);
         ops.respond(call.stream_id, slot, &headers, has_body);
     }
@@ -238,10 +238,10 @@ fn push_message(call: &mut Call, message: Message, arena: &Arena) {
     let framed = match message {
         Message::Framed(buf) => buf,
         Message::Part(buf) => {
-            if call.owed == 0 {
-                call.owed = grpc::framed_bytes(&buf);
+            if call.remaining_bytes == 0 {
+                call.remaining_bytes = grpc::framed_bytes(&buf);
             }
-            call.owed = call.owed.saturating_sub(buf.len());
+            call.remaining_bytes = call.remaining_bytes.saturating_sub(buf.len());
             buf
         }
         message => {

@@ -67,16 +67,16 @@ pub struct Call {
     pub is_head: bool,
     /// Request bytes that have been received but not yet passed to Python.
     pub received: Vec<u8>,
-    /// Whether the request message has asked for buffer space because of its size. `promised` is the number of bytes
+    /// Whether the request message has asked for buffer space because of its size. `reserved_bytes` is the number of bytes
     /// reserved for it (see `intake`).
     pub asked: bool,
-    pub promised: usize,
+    pub reserved_bytes: usize,
     pub half_closed: bool,
     /// The send buffer. The bytes from offset `sent` on are still unsent.
     pub out: Vec<u8>,
     pub sent: usize,
     /// For a message that is sent in parts, the number of its bytes that are not queued yet.
-    pub owed: usize,
+    pub remaining_bytes: usize,
     pub ending: Option<Ending>,
     pub headers_sent: bool,
     /// The response body is deferred: nghttp2 found nothing to send and waits to be resumed.

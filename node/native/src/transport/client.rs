@@ -1,6 +1,6 @@
 //! One client connection: optional TLS, then HTTP/2 or HTTP/1.1, detected by ALPN or from the first bytes.
 //!
-//! All methods run within a reactor round and never block. An `Err` or `Fate::Close` means only that the connection
+//! All methods run within a reactor round and never block. An `Err` or `Disposition::Close` means only that the connection
 //! must be closed and its open calls reported as cancelled.
 
 use super::gateway;
@@ -40,7 +40,7 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// The reactor's next step for a connection.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Disposition {
     Keep,
     /// More work remains. Serve the connection again after the others.
     Again,
@@ -90,12 +90,12 @@ pub struct Client {
     /// The time at which the connection is closed unless it makes progress.
     deadline: Option<Instant>,
     /// Reading was paused because the client has too many unread responses.
-    held_up: bool,
+    read_paused: bool,
     /// All output is written. The connection waits for the client to close its side, so that a TCP reset cannot discard
     /// sent data.
     lingering: bool,
     /// When the client last sent anything.
-    heard_at: Instant,
+    last_read_at: Instant,
     /// When a keep-alive ping was sent, if the client has been silent since.
     pinged_at: Option<Instant>,
 }
@@ -116,9 +116,9 @@ impl Client {
             protocol: Protocol::Sniffing(Vec::new()),
             template,
             deadline: None,
-            held_up: false,
+            read_paused: false,
             lingering: false,
-            heard_at: w.now,
+            last_read_at: w.now,
             pinged_at: None,
         };
         client.set_deadline(w, Some(w.shared.config.handshake_timeout));
@@ -139,7 +139,7 @@ impl Client {
 
     /// Handles an expired timer of this connection: sends the final GOAWAY of a drain, or closes the connection after
     /// its deadline.
-    pub fn timer(&mut self, w: &mut World) -> Fate {
+    pub fn timer(&mut self, w: &mut World) -> Disposition {
         if self.state.draining && !self.state.drained && !self.lingering {
             if let Protocol::Http2(session) = &mut self.protocol {
                 self.state.drained = true;
@@ -148,31 +148,31 @@ impl Client {
             }
         }
         match self.deadline {
-            Some(at) if at <= w.now => Fate::Close,
-            _ => Fate::Keep,
+            Some(at) if at <= w.now => Disposition::Close,
+            _ => Disposition::Keep,
         }
     }
 
     /// Pings a silent HTTP/2 client, and closes the connection if the client does not respond in time.
-    pub fn keep_alive(&mut self, w: &mut World) -> Fate {
+    pub fn keep_alive(&mut self, w: &mut World) -> Disposition {
         let Protocol::Http2(session) = &mut self.protocol else {
-            return Fate::Keep;
+            return Disposition::Keep;
         };
         let config = &w.shared.config;
         // While the inbox is full, the response may be waiting unread in the socket.
-        let is_unread = self.sock.readable && !self.held_up;
+        let is_unread = self.sock.readable && !self.read_paused;
         match self.pinged_at {
-            _ if is_unread || self.state.draining || self.lingering => Fate::Keep,
+            _ if is_unread || self.state.draining || self.lingering => Disposition::Keep,
             Some(at) if w.now.duration_since(at) >= config.keepalive_timeout => {
                 add(&w.shared.counters.keepalive_timeouts, 1);
-                Fate::Close
+                Disposition::Close
             }
-            None if w.now.duration_since(self.heard_at) >= config.keepalive_interval => {
+            None if w.now.duration_since(self.last_read_at) >= config.keepalive_interval => {
                 self.pinged_at = Some(w.now);
                 session.ops().ping();
                 self.flush(w)
             }
-            _ => Fate::Keep,
+            _ => Disposition::Keep,
         }
     }
 
@@ -186,19 +186,19 @@ impl Client {
     }
 
     /// Reads the available data, up to the read budget, and writes any resulting output.
-    pub fn read(&mut self, w: &mut World, scratch: &mut [u8]) -> Fate {
+    pub fn read(&mut self, w: &mut World, scratch: &mut [u8]) -> Disposition {
         if self.sock.is_handshaking() {
             if w.handshake_steps == MAX_HANDSHAKE_STEPS_PER_ROUND {
                 add(&w.shared.counters.handshakes_deferred, 1);
-                return Fate::Again;
+                return Disposition::Again;
             }
             w.handshake_steps += 1;
         }
         let mut budget = READ_BUDGET_BYTES;
         let mut end = false;
         while budget > 0 && (self.lingering || !self.state.closing) {
-            if self.owes_too_much(w) {
-                self.held_up = true;
+            if self.has_response_backlog(w) {
+                self.read_paused = true;
                 // A client that has hung up never reads its response, and its EOF is behind the unread data.
                 end = self.sock.hung_up && matches!(self.protocol, Protocol::Http1(_));
                 break;
@@ -206,7 +206,7 @@ impl Client {
             match self.sock.read(scratch) {
                 Ok(Got::Bytes(n)) if self.lingering => budget = budget.saturating_sub(n),
                 Ok(Got::Bytes(n)) => {
-                    (self.heard_at, self.pinged_at) = (w.now, None);
+                    (self.last_read_at, self.pinged_at) = (w.now, None);
                     add(&w.shared.counters.client_bytes_in, n as u64);
                     budget = budget.saturating_sub(n);
                     if !self.feed(w, &scratch[..n]) {
@@ -226,14 +226,14 @@ impl Client {
                 }
                 Err(_) => {
                     let _ = self.sock.flush(); // a TLS alert may report the cause
-                    return Fate::Close;
+                    return Disposition::Close;
                 }
             }
         }
         match self.flush(w) {
-            Fate::Keep if end => Fate::Close,
-            Fate::Keep if budget == 0 => Fate::Again,
-            fate => fate,
+            Disposition::Keep if end => Disposition::Close,
+            Disposition::Keep if budget == 0 => Disposition::Again,
+            disposition => disposition,
         }
     }
 
@@ -241,7 +241,7 @@ impl Client {
     ///
     /// HTTP/2 response bodies are bounded elsewhere and must not count here. Some of them wait for a WINDOW_UPDATE
     /// frame from the client, which has to be read.
-    fn owes_too_much(&self, w: &World) -> bool {
+    fn has_response_backlog(&self, w: &World) -> bool {
         match &self.protocol {
             Protocol::Sniffing(_) => false,
             Protocol::Http2(session) => {
@@ -412,7 +412,7 @@ impl Client {
                 c: &mut self.state,
             };
             let given = match http1.answer.has_body {
-                true => server.give(&mut http1.answer, slot, &mut http1.piece),
+                true => server.write_body(&mut http1.answer, slot, &mut http1.piece),
                 false => Body::End,
             };
             let ends = matches!(given, Body::End);
@@ -440,13 +440,13 @@ impl Client {
     }
 
     /// Writes as much pending output as the socket accepts, and returns the next step for the connection.
-    pub fn flush(&mut self, w: &mut World) -> Fate {
+    pub fn flush(&mut self, w: &mut World) -> Disposition {
         if self.lingering {
-            return Fate::Keep;
+            return Disposition::Keep;
         }
         let mut requests = REQUESTS_AT_A_TIME;
         loop {
-            let mut dry = match self.protocol {
+            let mut exhausted = match self.protocol {
                 Protocol::Sniffing(_) => true,
                 Protocol::Http1(_) => self.answer(w, &mut requests),
                 Protocol::Http2(_) => false,
@@ -460,12 +460,12 @@ impl Client {
                     match session.pull(&mut server) {
                         Ok(Some(bytes)) => self.sock.send(bytes),
                         Ok(None) => {
-                            dry = true;
+                            exhausted = true;
                             break;
                         }
                         Err(_) => {
                             self.state.closing = true;
-                            dry = true;
+                            exhausted = true;
                             break;
                         }
                     }
@@ -474,8 +474,8 @@ impl Client {
                     w,
                     c: &mut self.state,
                 };
-                if dry && server.let_in(session.ops()) {
-                    dry = false;
+                if exhausted && server.admit_waiting(session.ops()) {
+                    exhausted = false;
                 }
             }
             match self.sock.flush() {
@@ -485,16 +485,16 @@ impl Client {
                         add(&w.shared.counters.http2_bytes_out, n as u64);
                     }
                 }
-                Err(_) => return Fate::Close,
+                Err(_) => return Disposition::Close,
             }
             if self.sock.pending() > 0 {
-                return Fate::Keep; // a writable event will come
+                return Disposition::Keep; // a writable event will come
             }
-            if dry {
+            if exhausted {
                 break;
             }
             if requests == 0 {
-                return Fate::Again;
+                return Disposition::Again;
             }
         }
         let finished = match &self.protocol {
@@ -505,15 +505,15 @@ impl Client {
         if self.state.closing || finished || (self.state.drained && self.state.calls.is_empty()) {
             return self.linger(w);
         }
-        if self.held_up && !self.owes_too_much(w) {
-            self.held_up = false;
-            return Fate::Again;
+        if self.read_paused && !self.has_response_backlog(w) {
+            self.read_paused = false;
+            return Disposition::Again;
         }
-        Fate::Keep
+        Disposition::Keep
     }
 
     /// Shuts down the write side of the connection, and waits briefly for the client to close its side.
-    fn linger(&mut self, w: &mut World) -> Fate {
+    fn linger(&mut self, w: &mut World) -> Disposition {
         self.sock.send_close();
         let _ = self.sock.flush();
         if self
@@ -523,18 +523,18 @@ impl Client {
             .shutdown(std::net::Shutdown::Write)
             .is_err()
         {
-            return Fate::Close;
+            return Disposition::Close;
         }
         self.lingering = true;
-        self.bury(w);
+        self.teardown(w);
         self.set_deadline(w, Some(LINGER));
-        Fate::Keep
+        Disposition::Keep
     }
 
     /// Starts a graceful shutdown of the connection. New calls are refused, and calls in progress continue.
-    pub fn drain(&mut self, w: &mut World) -> Fate {
+    pub fn drain(&mut self, w: &mut World) -> Disposition {
         if self.lingering {
-            return Fate::Keep;
+            return Disposition::Keep;
         }
         self.state.draining = true;
         if let Protocol::Http2(session) = &mut self.protocol {
@@ -547,7 +547,7 @@ impl Client {
     }
 
     /// Frees the calls of a closed connection, and reports unfinished ones to Python as cancelled.
-    pub fn bury(&mut self, w: &mut World) {
+    pub fn teardown(&mut self, w: &mut World) {
         while let Some(slot) = self.state.calls.last() {
             let slot = *slot as usize;
             Server {

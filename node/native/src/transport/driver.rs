@@ -59,7 +59,7 @@ impl Pace {
         }
     }
 
-    fn came_back(&mut self, turn: Duration) {
+    fn record_turn(&mut self, turn: Duration) {
         self.turn_seconds += (turn.as_secs_f64() - self.turn_seconds) * Self::NEWEST;
     }
 
@@ -92,7 +92,7 @@ pub struct Driver {
     shared: Arc<Shared>,
     choice: Choice,
     /// The I/O thread takes over the reactor if the caller has not returned to `poll` within this timeout.
-    patience: Duration,
+    takeover_timeout: Duration,
     /// Only the current holder locks this. `None` once the reactor has stopped.
     reactor: Mutex<Option<Reactor>>,
     /// `Shared::inline` is written under this lock, too.
@@ -102,11 +102,16 @@ pub struct Driver {
 }
 
 impl Driver {
-    pub fn new(shared: Arc<Shared>, reactor: Reactor, choice: Choice, patience: Duration) -> Self {
+    pub fn new(
+        shared: Arc<Shared>,
+        reactor: Reactor,
+        choice: Choice,
+        takeover_timeout: Duration,
+    ) -> Self {
         Driver {
             shared,
             choice,
-            patience,
+            takeover_timeout,
             reactor: Mutex::new(Some(reactor)),
             state: Mutex::new(State {
                 holder: Holder::Nobody,
@@ -148,13 +153,13 @@ impl Driver {
         loop {
             let inline = self.shared.inline();
             if state.holder == Holder::Nobody
-                && (!inline || self.shared.away_for() >= self.patience)
+                && (!inline || self.shared.time_since_poll() >= self.takeover_timeout)
             {
                 self.shared.set_inline(false);
                 state.holder = Holder::IoThread;
                 return;
             }
-            let rested = self.changed.wait_timeout(state, self.patience);
+            let rested = self.changed.wait_timeout(state, self.takeover_timeout);
             state = rested.unwrap_or_else(PoisonError::into_inner).0;
         }
     }
@@ -195,9 +200,9 @@ impl Driver {
     pub fn poll(&self, inbox: &mut Inbox, timeout: Duration, deferral: Deferral) {
         self.shared.defer(deferral);
         let deadline = Instant::now().checked_add(timeout);
-        let turn = self.shared.away_for();
-        self.shared.is_back();
-        lock(&self.pace).came_back(turn);
+        let turn = self.shared.time_since_poll();
+        self.shared.enter_poll();
+        lock(&self.pace).record_turn(turn);
         if self.shared.inline() {
             self.run_inline(deadline);
         }
@@ -212,7 +217,7 @@ impl Driver {
     pub fn flush(&self) {
         if self.shared.inline() && self.shared.has_commands() {
             self.with_reactor(|reactor| {
-                reactor.obey();
+                reactor.run_commands();
                 Ok(())
             });
         }
@@ -261,7 +266,7 @@ impl Driver {
     }
 
     fn inline_rounds(&self, reactor: &mut Reactor, deadline: Option<Instant>) -> io::Result<()> {
-        reactor.obey();
+        reactor.run_commands();
         loop {
             let left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
             let arrived = self.shared.has_arrived();
@@ -319,7 +324,7 @@ mod tests {
     fn after(pace: &mut Pace, polls: usize, arrivals: usize, turn: Duration) {
         for _ in 0..polls {
             pace.leaves(arrivals);
-            pace.came_back(turn);
+            pace.record_turn(turn);
         }
     }
 

@@ -30,7 +30,7 @@ const TEXT_BYTES: usize = 16 << 10;
 const SHORT_BYTES: usize = 64 << 10;
 /// Maximum number of messages in a streaming request. They all reach Python at once, and a body could otherwise hold a
 /// million minimal messages.
-const MOST_MESSAGES: usize = 1024;
+const MAX_MESSAGES: usize = 1024;
 
 /// The gateway's routing table, which maps HTTP paths to RPCs.
 pub struct Gateway {
@@ -134,13 +134,13 @@ fn root(path: &str) -> Option<&str> {
 
 impl Types {
     fn messages(&self, body: &[u8]) -> Result<Vec<Vec<u8>>, String> {
-        let most = if self.is_many { MOST_MESSAGES + 1 } else { 1 };
-        let texts = read::texts(body).take(most);
+        let limit = if self.is_many { MAX_MESSAGES + 1 } else { 1 };
+        let texts = read::texts(body).take(limit);
         let mut messages = texts
             .map(|text| read::message(&self.request, text?))
             .collect::<Result<Vec<_>, _>>()?;
-        if messages.len() > MOST_MESSAGES {
-            return Err(format!("more than {MOST_MESSAGES} messages"));
+        if messages.len() > MAX_MESSAGES {
+            return Err(format!("more than {MAX_MESSAGES} messages"));
         }
         if messages.is_empty() && !self.is_many {
             messages.push(Vec::new()); // an empty body means an empty message
@@ -222,7 +222,7 @@ impl JsonAnswer {
         Ok(at)
     }
 
-    fn give(&mut self, sink: &mut impl Put) -> usize {
+    fn write_body(&mut self, sink: &mut impl Put) -> usize {
         let n = sink.put(&self.text.as_bytes()[self.given..]);
         self.given += n;
         n
@@ -346,8 +346,8 @@ impl Server<'_> {
             call.json = None;
             let mut reply = reply(http_status(status), error);
             if status == status::UNAUTHENTICATED && is_field_safe(text) {
-                let asks = ("WWW-Authenticate".to_owned(), text.to_owned());
-                reply.headers.push(asks);
+                let challenge = ("WWW-Authenticate".to_owned(), text.to_owned());
+                reply.headers.push(challenge);
             }
             return self.http_reply(wire, slot, reply);
         }
@@ -362,8 +362,8 @@ impl Server<'_> {
         }
     }
 
-    /// Writes the next bytes of a JSON response body to `sink`. This is the gateway's variant of [`Server::give`].
-    pub(super) fn give_json(
+    /// Writes the next bytes of a JSON response body to `sink`. This is the gateway's variant of [`Server::write_body`].
+    pub(super) fn write_json_body(
         &mut self,
         wire: &mut dyn Wire,
         slot: usize,
@@ -378,7 +378,7 @@ impl Server<'_> {
                 self.abort(wire, slot, code::INTERNAL_ERROR);
                 return Body::Later;
             };
-            let given = json.give(sink);
+            let given = json.write_body(sink);
             if taken > 0 {
                 self.taken(slot, taken);
             }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
 
 /// Minimum share of a stream. A stream with fewer queued bytes never waits, whatever the others have queued.
-const LEAST_SHARE_BYTES: i64 = 16 << 10;
+const MIN_SHARE_BYTES: i64 = 16 << 10;
 
 /// Counts the bytes queued on one stream, including their framing.
 pub struct StreamGauge {
@@ -44,7 +44,7 @@ impl StreamGauge {
         let all = self.all.fetch_add(bytes, SeqCst) + bytes;
         let most = config.max_queued_bytes_per_connection as i64;
         let free = (most - connection).min(config.max_queued_bytes_of_streams as i64 - all);
-        let share = (free / 2).max(LEAST_SHARE_BYTES);
+        let share = (free / 2).max(MIN_SHARE_BYTES);
         let high = (config.stream_queue_high_bytes as i64).min(share);
         if queued >= high {
             self.awaited.store((high / 2).max(1), SeqCst);

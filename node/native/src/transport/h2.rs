@@ -267,7 +267,7 @@ impl Ops {
 
     /// Sets a stream's receive window so that the client may send `bytes` in total. Assumes that [`Ops::taken`] has not
     /// been called for the stream.
-    pub fn widen(&mut self, stream_id: i32, bytes: usize) {
+    pub fn grow_window(&mut self, stream_id: i32, bytes: usize) {
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
         // SAFETY: queues a frame; unknown streams are ignored.
         unsafe { ng::nghttp2_session_set_local_window_size(self.raw, 0, stream_id, bytes) };

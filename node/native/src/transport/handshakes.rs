@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_take_little_room() {
+    fn thousands_take_little_memory() {
         let handshakes = Handshakes::default();
         for number in 0..10_000u32 {
             let address = std::net::Ipv4Addr::from(0x0a00_0000 | (number % 1_000));

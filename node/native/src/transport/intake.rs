@@ -20,7 +20,7 @@ pub struct Intake {
     /// Request bytes that have been received but not yet passed to Python.
     pub received: usize,
     /// Bytes reserved for large messages that have been admitted.
-    promised: usize,
+    reserved_bytes: usize,
     /// Ids of the calls whose message exceeds the initial window and waits for admission.
     large: VecDeque<u64>,
     /// A call was just added to `large`. Its window update should be sent immediately, before the client has to pause.
@@ -31,7 +31,7 @@ pub struct Intake {
 
 impl Server<'_> {
     /// Queues a unary call for admission if its incomplete message is larger than the initial window.
-    pub fn ask_for_room(&mut self, slot: usize) {
+    pub fn reserve_request_bytes(&mut self, slot: usize) {
         let call = self.w.calls.get(slot);
         let bytes = grpc::framed_bytes(&call.received);
         if bytes > FIRST_WINDOW_BYTES as usize && !std::mem::replace(&mut call.asked, true) {
@@ -42,8 +42,8 @@ impl Server<'_> {
 
     /// Passes a complete unary call to Python, or queues it if the client has too many unread responses.
     pub fn complete(&mut self, slot: usize) {
-        if self.c.intake.complete.is_empty() && self.may_ask_on(1) {
-            return self.hand_over(slot);
+        if self.c.intake.complete.is_empty() && self.may_receive_more(1) {
+            return self.deliver(slot);
         }
         let id = self.w.calls.get(slot).id;
         self.c.intake.complete.push_back(id);
@@ -51,44 +51,44 @@ impl Server<'_> {
 
     /// Admits waiting requests as far as space allows. Returns whether any window update was submitted and needs
     /// sending.
-    pub fn let_in(&mut self, ops: &mut Ops) -> bool {
-        let mut told = false;
+    pub fn admit_waiting(&mut self, ops: &mut Ops) -> bool {
+        let mut admitted = false;
         while let Some(id) = self.c.intake.large.front() {
             if let Some(slot) = self.waiting(*id) {
                 let call = self.w.calls.get(slot);
                 let bytes = grpc::framed_bytes(&call.received);
-                let promised = self.c.intake.promised;
+                let reserved_bytes = self.c.intake.reserved_bytes;
                 let max = self.w.shared.config.max_queued_bytes_per_connection;
-                if promised > 0 && promised + bytes > max {
+                if reserved_bytes > 0 && reserved_bytes + bytes > max {
                     break;
                 }
-                call.promised = bytes;
-                self.c.intake.promised += bytes;
-                ops.widen(call.stream_id, bytes);
-                told = true;
+                call.reserved_bytes = bytes;
+                self.c.intake.reserved_bytes += bytes;
+                ops.grow_window(call.stream_id, bytes);
+                admitted = true;
             }
             self.c.intake.large.pop_front();
         }
-        if !self.c.intake.complete.is_empty() && self.may_ask_on(2) {
+        if !self.c.intake.complete.is_empty() && self.may_receive_more(2) {
             for id in std::mem::take(&mut self.c.intake.complete) {
                 if let Some(slot) = self.waiting(id) {
-                    self.hand_over(slot);
+                    self.deliver(slot);
                 }
             }
         }
-        told
+        admitted
     }
 
     /// Discards a call's request data and releases the space reserved for it.
     pub fn drop_request(&mut self, slot: usize) {
         let call = self.w.calls.get(slot);
         self.c.intake.received -= call.received.len();
-        self.c.intake.promised -= std::mem::take(&mut call.promised);
+        self.c.intake.reserved_bytes -= std::mem::take(&mut call.reserved_bytes);
         call.received.clear();
     }
 
     /// Returns whether the client's unread responses take at most 1/`part` of `max_queued_bytes_per_connection`.
-    fn may_ask_on(&self, part: usize) -> bool {
+    fn may_receive_more(&self, part: usize) -> bool {
         self.c.queued <= self.w.shared.config.max_queued_bytes_per_connection / part
     }
 
@@ -98,11 +98,11 @@ impl Server<'_> {
         matches!(self.w.calls.get(slot).kind, Kind::Unary).then_some(slot)
     }
 
-    fn hand_over(&mut self, slot: usize) {
+    fn deliver(&mut self, slot: usize) {
         let metadata = self.metadata(slot);
         let call = self.w.calls.get(slot);
         self.c.intake.received -= call.received.len();
-        self.c.intake.promised -= std::mem::take(&mut call.promised);
+        self.c.intake.reserved_bytes -= std::mem::take(&mut call.reserved_bytes);
         let (id, method) = (call.id, call.method.map_or(0, |m| m.id));
         let inbox = &mut self.w.inbox;
         let message = inbox.arena.take(&mut call.received, grpc::PREFIX_BYTES);

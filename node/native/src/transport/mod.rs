@@ -17,7 +17,7 @@
 //! - [`links`] manages the outbound connections to peers.
 //! - [`http1`], [`grpc`], [`gzip`] and [`peer`] implement wire formats.
 //! - [`wheel`] holds the timers.
-//! - [`room`] decides which connections are accepted, and [`handshakes`] records failed TLS handshakes.
+//! - [`descriptors`] decides which connections are accepted, and [`handshakes`] records failed TLS handshakes.
 //! - [`scope`] limits what a listener serves.
 //! - [`stream`] is a TCP or Unix socket, and [`tls`] encrypts it.
 //! - [`gateway`] converts JSON requests over plain HTTP to calls, using [`json`].
@@ -30,6 +30,7 @@ mod answer;
 mod batch;
 mod calls;
 mod client;
+mod descriptors;
 mod driver;
 #[cfg(any(fuzzing, test))]
 pub mod fuzz;
@@ -46,7 +47,6 @@ mod links;
 mod peer;
 mod python;
 mod reactor;
-mod room;
 mod scope;
 mod serve;
 mod shared;

@@ -85,7 +85,7 @@ enum Stage {
     /// The TCP connection is being established.
     Connecting,
     /// Waiting for the other side's preface and first frame.
-    Greeting,
+    AwaitingHello,
     /// Waiting for Python to accept or reject an inbound hello.
     Deciding,
     Open,
@@ -102,7 +102,7 @@ pub struct Peer {
     sock: Sock,
     stage: Stage,
     buf: Vec<u8>,
-    greeted: bool,
+    hello_received: bool,
     gauge: Arc<LinkGauge>,
     /// Bytes that are queued on the socket and still counted in the gauge.
     counted: usize,
@@ -167,10 +167,10 @@ impl Peer {
             stage: if hello.is_some() {
                 Stage::Connecting
             } else {
-                Stage::Greeting
+                Stage::AwaitingHello
             },
             buf: Vec::new(),
-            greeted: false,
+            hello_received: false,
             gauge,
             counted: 0,
             deadline: Some(deadline),
@@ -199,7 +199,7 @@ impl Peer {
                 return false;
             }
             match self.sock.stream.socket().peer_addr() {
-                Ok(_) => self.stage = Stage::Greeting,
+                Ok(_) => self.stage = Stage::AwaitingHello,
                 Err(_) => return true, // not connected yet
             }
         }
@@ -269,8 +269,8 @@ impl Peer {
     /// connection must be closed.
     fn frames(&mut self, w: &mut World, buf: &[u8]) -> Option<usize> {
         let mut at = 0;
-        while matches!(self.stage, Stage::Greeting | Stage::Open) {
-            if !self.greeted {
+        while matches!(self.stage, Stage::AwaitingHello | Stage::Open) {
+            if !self.hello_received {
                 let common = (buf.len() - at).min(PREFACE.len());
                 if buf[at..at + common] != PREFACE[..common] {
                     return None;
@@ -278,7 +278,7 @@ impl Peer {
                 if common < PREFACE.len() {
                     break;
                 }
-                self.greeted = true;
+                self.hello_received = true;
                 at += common;
             }
             let max = match self.stage {
@@ -297,7 +297,7 @@ impl Peer {
                             first.is_some_and(|b| w.shared.config.deferrable_frames.contains(b));
                         let frame = w.inbox.arena.put(payload);
                         w.inbox.push_peer(self.link, frame, deferrable);
-                    } else if !self.greeting(w, payload) {
+                    } else if !self.handle_hello(w, payload) {
                         return None;
                     }
                 }
@@ -308,7 +308,7 @@ impl Peer {
 
     /// Handles the other side's first frame, which is a hello or the reply to one. Returns false if the connection must
     /// be closed.
-    fn greeting(&mut self, w: &mut World, payload: &[u8]) -> bool {
+    fn handle_hello(&mut self, w: &mut World, payload: &[u8]) -> bool {
         if !self.outbound {
             self.stage = Stage::Deciding;
             self.announced = true;
@@ -403,7 +403,7 @@ impl Peer {
 
     /// Marks the link as down after its connection has closed. Resets the queue size and advances the epoch, so that
     /// frames still in the outbox are dropped.
-    pub fn bury(&mut self) {
+    pub fn teardown(&mut self) {
         let mut state = lock(&self.gauge.state);
         state.up = false;
         state.epoch += 1;

@@ -5,6 +5,7 @@
 
 use super::batch::{kind, Batch};
 use super::calls::{Calls, Method};
+use super::descriptors;
 use super::driver::{Choice, Driver};
 use super::gateway::Gateway;
 use super::gauge::StreamGauge;
@@ -12,7 +13,6 @@ use super::grpc;
 use super::handshakes::Failure;
 use super::peer::{framed_bytes, MAX_HELLO_BYTES};
 use super::reactor::{Reactor, FIRST_INBOUND, WAKER};
-use super::room;
 use super::scope::Scope;
 use super::serve::{headers_are_safe, World};
 use super::shared::{
@@ -50,7 +50,7 @@ pub struct Engine {
     thread: Mutex<Option<JoinHandle<()>>>,
     driver: OnceLock<Arc<Driver>>,
     choice: Choice,
-    patience: Duration,
+    takeover_timeout: Duration,
     started: AtomicBool,
     listeners: Mutex<usize>,
     /// The empty inbox that the next poll swaps in. It is reused to keep its buffers.
@@ -149,7 +149,7 @@ impl Engine {
             thread: Mutex::default(),
             driver: OnceLock::new(),
             choice,
-            patience: seconds("poll_patience_seconds", poll_patience_seconds)?,
+            takeover_timeout: seconds("poll_patience_seconds", poll_patience_seconds)?,
             started: AtomicBool::new(false),
             listeners: Mutex::default(),
             spare: Mutex::default(),
@@ -263,7 +263,7 @@ impl Engine {
             shared,
             Reactor::new(poll, world),
             self.choice,
-            self.patience,
+            self.takeover_timeout,
         ));
         let _ = self.driver.set(driver.clone());
         let body = move || driver.run();
@@ -286,7 +286,7 @@ impl Engine {
         let timeout = seconds("timeout_seconds", timeout_seconds)?;
         let deferral = Deferral {
             frames: deferred_frames,
-            patience: seconds("deferred_seconds", deferred_seconds)?,
+            max_delay: seconds("deferred_seconds", deferred_seconds)?,
         };
         let mut inbox = std::mem::take(&mut *lock(&self.spare));
         py.detach(|| match self.driver.get() {
@@ -305,7 +305,9 @@ impl Engine {
     }
 
     fn tell_common_names(&self, told: bool) {
-        self.shared.names_told.store(told, Ordering::Relaxed);
+        self.shared
+            .report_common_names
+            .store(told, Ordering::Relaxed);
     }
 
     fn pause_metadata(&self, names: Vec<String>) {
@@ -361,10 +363,10 @@ impl Engine {
             |(_, bytes): &(u64, Bound<'_, PyBytes>)| bytes.as_bytes().len() + grpc::PREFIX_BYTES;
         let mut queued = Vec::with_capacity(messages.len());
         for of_one in messages.chunk_by(|one, next| one.0 == next.0) {
-            let told = self
+            let total = self
                 .shared
                 .count_queued(of_one[0].0, of_one.iter().map(framed).sum());
-            queued.resize(queued.len() + of_one.len(), told);
+            queued.resize(queued.len() + of_one.len(), total);
         }
         self.shared.submit(|outbox| {
             for ((call, bytes), queued) in messages.iter().zip(&queued) {
@@ -597,7 +599,7 @@ impl Engine {
 
     fn failed_handshakes(&self) -> (Vec<(&'static str, String, String, u64)>, u64) {
         let failures = std::mem::take(&mut *lock(&self.shared.handshakes));
-        let told = |one: Failure| {
+        let to_tuple = |one: Failure| {
             (
                 one.side.name(),
                 one.remote
@@ -607,7 +609,7 @@ impl Engine {
             )
         };
         (
-            failures.kept.into_iter().map(told).collect(),
+            failures.kept.into_iter().map(to_tuple).collect(),
             failures.others,
         )
     }
@@ -618,8 +620,8 @@ impl Engine {
             stats.set_item(name, value)?;
         }
         let clients = self.shared.counters.connections.load(Ordering::Relaxed);
-        let room = room::is_left(&self.shared.config, clients);
-        stats.set_item("room_for_clients", u8::from(room))?;
+        let can_accept = descriptors::can_accept_client(&self.shared.config, clients);
+        stats.set_item("room_for_clients", u8::from(can_accept))?;
         stats.set_item("streams_queued_bytes", self.streams_queued_bytes())?;
         let links: Vec<_> = lock(&self.shared.links)
             .iter()

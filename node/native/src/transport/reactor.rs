@@ -4,12 +4,12 @@
 //! input, and publishes it to Python immediately. Finally it executes Python's commands, fires timers and writes the
 //! output. All operations are non-blocking. Host names are resolved on separate threads.
 
-use super::client::{Client, Fate};
+use super::client::{Client, Disposition};
+use super::descriptors;
 use super::h2::Template;
 use super::handshakes::{Reporter, Side};
 use super::links::Link;
 use super::peer::{self, Peer};
-use super::room;
 use super::serve::{Server, World};
 use super::shared::{add, lock, sub, Arena, Command, Event, ListenKind, Outbox};
 use super::sock::{self, Sock};
@@ -157,12 +157,12 @@ impl Reactor {
         self.read_round(&events, full);
         self.events = Some(events);
         self.publish();
-        self.obey();
+        self.run_commands();
         Ok(())
     }
 
     /// Executes Python's commands, fires due timers, and flushes the output.
-    pub fn obey(&mut self) {
+    pub fn run_commands(&mut self) {
         self.w.now = Instant::now();
         let mut outbox = std::mem::take(&mut self.outbox);
         self.w.shared.take_outbox(&mut outbox);
@@ -220,11 +220,11 @@ impl Reactor {
                 continue;
             };
             slot.again = false;
-            let fate = match &mut slot.conn {
+            let disposition = match &mut slot.conn {
                 Conn::Client(client) => client.read(&mut self.w, &mut self.scratch),
-                Conn::Peer(peer) => peer_fate(peer.read(&mut self.w, &mut self.scratch)),
+                Conn::Peer(peer) => peer_disposition(peer.read(&mut self.w, &mut self.scratch)),
             };
-            self.settle(token, fate);
+            self.apply_disposition(token, disposition);
         }
     }
 
@@ -232,7 +232,7 @@ impl Reactor {
         let Some(slot) = self.conns.get_mut(token) else {
             return;
         };
-        let mut fate = Fate::Keep;
+        let mut disposition = Disposition::Keep;
         match &mut slot.conn {
             Conn::Client(client) => {
                 if event.is_read_closed() {
@@ -242,9 +242,9 @@ impl Reactor {
                     client.readable();
                 }
                 if event.is_readable() && !full {
-                    fate = client.read(&mut self.w, &mut self.scratch); // also flushes
+                    disposition = client.read(&mut self.w, &mut self.scratch); // also flushes
                 } else if event.is_writable() {
-                    fate = client.flush(&mut self.w);
+                    disposition = client.flush(&mut self.w);
                 }
             }
             Conn::Peer(peer) => {
@@ -255,28 +255,28 @@ impl Reactor {
                     peer.readable();
                 }
                 if event.is_writable() && !peer.writable(&mut self.w) {
-                    fate = Fate::Close;
+                    disposition = Disposition::Close;
                 } else if event.is_readable() && !full {
-                    fate = peer_fate(peer.read(&mut self.w, &mut self.scratch));
+                    disposition = peer_disposition(peer.read(&mut self.w, &mut self.scratch));
                 }
             }
         }
-        if full && event.is_readable() && fate == Fate::Keep {
-            fate = Fate::Again;
+        if full && event.is_readable() && disposition == Disposition::Keep {
+            disposition = Disposition::Again;
         }
-        self.settle(token, fate);
+        self.apply_disposition(token, disposition);
     }
 
-    fn settle(&mut self, token: usize, fate: Fate) {
-        match fate {
-            Fate::Keep => {}
-            Fate::Again => {
+    fn apply_disposition(&mut self, token: usize, disposition: Disposition) {
+        match disposition {
+            Disposition::Keep => {}
+            Disposition::Again => {
                 let slot = self.conns.get_mut(token);
                 if slot.is_some_and(|slot| !std::mem::replace(&mut slot.again, true)) {
                     self.again.push(token);
                 }
             }
-            Fate::Close => self.close(token),
+            Disposition::Close => self.close(token),
         }
     }
 
@@ -293,14 +293,14 @@ impl Reactor {
                 continue;
             };
             slot.dirty = false;
-            let fate = match &mut slot.conn {
+            let disposition = match &mut slot.conn {
                 Conn::Client(client) => client.flush(&mut self.w),
                 Conn::Peer(peer) => match peer.flush(&mut self.w) {
-                    true => Fate::Keep,
-                    false => Fate::Close,
+                    true => Disposition::Keep,
+                    false => Disposition::Close,
                 },
             };
-            self.settle(token, fate);
+            self.apply_disposition(token, disposition);
         }
         self.dirty = dirty;
     }
@@ -343,7 +343,7 @@ impl Reactor {
         let shared = self.w.shared.clone();
         let clients = shared.counters.connections.load(Ordering::Relaxed);
         let is_client = !matches!(kind, ListenKind::Peer(_));
-        if !room::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
+        if !descriptors::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
             || (is_client && clients >= shared.config.max_connections as u64)
         {
             return add(&shared.counters.connections_rejected, 1); // dropping `stream` closes it
@@ -419,12 +419,12 @@ impl Reactor {
         match &mut slot.conn {
             Conn::Client(client) => {
                 let _ = self.poll.registry().deregister(client.source());
-                client.bury(&mut self.w);
+                client.teardown(&mut self.w);
                 sub(&shared.counters.connections, 1);
             }
             Conn::Peer(peer) => {
                 let _ = self.poll.registry().deregister(peer.source());
-                peer.bury();
+                peer.teardown();
                 sub(&shared.counters.peer_connections, 1);
                 let link = peer.link;
                 if peer.outbound {
@@ -559,23 +559,24 @@ impl Reactor {
         let tokens: Vec<_> = self.conns.iter().map(|(token, _)| token).collect();
         for token in tokens {
             if let Conn::Client(client) = &mut self.conns[token].conn {
-                let fate = client.drain(&mut self.w);
-                self.settle(token, fate);
+                let disposition = client.drain(&mut self.w);
+                self.apply_disposition(token, disposition);
             }
         }
     }
 
     /// Checks all clients at once. Timers cannot be cancelled, so one per connection would accumulate for hours.
     fn keep_alive(&mut self) {
-        let mut fates = Vec::new();
+        let mut dispositions = Vec::new();
         for (token, slot) in &mut self.conns {
             if let Conn::Client(client) = &mut slot.conn {
-                let fate = client.keep_alive(&mut self.w);
-                fates.extend((fate != Fate::Keep).then_some((token, fate)));
+                let disposition = client.keep_alive(&mut self.w);
+                dispositions
+                    .extend((disposition != Disposition::Keep).then_some((token, disposition)));
             }
         }
-        for (token, fate) in fates {
-            self.settle(token, fate);
+        for (token, disposition) in dispositions {
+            self.apply_disposition(token, disposition);
         }
         schedule_keep_alive(&mut self.w);
     }
@@ -597,12 +598,14 @@ impl Reactor {
                 let Some(slot) = self.conns.get_mut(token) else {
                     return;
                 };
-                let fate = match &mut slot.conn {
+                let disposition = match &mut slot.conn {
                     Conn::Client(client) if client.serial == serial => client.timer(&mut self.w),
-                    Conn::Peer(peer) if peer.serial == serial && peer.timer(&self.w) => Fate::Close,
-                    _ => Fate::Keep,
+                    Conn::Peer(peer) if peer.serial == serial && peer.timer(&self.w) => {
+                        Disposition::Close
+                    }
+                    _ => Disposition::Keep,
                 };
-                self.settle(token, fate);
+                self.apply_disposition(token, disposition);
             }
             Timer::Link { link, attempt } => {
                 if self.links.get(&link).is_some_and(|l| l.attempt == attempt) {
@@ -628,10 +631,10 @@ fn schedule_keep_alive(w: &mut World) {
     }
 }
 
-fn peer_fate(read: Option<bool>) -> Fate {
+fn peer_disposition(read: Option<bool>) -> Disposition {
     match read {
-        None => Fate::Close,
-        Some(true) => Fate::Again,
-        Some(false) => Fate::Keep,
+        None => Disposition::Close,
+        Some(true) => Disposition::Again,
+        Some(false) => Disposition::Keep,
     }
 }

@@ -35,8 +35,8 @@ const MAX_PING_STRIKES: u32 = 2;
 
 /// Limit for all request bytes buffered on a connection, as a multiple of `max_queued_bytes_per_connection`. It bounds
 /// the data that many requests can send within their initial windows.
-const MOST_RECEIVED: usize = 4;
-const TOO_MUCH_IN_PART: &str = "too many partially sent requests on this connection";
+const MAX_RECEIVED_FACTOR: usize = 4;
+const TOO_MANY_PARTIAL_REQUESTS: &str = "too many partially sent requests on this connection";
 
 const GRPC_STATUS_OK: Header = Header::fixed(b"grpc-status", b"0");
 
@@ -209,9 +209,14 @@ impl Handler for Server<'_> {
         }
         let most = config
             .max_queued_bytes_per_connection
-            .saturating_mul(MOST_RECEIVED);
+            .saturating_mul(MAX_RECEIVED_FACTOR);
         if self.c.intake.received + chunk.len() > most {
-            return self.fail(ops, key, status::RESOURCE_EXHAUSTED, TOO_MUCH_IN_PART);
+            return self.fail(
+                ops,
+                key,
+                status::RESOURCE_EXHAUSTED,
+                TOO_MANY_PARTIAL_REQUESTS,
+            );
         }
         self.c.intake.received += chunk.len();
         call.received.extend_from_slice(chunk);
@@ -223,7 +228,7 @@ impl Handler for Server<'_> {
             Kind::Unary => {
                 let received = call.received.len();
                 match grpc::front(&call.received, config.max_message_bytes) {
-                    Front::Incomplete => self.ask_for_room(key),
+                    Front::Incomplete => self.reserve_request_bytes(key),
                     Front::Message(len) if received == len + grpc::PREFIX_BYTES => {}
                     Front::Compressed(len) if received == len + grpc::PREFIX_BYTES => {
                         self.decompress(ops, key, most);
@@ -319,7 +324,7 @@ impl Handler for Server<'_> {
 
     fn body(&mut self, ops: &mut Ops, key: usize, sink: &mut Sink) -> Body {
         self.c.sent_since_ping = true;
-        let given = self.give(ops, key, sink);
+        let given = self.write_body(ops, key, sink);
         let call = self.w.calls.get(key);
         if !matches!(given, Body::End) || !call.is_grpc {
             return given;
@@ -420,7 +425,7 @@ impl Server<'_> {
         let mut metadata = call.metadata.take();
         if let Some(name) = &self.c.common_name {
             let shared = &self.w.shared;
-            if call.json.is_none() && shared.names_told.load(Ordering::Relaxed) {
+            if call.json.is_none() && shared.report_common_names.load(Ordering::Relaxed) {
                 let capture = &shared.config.capture;
                 let all = metadata.get_or_insert_with(|| vec![None; capture.len()].into());
                 for (value, _) in all
@@ -436,10 +441,15 @@ impl Server<'_> {
     }
 
     /// Writes the next bytes of a call's response body to `sink`.
-    pub(super) fn give(&mut self, wire: &mut dyn Wire, slot: usize, sink: &mut impl Put) -> Body {
+    pub(super) fn write_body(
+        &mut self,
+        wire: &mut dyn Wire,
+        slot: usize,
+        sink: &mut impl Put,
+    ) -> Body {
         let call = self.w.calls.get(slot);
         if call.json.is_some() {
-            return self.give_json(wire, slot, sink);
+            return self.write_json_body(wire, slot, sink);
         }
         let n = sink.put(&call.out[call.sent..]);
         self.taken(slot, n);
@@ -468,7 +478,7 @@ impl Server<'_> {
     }
 
     /// Adds `bytes` to the counts of unsent response bytes.
-    pub(super) fn owes(&mut self, bytes: u64) {
+    pub(super) fn add_unsent(&mut self, bytes: u64) {
         self.c.queued += bytes as usize;
         add(&self.w.shared.answers_queued, bytes);
     }
@@ -577,7 +587,12 @@ impl Server<'_> {
         let len = self.w.calls.get(slot).received.len();
         match self.plain(slot, grpc::PREFIX_BYTES..len) {
             Ok(message) if self.c.intake.received + message.len() > most => {
-                self.fail(ops, slot, status::RESOURCE_EXHAUSTED, TOO_MUCH_IN_PART);
+                self.fail(
+                    ops,
+                    slot,
+                    status::RESOURCE_EXHAUSTED,
+                    TOO_MANY_PARTIAL_REQUESTS,
+                );
             }
             Ok(message) => {
                 let call = self.w.calls.get(slot);

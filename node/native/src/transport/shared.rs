@@ -491,12 +491,12 @@ pub fn sub(counter: &AtomicU64, n: u64) {
 /// A poll's policy for deferrable peer frames.
 ///
 /// Such frames alone end the poll only when more than `frames` have arrived, or when the first has waited for the
-/// timeout `patience`. A caller that needs a known number of frames before it can act saves event-loop iterations this
+/// timeout `max_delay`. A caller that needs a known number of frames before it can act saves event-loop iterations this
 /// way.
 #[derive(Clone, Copy, Default)]
 pub struct Deferral {
     pub frames: usize,
-    pub patience: Duration,
+    pub max_delay: Duration,
 }
 
 #[derive(Default)]
@@ -525,7 +525,7 @@ impl InboxState {
     fn deferred_for(&self) -> Duration {
         match self.deferred_since {
             None => Duration::MAX,
-            Some(since) => self.deferral.patience.saturating_sub(since.elapsed()),
+            Some(since) => self.deferral.max_delay.saturating_sub(since.elapsed()),
         }
     }
 }
@@ -549,7 +549,7 @@ pub struct Shared {
     pub links: Mutex<HashMap<u64, Arc<LinkGauge>>>,
     pub handshakes: Handshakes,
     /// Whether the common names of client certificates are passed to Python.
-    pub names_told: AtomicBool,
+    pub report_common_names: AtomicBool,
     /// One bit for each entry of `Config::capture` that is currently not captured from HTTP/2 requests.
     pub paused_metadata: AtomicU64,
     inbox: Mutex<InboxState>,
@@ -587,7 +587,7 @@ impl Shared {
             answers_queued: AtomicU64::new(0),
             links: Mutex::default(),
             handshakes: Handshakes::default(),
-            names_told: AtomicBool::new(false),
+            report_common_names: AtomicBool::new(false),
             paused_metadata: AtomicU64::new(0),
             inbox: Mutex::default(),
             arrived: Condvar::new(),
@@ -693,7 +693,7 @@ impl Shared {
     }
 
     /// Records that the polling thread has entered `poll`.
-    pub fn is_back(&self) {
+    pub fn enter_poll(&self) {
         self.left_us.store(0, Ordering::SeqCst);
     }
 
@@ -704,7 +704,7 @@ impl Shared {
     }
 
     /// Returns how long the polling thread has been outside `poll`, or zero while it is inside.
-    pub fn away_for(&self) -> Duration {
+    pub fn time_since_poll(&self) -> Duration {
         match self.left_us.load(Ordering::SeqCst) {
             0 => Duration::ZERO,
             left => self

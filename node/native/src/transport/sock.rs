@@ -78,7 +78,7 @@ impl Sock {
 
     /// Peeks at the first byte to detect TLS or plaintext. Returns `None` once the protocol is known, and otherwise the
     /// result for the read to return.
-    fn tell_apart(&mut self) -> io::Result<Option<Got>> {
+    fn detect_tls(&mut self) -> io::Result<Option<Got>> {
         let mut first = [0];
         loop {
             match self.stream.peek(&mut first) {
@@ -133,7 +133,7 @@ impl Sock {
             if !self.readable {
                 return Ok(Got::Nothing);
             }
-            if let Some(got) = self.tell_apart()? {
+            if let Some(got) = self.detect_tls()? {
                 return Ok(got);
             }
         }

@@ -129,7 +129,7 @@ impl Answer {
 mod tests {
     use super::*;
 
-    fn said(takes_chunks: bool, headers: &[Header<'_>], pieces: &[&[u8]]) -> (String, bool) {
+    fn sent_text(takes_chunks: bool, headers: &[Header<'_>], pieces: &[&[u8]]) -> (String, bool) {
         let mut answer = Answer::default();
         answer.expect(true, takes_chunks);
         answer.respond(0, 0, headers, !pieces.is_empty());
@@ -146,14 +146,14 @@ mod tests {
         let length = Header::fixed(b"content-length", b"2");
         let pieces: &[&[u8]] = &[b"a", b"b"];
         let whole = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab";
-        assert_eq!(said(true, &[ok, length], pieces), (whole.into(), true));
+        assert_eq!(sent_text(true, &[ok, length], pieces), (whole.into(), true));
         let chunks =
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n1\r\nb\r\n0\r\n\r\n";
-        assert_eq!(said(true, &[ok], pieces), (chunks.into(), true));
+        assert_eq!(sent_text(true, &[ok], pieces), (chunks.into(), true));
         let rest = "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nab";
-        assert_eq!(said(false, &[ok], pieces), (rest.into(), false));
+        assert_eq!(sent_text(false, &[ok], pieces), (rest.into(), false));
         let empty = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
-        assert_eq!(said(true, &[ok], &[]), (empty.into(), true));
+        assert_eq!(sent_text(true, &[ok], &[]), (empty.into(), true));
     }
 
     #[test]

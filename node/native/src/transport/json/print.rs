@@ -16,7 +16,7 @@ use std::fmt::Write;
 /// Number of bytes that are base64-encoded at a time. It must be a multiple of three.
 const BLOCK_BYTES: usize = 12 << 10;
 /// Maximum nesting depth, which matches the limit of prost.
-const MOST_NESTED: usize = 100;
+const MAX_NESTING: usize = 100;
 
 /// The error for bytes that are not a valid message of the expected type.
 #[derive(Debug, PartialEq, Eq)]
@@ -226,7 +226,7 @@ impl Printer {
         frame.left -= before + value_bytes;
         match (raw, &field.kind) {
             (Raw::Length(length), Kind::Message(_)) => {
-                if self.frames.len() >= MOST_NESTED {
+                if self.frames.len() >= MAX_NESTING {
                     return Err(Malformed);
                 }
                 self.begin(field.shape, length, text);
@@ -378,8 +378,8 @@ mod tests {
     use super::super::{read, samples};
     use super::*;
 
-    /// Prints `message`, supplying `piece` input bytes and allowing `room` output bytes at a time.
-    fn print(message: &[u8], piece: usize, room: usize) -> Result<String, Malformed> {
+    /// Prints `message`, supplying `piece` input bytes and allowing `limit` output bytes at a time.
+    fn print(message: &[u8], piece: usize, limit: usize) -> Result<String, Malformed> {
         let shapes = Shapes::new(&samples::pool()).unwrap();
         let mut printer = Printer::default();
         let mut text = String::new();
@@ -392,7 +392,7 @@ mod tests {
         while printer.is_open() {
             come = (come + piece).min(message.len());
             loop {
-                let most = text.len() + room;
+                let most = text.len() + limit;
                 let before = (at, text.len(), printer.is_open());
                 at += printer.print(&shapes, &message[at..come], &mut text, most)?;
                 if before == (at, text.len(), printer.is_open()) || !printer.is_open() {
@@ -415,18 +415,18 @@ mod tests {
     fn in_pieces_of_any_size_it_is_the_same() {
         let message = read::message(&samples::kind("sample.All"), ALL).unwrap();
         for piece in [1, 2, 3, 7, 1000] {
-            for room in [1, 10, 1000] {
+            for limit in [1, 10, 1000] {
                 assert_eq!(
-                    print(&message, piece, room).as_deref(),
+                    print(&message, piece, limit).as_deref(),
                     Ok(ALL),
-                    "{piece} {room}"
+                    "{piece} {limit}"
                 );
             }
         }
     }
 
     #[test]
-    fn large_bytes_need_little_room() {
+    fn large_bytes_need_little_memory() {
         let value = BASE64_STANDARD.encode(vec![7; 100_000]);
         let text = format!(r#"{{"bytes":"{value}"}}"#);
         let message = read::message(&samples::kind("sample.All"), &text).unwrap();

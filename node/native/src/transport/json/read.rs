@@ -12,9 +12,9 @@ use serde_json::{Map, Value};
 use std::slice;
 
 /// Maximum number of JSON values in a message. Each value costs memory, however short its text is.
-const MOST_VALUES: usize = 1 << 18;
+const MAX_VALUES: usize = 1 << 18;
 /// Maximum length of a text in which the offending value is located for an error message.
-const MOST_SEARCHED_BYTES: usize = 64 << 10;
+const MAX_SEARCHED_BYTES: usize = 64 << 10;
 
 /// Splits `body` into its consecutive JSON documents. Yields an error at the first invalid one.
 pub fn texts(body: &[u8]) -> impl Iterator<Item = Result<&str, String>> {
@@ -30,8 +30,8 @@ pub fn texts(body: &[u8]) -> impl Iterator<Item = Result<&str, String>> {
 /// invalid.
 pub fn message(kind: &MessageDescriptor, text: &str) -> Result<Vec<u8>, String> {
     let values = text.bytes().filter(|b| matches!(b, b',' | b'{' | b'['));
-    if values.count() > MOST_VALUES {
-        return Err(format!("proto: more than {MOST_VALUES} values"));
+    if values.count() > MAX_VALUES {
+        return Err(format!("proto: more than {MAX_VALUES} values"));
     }
     let error = match encode(kind, &mut serde_json::Deserializer::from_str(text)) {
         Ok(message) => return Ok(message),
@@ -89,9 +89,12 @@ fn unfold(kind: &MessageDescriptor, message: &mut Value) -> bool {
 
 /// Formats `error` in the wording of Go's library, with the invalid value, its field and the position where it starts.
 fn explain(kind: &MessageDescriptor, text: &str, error: &serde_json::Error) -> String {
-    let searched = Some(text).filter(|text| text.len() <= MOST_SEARCHED_BYTES);
+    let searched = Some(text).filter(|text| text.len() <= MAX_SEARCHED_BYTES);
     let value = searched.and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let Some((field, value)) = value.as_ref().and_then(|value| misfit(kind, value)) else {
+    let Some((field, value)) = value
+        .as_ref()
+        .and_then(|value| find_invalid_field(kind, value))
+    else {
         return format!("proto: {error}");
     };
     let value = value.to_string();
@@ -105,7 +108,7 @@ fn explain(kind: &MessageDescriptor, text: &str, error: &serde_json::Error) -> S
 }
 
 /// Returns the innermost value that is invalid for its field, together with that field.
-fn misfit<'a>(
+fn find_invalid_field<'a>(
     kind: &MessageDescriptor,
     message: &'a Value,
 ) -> Option<(FieldDescriptor, &'a Value)> {
@@ -118,7 +121,10 @@ fn misfit<'a>(
             one => slice::from_ref(one),
         };
         if let Kind::Message(inner) = field.kind() {
-            if let Some(found) = items.iter().find_map(|item| misfit(&inner, item)) {
+            if let Some(found) = items
+                .iter()
+                .find_map(|item| find_invalid_field(&inner, item))
+            {
                 return Some(found);
             }
         }
@@ -131,8 +137,8 @@ fn misfit<'a>(
                 };
                 encode(kind, &Value::Object(Map::from_iter([(name.clone(), item)]))).is_ok()
             };
-            let culprit = items.iter().find(|item| !fits(item));
-            return Some((field, culprit.unwrap_or(value)));
+            let invalid_item = items.iter().find(|item| !fits(item));
+            return Some((field, invalid_item.unwrap_or(value)));
         }
     }
     None
@@ -212,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_field_and_its_place() {
-        for (text, said) in [
+        for (text, message_text) in [
             (
                 r#"{"bytes":"***"}"#,
                 r#"(line 1:10): invalid value for bytes field bytes: "***""#,
@@ -230,7 +236,7 @@ mod tests {
                 r#"(line 1:34): invalid value for bytes field bytes: "?""#,
             ),
         ] {
-            assert_eq!(read(text), Err(format!("proto: {said}")));
+            assert_eq!(read(text), Err(format!("proto: {message_text}")));
         }
         assert!(read("[]").unwrap_err().starts_with("proto: "));
     }
@@ -255,7 +261,7 @@ mod tests {
 
     #[test]
     fn what_would_cost_much_more_than_its_bytes_is_refused() {
-        let many = format!(r#"{{"list":[{}{{}}]}}"#, "{},".repeat(MOST_VALUES));
+        let many = format!(r#"{{"list":[{}{{}}]}}"#, "{},".repeat(MAX_VALUES));
         assert!(read(&many).unwrap_err().contains("values"));
         let deep = r#"{"inner":"#.repeat(100_000);
         assert!(read(&deep).is_err());

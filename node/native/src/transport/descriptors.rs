@@ -14,13 +14,15 @@ use rustix::process::{getrlimit, Resource};
 /// Returns whether a connection that received the descriptor `number` may stay open.
 pub fn fits(config: &Config, kind: &ListenKind, number: i32) -> bool {
     match getrlimit(Resource::Nofile).current {
-        Some(limit) => number as u64 + kept_from(kind, config.reserved_descriptors, limit) < limit,
+        Some(limit) => {
+            number as u64 + reserved_for(kind, config.reserved_descriptors, limit) < limit
+        }
         None => true,
     }
 }
 
 /// Returns the number of descriptors that connections of this kind must leave free for other uses.
-fn kept_from(kind: &ListenKind, reserved: u64, limit: u64) -> u64 {
+fn reserved_for(kind: &ListenKind, reserved: u64, limit: u64) -> u64 {
     let reserved = reserved.min(limit / 2);
     match kind {
         // Probes and metrics rank above other clients, because a member that cannot be probed is considered dead.
@@ -31,7 +33,7 @@ fn kept_from(kind: &ListenKind, reserved: u64, limit: u64) -> u64 {
 }
 
 /// Returns whether one more client connection would be accepted now.
-pub fn is_left(config: &Config, clients: u64) -> bool {
+pub fn can_accept_client(config: &Config, clients: u64) -> bool {
     use std::os::fd::AsRawFd;
     let next = std::fs::File::open("/").map(|file| file.as_raw_fd());
     clients < config.max_connections as u64
@@ -50,7 +52,7 @@ mod tests {
                 ListenKind::Client(Scope::Monitoring { public_paths: None }, None),
                 ListenKind::Peer(None),
             ]
-            .map(|kind| kept_from(&kind, reserved, limit))
+            .map(|kind| reserved_for(&kind, reserved, limit))
         };
         assert_eq!(kept(128, 1024), [128, 96, 64]);
         assert_eq!(kept(128, 64), [32, 24, 16], "a small limit is shared");
