@@ -132,7 +132,7 @@ def test_where_there_is_no_log_it_is_said(folder: Path, cli: Cli, command: str) 
     code, lines = cli(command, folder)
     assert (code, lines) == (EXIT_UNUSABLE, [f"there is no log in {folder}"])
     code, lines = cli(command, folder / "nowhere")
-    assert (code, lines) == (EXIT_UNUSABLE, [f"the data folder {folder / 'nowhere'} does not exist"])
+    assert (code, lines) == (EXIT_UNUSABLE, [f"the data directory {folder / 'nowhere'} does not exist"])
     (folder / "wal").mkdir()
     (folder / "wal" / "0000000000000000-0000000000000001.seg").write_bytes(b"")
     assert cli(command, folder)[0] == EXIT_CORRUPT
@@ -273,7 +273,7 @@ def test_inspect_shows_what_is_there(real: Member, cli: Cli) -> None:
         assert code == 0
         assert secret not in text, "the secret is nobody's business"
         assert "manifest state: dirty" in lines
-        assert f"ring {real.rings()[0].path}: current, " in text
+        assert f"log buffer {real.rings()[0].path}: current, " in text
         assert text.count("  header sequence ") == 2
         assert "2 records (256 bytes) up to LSN" in text
         assert f"segment {real.segments()[0].name}: " in text and "generation 1, LSN 0 to " in text

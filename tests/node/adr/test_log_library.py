@@ -358,7 +358,7 @@ def test_a_folder_that_is_no_log_is_left_alone(room: Path) -> None:
     assert [path.name for path in (room / "mine").iterdir()] == ["letter"]
     with pytest.raises(Unusable, match="No such file"):
         DurableLog.open(room / "none" / "below")
-    with pytest.raises(ValueError, match="none of process, kernel, power"):
+    with pytest.raises(ValueError, match="use one of process, kernel, power"):
         DurableLog.open(room / "log", minimum_durability="forever")
 
 

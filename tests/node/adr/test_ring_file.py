@@ -74,11 +74,11 @@ def test_d7_a_header_of_another_size_than_the_manifests_is_corrupt(
     member.rewrite_manifest(state=state)
     rewrite_headers(member, size_bytes=SMALL_RING_BYTES + more_bytes, reclaimed_lsn=0)
     before, said = contents(member.folder), list[str]()
-    with pytest.raises(Refused, match="the manifest 24576") as found:
+    with pytest.raises(Refused, match="the manifest records 24576") as found:
         member.open()
     assert found.value.kind == Refusal.CORRUPT
     assert commands.inspect(member.data, member.pmem, said.append) == 0
-    assert "the manifest 24576" in "\n".join(said)
+    assert "the manifest records 24576" in "\n".join(said)
     assert contents(member.folder) == before
 
 
