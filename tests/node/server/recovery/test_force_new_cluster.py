@@ -133,7 +133,7 @@ def test_m6_what_cannot_be_forced_is_refused(tmp_path: Path) -> None:
         told = run(node, FLAG)
         assert (told.returncode, "already the only voter" in told.stderr) == (EXIT_USAGE, True)
         told = run(node, f"{ACCEPT}=1")
-        assert (told.returncode, "means nothing without" in told.stderr) == (EXIT_USAGE, True)
+        assert (told.returncode, "accept-loss requires" in told.stderr) == (EXIT_USAGE, True)
         shutil.rmtree(node.data_dir)
         told = run(node, FLAG)
         assert (told.returncode, "there is no member" in told.stderr) == (EXIT_USAGE, True)
