@@ -303,7 +303,9 @@ def test_inspect_tells_strangers_old_rings_and_damage(real: Member, cli: Cli) ->
     real.rewrite_manifest(generation=ring.header.generation - 1)
     assert any("newer than the disk" in line for line in cli("inspect", real.data)[1])
     real.rewrite_manifest(member_id="ff" * 8)
-    assert any(f"of member {0xA1:016x} of cluster {CLUSTER:016x}" in line for line in cli("inspect", real.data)[1])
+    assert any(
+        f"belongs to member {0xA1:016x} of cluster {CLUSTER:016x}" in line for line in cli("inspect", real.data)[1]
+    )
     code, lines = cli("inspect", real.folder / "nowhere")
     assert code == EXIT_UNUSABLE and "no such directory" in lines[0]
     assert read_headers(ring.path) and NUMBER == 3

@@ -131,7 +131,7 @@ def test_files_that_cannot_be_used(authority: Authority, server_pair: Pair, tmp_
         ((str(tmp_path / "none"), server_pair.key), "cannot read certificates from .*none"),
         ((str(empty), server_pair.key), "empty holds no PEM certificate"),
         ((server_pair.cert, str(empty)), "cannot read the private key in .*empty"),
-        ((server_pair.cert, None), "cert_file and key_file go together"),
+        ((server_pair.cert, None), "cert_file and key_file must be set together"),
         ((server_pair.cert, other.key), "certificate and key cannot be used"),
         ((server_pair.cert, server_pair.key, None, True), "require_client_cert needs a ca_file"),
         ((None, None, authority.file, False, "not a name"), "is not a valid server name"),
