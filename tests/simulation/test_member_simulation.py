@@ -147,7 +147,7 @@ def test_the_history_of_the_clients_holds_all_kinds_of_calls_and_what_watches_we
 
 @pytest.mark.interpreted("plants a bug")
 @pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
-def test_planted_member_bug_is_found(bug: InjectedBug) -> None:
+def test_injected_member_bug_is_found(bug: InjectedBug) -> None:
     for seed in range(RARE):
         try:
             bug.world(seed).run()

@@ -64,7 +64,7 @@ def test_the_world_is_bad_enough() -> None:
 
 @pytest.mark.interpreted("plants a bug")
 @pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
-def test_planted_bug_is_found(bug: InjectedBug) -> None:
+def test_injected_bug_is_found(bug: InjectedBug) -> None:
     for seed in range(MAX_SEEDS):
         try:
             bug.world(seed).run()

@@ -153,7 +153,7 @@ BLIND = {
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m5_planted_a_clean_old_disk_voting_again_is_found() -> None:
+def test_m5_injected_a_clean_old_disk_voting_again_is_found() -> None:
     rules = set()
     for seed in PLANTED_SEEDS:
         try:
