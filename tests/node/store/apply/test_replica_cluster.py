@@ -233,7 +233,7 @@ def test_clients_cannot_write_until_it_is_opened(make_driver: Callable[..., Driv
     assert driver.put(b"k", b"y").header.revision == 4
     refused = step(driver, LOADING)
     assert isinstance(refused, EtcdError)
-    assert "writes of its own" in refused.message
+    assert "cut over or promoted" in refused.message
     driver.crash()
 
 

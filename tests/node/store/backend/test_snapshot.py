@@ -250,7 +250,7 @@ def test_memory_of_a_sink_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyP
     highest = 0
     for at in range(0, len(stream), 8192):
         made.feed(stream[at : at + 8192])
-        highest = max(highest, made._held_bytes + len(made._buffer))
+        highest = max(highest, made._buffered_bytes + len(made._buffer))
     assert made.complete
     assert highest <= (1 << 16) + 8192 + 6000
 
