@@ -110,9 +110,9 @@ def desired_voters(
 ) -> RoleChange | None:
     """Returns the voters that the leader should propose now, or None if no change is due.
 
-    ``seconds_since_replacement`` is the time since a voter was last replaced (M14). ``stable_seconds`` is the time since this
-    leader was elected, the voters changed, or a voter was unresponsive. A set of voters without a responsive quorum is
-    never returned (M9).
+    ``seconds_since_replacement`` is the time since a voter was last replaced (M14). ``stable_seconds`` is the time
+    since this leader was elected, the voters changed, or a voter was unresponsive. A set of voters without a responsive
+    quorum is never returned (M9).
     """
     if settings.replicas <= 0:
         return None
