@@ -11,9 +11,9 @@ from raftkv_operator.observe.state import Observed
 def select_decision(observed: Observed, found: Iterable[RuleResult]) -> Decision:
     """Returns the first action that is not backing off, else the first stall, else the first wait, else ``Rest``.
 
-    An action that is backing off after a failure (``observed.deferred_actions``) is still pending and counts as a wait. The
-    cluster is therefore not reported as reconciled, and its deletion does not complete. If later steps depend on that
-    action (``founding``), the search ends there.
+    An action that is backing off after a failure (``observed.deferred_actions``) is still pending and counts as a wait.
+    The cluster is therefore not reported as reconciled, and its deletion does not complete. If later steps depend on
+    that action (``founding``), the search ends there.
     """
     stall: Stall | None = None
     wait: Wait | None = None

@@ -61,9 +61,9 @@ def must_be_vacated(view: ClusterView, host: str) -> bool:
 def stays_pinned(view: ClusterView, member: MemberView, buffer_host: str, *, pinned: bool) -> bool:
     """Returns whether a member that is down must stay pinned to its log buffer's host, which is being vacated.
 
-    If that host (``buffer_host``) accepts no new pods, the member stays pinned only while no other host can take it. Otherwise
-    an unpinned member stays unpinned until it reports a missing log buffer, which shows that its last shutdown was not
-    clean.
+    If that host (``buffer_host``) accepts no new pods, the member stays pinned only while no other host can take it.
+    Otherwise an unpinned member stays unpinned until it reports a missing log buffer, which shows that its last
+    shutdown was not clean.
     """
     host_view = view.observed.hosts.get(buffer_host)
     if host_view is not None and host_view.closed(view.spec):
