@@ -62,7 +62,7 @@ def check_whole(archive: Path, clone: Path) -> None:
     tracked = run("git", "ls-files", *PACKAGED, folder=clone).splitlines()
     missing = sorted(name for name in tracked if name not in packed)
     if missing or not tracked:
-        raise SystemExit(f"the archive of the sources has no {', '.join(missing) or 'sources'}")
+        raise SystemExit(f"the sdist lacks {', '.join(missing) or 'sources'}")
 
 
 def main_job(environment: Path, folder: Path) -> float:
@@ -73,7 +73,7 @@ def main_job(environment: Path, folder: Path) -> float:
     try:
         while not ready.exists():
             if playground.poll() is not None or time.monotonic() - begin > START_SECONDS:
-                raise SystemExit("the playground did not come up")
+                raise SystemExit("the playground did not start")
             time.sleep(0.2)
         kubectl = ["kubectl", "--kubeconfig", ready.read_text().strip(), "get", "service", "demo", "-o"]
         address = run(*kubectl, "jsonpath={.spec.clusterIP}", folder=folder)
@@ -107,7 +107,7 @@ def main(wheel: str = "") -> int:
             took = time.monotonic() - begin
             version = run(environment / "bin" / "raftkv", "--version", folder=elsewhere)
             kept = main_job(environment, elsewhere)
-            print(f"{name}: {version}, installed in {took:.0f} s, a key kept {kept:.0f} s after the start")
+            print(f"{name}: {version}, installed in {took:.0f} s, first key written {kept:.0f} s after startup")
     return 0
 
 

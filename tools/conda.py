@@ -1,6 +1,6 @@
 """Programs from conda-forge, unpacked beside the system by micromamba.
 
-For servers that Debian does not have. Nothing is installed outside of the cache folder.
+For servers that Debian does not have. Nothing is installed outside the cache directory.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ _SECONDS = 300
 
 
 class PackageUnavailable(Exception):
-    """A package could not be had from conda-forge; the text says why."""
+    """A package could not be installed from conda-forge."""
 
 
 def installed(package: str, cache: Path = CACHE) -> Path:
-    """The folder of a package's programs, which is made at the first call. `PackageUnavailable`."""
+    """Returns the package's bin directory, and installs the package on first use. Raises `PackageUnavailable`."""
     target = cache / package
     done = target / "installed"
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / f"{package}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # tests run side by side
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Tests run in parallel.
         if done.exists():
             return target / "bin"
         micromamba = shutil.which("micromamba")
         if micromamba is None:
-            raise PackageUnavailable(f"there is no micromamba to install {package} with")
+            raise PackageUnavailable(f"cannot install {package}: micromamba is not on the PATH")
         command = [
             micromamba,
             "create",
@@ -44,7 +44,7 @@ def installed(package: str, cache: Path = CACHE) -> Path:
         try:
             subprocess.run(command, check=True, timeout=_SECONDS, capture_output=True, text=True)
         except (OSError, subprocess.SubprocessError) as error:
-            said = (getattr(error, "stderr", "") or str(error)).strip().splitlines() or ["it did not say why"]
-            raise PackageUnavailable(f"micromamba could not install {package}: {said[-1]}") from error
+            lines = (getattr(error, "stderr", "") or str(error)).strip().splitlines() or ["no error output"]
+            raise PackageUnavailable(f"micromamba could not install {package}: {lines[-1]}") from error
         done.touch()
         return target / "bin"

@@ -37,7 +37,7 @@ def debian_mirror() -> str:
             match = re.search(r"(https?://\S+/debian)/?(\s|$)", line)
             if match:
                 return match.group(1)
-    raise PackageUnavailable("the apt sources of this machine name no Debian archive")
+    raise PackageUnavailable("this machine's apt sources contain no Debian mirror")
 
 
 def _apt_options(root: Path) -> list[str]:

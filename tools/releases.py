@@ -63,7 +63,7 @@ class Release:
         try:
             _run("git", "archive", "--output", archive, self.commit)
         except subprocess.CalledProcessError:
-            sys.exit(f"release {self.version} is not in this clone's history: git fetch --unshallow brings it")
+            sys.exit(f"release {self.version} is not in this clone's history. Run `git fetch --unshallow`.")
         _run("tar", "--extract", "--file", archive, "--directory", self.sources)
         archive.unlink()
 
