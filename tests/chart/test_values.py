@@ -100,7 +100,7 @@ def test_an_image_may_be_named_by_its_digest() -> None:
 def test_tag_and_digest_have_their_own_values(more: str) -> None:
     with pytest.raises(RenderError, match=r"write them into image\.tag and image\.digest"):
         _render(image={"repository": f"here:5000/raftkv{more}"})
-    with pytest.raises(RenderError, match=r"nodeImage is a name without tag and digest"):
+    with pytest.raises(RenderError, match=r"nodeImage must not include a tag or digest"):
         _render(nodeImage=f"here:5000/raftkv{more}")
 
 

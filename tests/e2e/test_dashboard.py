@@ -86,19 +86,19 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("Commit latency", "p50"): Shown(_part_of_a_put),
     ("Commit latency", "p99"): Shown(_part_of_a_put),
     ("Commit latency", "p99.9"): Shown(_part_of_a_put),
-    ("Who completed the quorum", "{{pod}}"): Shown(_between(0, 1)),
+    ("Member that completed the quorum", "{{pod}}"): Shown(_between(0, 1)),
     ("Append and fence, p99", "{{pod}}"): Shown(_part_of_a_put, _pods()),
     ("Buffer in use", "{{pod}}"): Shown(_between(1e-6, 1), _pods(), peak=True),
     ("Drain lag", "{{pod}}"): Shown(_between(1e-6, 60), _pods(), peak=True),
-    ("Drain", "{{pod}}"): Shown(_count(WRITTEN, 1.5 * WRITTEN), _pods()),
+    ("Drain throughput", "{{pod}}"): Shown(_count(WRITTEN, 1.5 * WRITTEN), _pods()),
     ("RPC rate", "{{grpc_method}}"): Shown(_between(1e-6, 1)),
     ("RPCs by outcome", "{{grpc_code}}"): Shown(_between(0, 1)),
     ("Writes per turn", "mean"): Shown(_between(0.99, MEMBERS)),
     ("Writes per turn", "p99"): Shown(_between(0.1, MEMBERS)),
     ("Client traffic", "received"): Shown(_count(WRITTEN, 1.5 * WRITTEN)),
     ("Client traffic", "sent"): Shown(_count(READ, 1.5 * READ)),
-    ("Proposals under way", "{{pod}} pending"): Shown(_between(0, MEMBERS), _pods("{} pending")),
-    ("Proposals under way", "{{pod}} to apply"): Shown(_between(0, MEMBERS), _pods("{} to apply")),
+    ("Pending proposals", "{{pod}} pending"): Shown(_between(0, MEMBERS), _pods("{} pending")),
+    ("Pending proposals", "{{pod}} to apply"): Shown(_between(0, MEMBERS), _pods("{} to apply")),
     ("Failed proposals", "{{pod}}"): Shown(_between(0, 0), _pods()),
     ("Peer round trip, p99", "to {{pod}}"): Shown(_between(1e-6, 60), _pods("to {}")),
     ("Turn duration, p99", "{{pod}}"): Shown(_between(1e-6, 60), _pods()),
@@ -109,7 +109,7 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("CPU", "{{pod}}"): Shown(_between(1e-6, 1), _pods()),
     # of all clusters, here of one
     ("Clusters", "clusters"): Shown(_between(1, 1)),
-    ("Without a leader", "clusters"): Shown(_between(0, 0)),
+    ("Clusters without a leader", "clusters"): Shown(_between(0, 0)),
     ("Members without a leader", "members"): Shown(_between(0, 0)),
     ("Writes of all clusters", "puts/s"): Shown(_count(ALL_PUTS)),
     ("Commit p99 by cluster", CLUSTER): Shown(_part_of_a_put, THIS_ONE),
@@ -117,7 +117,7 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("Quota in use", CLUSTER): Shown(_between(1e-6, 0.5), THIS_ONE),
     ("Log buffer in use by cluster", CLUSTER): Shown(_between(1e-6, 1), THIS_ONE, peak=True),
     ("Leader changes by cluster", CLUSTER): Shown(_between(1, 1), THIS_ONE),
-    ("Processors by cluster", CLUSTER): Shown(_between(1e-6, MEMBERS), THIS_ONE),
+    ("CPU by cluster", CLUSTER): Shown(_between(1e-6, MEMBERS), THIS_ONE),
 }
 
 
@@ -195,7 +195,7 @@ def test_calls_and_commits_are_counted_by_their_kind(scraped: Scraped) -> None:
     by_outcome = scraped.shown(*expressions["RPCs by outcome"])
     assert _count(MEMBERS * REFUSED)(scraped.work, by_outcome["InvalidArgument"])
     assert by_outcome["OK"] * _HOUR > 0.95 * (ALL_PUTS + MEMBERS * RANGES)
-    by_member = scraped.shown(*expressions["Who completed the quorum"])
+    by_member = scraped.shown(*expressions["Member that completed the quorum"])
     assert _count(PUTS, ALL_PUTS)(scraped.work, sum(by_member.values())), "one to three puts are committed together"
 
 
