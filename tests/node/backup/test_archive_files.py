@@ -32,7 +32,7 @@ def test_a_segment_is_read_as_it_was_written_or_not_at_all(
     for broken in (changed, encoded[:at], encoded + b"\0"):
         with pytest.raises(Damaged):
             decode("x", broken, 7)
-    with pytest.raises(Damaged, match="of cluster 7, not of 8"):
+    with pytest.raises(Damaged, match="belongs to cluster 7, not to 8"):
         decode("x", encoded, 8)
 
 

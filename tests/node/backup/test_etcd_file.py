@@ -105,7 +105,7 @@ def test_without_its_digest(backend: Path, tmp_path: Path) -> None:
     write_snapshot(backend, tmp_path / "snapshot")
     (tmp_path / "db").write_bytes((tmp_path / "snapshot").read_bytes()[:-32])
     assert not SnapshotFile(tmp_path / "db").has_digest
-    with pytest.raises(SnapshotFileError, match="cut short: its digest is missing"):
+    with pytest.raises(SnapshotFileError, match="truncated: its digest is missing"):
         SnapshotFile(tmp_path / "db", has_digest=True)
 
 

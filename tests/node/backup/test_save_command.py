@@ -77,7 +77,7 @@ def test_a_last_snapshot_that_is_not_the_last_is_refused(
     client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
     monkeypatch.setattr(save, "fetch", lambda _channel, part, *_login: copyfile(old, part))
     assert save.save_main([str(path), "--stop-writes", *flags]) == 1
-    assert "name another member first" in capsys.readouterr().err
+    assert "list another member first" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == [old]
     client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
 

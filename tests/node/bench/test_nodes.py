@@ -113,7 +113,7 @@ def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPat
         if beats.nodes > 30_000:
             raise TargetError("no space")
         return SimpleNamespace(
-            heartbeats=beats, outcome=SimpleNamespace(interrupted=False), within=lambda limit: True, in_short=str
+            heartbeats=beats, outcome=SimpleNamespace(interrupted=False), within=lambda limit: True, summary=str
         )
 
     monkeypatch.setattr(max_nodes, "run_heartbeats", heard)

@@ -38,7 +38,7 @@ def test_a_lease_that_another_command_has_just_brought_stays(tmp_path: Path) -> 
     granted, steps = [1], list[dict[str, Any]]()
 
     class Beside(Replicator):
-        def _here(self) -> list[int]:
+        def _replica_leases(self) -> list[int]:
             granted.append(2)
             return [1, 2]
 

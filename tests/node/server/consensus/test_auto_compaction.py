@@ -87,7 +87,7 @@ def test_without_a_retention_there_is_none(retention: str) -> None:
         ("revision", "1h", "--auto-compaction-mode=revision requires a whole number"),
         ("periodic", "soon", "neither a whole number nor a duration"),
         ("periodic", "-1", "neither a whole number nor a duration"),
-        ("always", "1", "none of periodic, revision"),
+        ("always", "1", "not one of periodic, revision"),
     ],
 )
 def test_what_cannot_be_meant_ends_the_start(mode: str, retention: str, says: str) -> None:
