@@ -70,7 +70,7 @@ def test_revisions_go_on_above_what_clients_have_seen_and_older_ones_are_compact
 def test_a_folder_that_is_not_empty_is_refused_and_left_alone(name: str, held: Content, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / name).write_text("precious")
-    with pytest.raises(NotEmpty, match=f"holds {name}: nothing was changed"):
+    with pytest.raises(NotEmpty, match=rf"is not empty \(it contains {name}\); nothing was changed"):
         restore(held, member(tmp_path))
     assert [one.read_text() for one in (tmp_path / "a").iterdir()] == ["precious"]
 
