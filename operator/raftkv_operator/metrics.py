@@ -171,16 +171,16 @@ def update_cluster(
     _QUORUM_MARGIN.labels(namespace, name).set(margin)
     _GENERATION_LAG.labels(namespace, name).set(generation - status.get("observedGeneration", 0))
     _CERTIFICATE.remove_by_labels({"namespace": namespace, "cluster": name})
-    for one in (status.get("tls") or {}).get("certificates", ()):
-        expires = datetime.fromisoformat(one["expires"].replace("Z", "+00:00")).timestamp()
-        _CERTIFICATE.labels(namespace, name, one["secret"]).set(expires)
+    for entry in (status.get("tls") or {}).get("certificates", ()):
+        expires = datetime.fromisoformat(entry["expires"].replace("Z", "+00:00")).timestamp()
+        _CERTIFICATE.labels(namespace, name, entry["secret"]).set(expires)
     # These conditions are present only while they are False.
-    present = {one["type"] for one in status.get("conditions", ())}
+    present = {entry["type"] for entry in status.get("conditions", ())}
     for kind in {"SpecApplied", "AuthManaged", "SecretsIntact"} - present:
         _CONDITION.remove_by_labels({"namespace": namespace, "cluster": name, "type": kind})
     for condition in status.get("conditions", ()):
-        for word in ("True", "False", "Unknown"):
-            _CONDITION.labels(namespace, name, condition["type"], word).set(condition["status"] == word)
+        for value in ("True", "False", "Unknown"):
+            _CONDITION.labels(namespace, name, condition["type"], value).set(condition["status"] == value)
 
 
 def forget_clusters() -> None:

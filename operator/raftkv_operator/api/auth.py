@@ -31,7 +31,7 @@ class Permission:
         if "prefix" not in group:
             return cls(group["key"].encode(), group.get("rangeEnd", "").encode(), access)
         prefix = group["prefix"].encode()
-        return cls(prefix or b"\0", _behind(prefix), access)
+        return cls(prefix or b"\0", _prefix_end(prefix), access)
 
 
 StepKind = Literal[
@@ -62,13 +62,13 @@ class Step:
     permission: Permission | None = None
 
 
-def _behind(prefix: bytes) -> bytes:
+def _prefix_end(prefix: bytes) -> bytes:
     """Returns the range end for a prefix: the first key after all keys that start with it.
 
     Returns a zero byte, which means "no upper bound", if there is no such key.
     """
-    bare = prefix.rstrip(b"\xff")
-    return bare[:-1] + bytes([bare[-1] + 1]) if bare else b"\0"
+    trimmed = prefix.rstrip(b"\xff")
+    return trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else b"\0"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,12 +101,12 @@ class Auth:
             users=(
                 User(ROOT, frozenset({ROOT}), group.get("rootPasswordSecretName", "")),
                 *(
-                    User(one["name"], frozenset(one.get("roles", ())), one.get("passwordSecretName", ""))
-                    for one in group.get("users", ())
+                    User(entry["name"], frozenset(entry.get("roles", ())), entry.get("passwordSecretName", ""))
+                    for entry in group.get("users", ())
                 ),
             ),
             roles={
-                one["name"]: frozenset(map(Permission.parse, one.get("permissions", ())))
-                for one in group.get("roles", ())
+                entry["name"]: frozenset(map(Permission.parse, entry.get("permissions", ())))
+                for entry in group.get("roles", ())
             },
         )

@@ -46,4 +46,4 @@ def decode_requests(text: str | None) -> tuple[str, ...] | None:
         found = json.loads(text or "")
     except ValueError:
         return None
-    return tuple(found) if isinstance(found, list) and all(isinstance(one, str) for one in found) else None
+    return tuple(found) if isinstance(found, list) and all(isinstance(key, str) for key in found) else None

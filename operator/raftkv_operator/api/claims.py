@@ -25,9 +25,9 @@ def missing_protection(annotations: Mapping[str, str]) -> dict[str, str]:
     """
     patch = {}
     for key, options in _PROTECTION.items():
-        present = [one.strip() for one in annotations.get(key, "").split(",") if one.strip()]
-        names = {one.partition("=")[0] for one in present}
-        missing = [one for one in options if one.partition("=")[0] not in names]
+        present = [option.strip() for option in annotations.get(key, "").split(",") if option.strip()]
+        names = {option.partition("=")[0] for option in present}
+        missing = [option for option in options if option.partition("=")[0] not in names]
         if missing:
             patch[key] = ",".join([*present, *missing])
     return patch

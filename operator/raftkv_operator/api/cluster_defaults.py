@@ -50,8 +50,8 @@ def read_defaults(text: str) -> Defaults:
         found = json.loads(text or "{}")
     except ValueError:
         return {}
-    whole = isinstance(found, dict) and found.keys() >= {"storageSize", "retentionTime", "retentionRevisions"}
-    return found if whole else {}
+    is_complete = isinstance(found, dict) and found.keys() >= {"storageSize", "retentionTime", "retentionRevisions"}
+    return found if is_complete else {}
 
 
 def defaulted_settings(spec: Mapping[str, Any], defaults: Defaults) -> frozenset[str]:
@@ -61,7 +61,7 @@ def defaulted_settings(spec: Mapping[str, Any], defaults: Defaults) -> frozenset
         "storage.size": bool(defaults) and "size" not in spec.get("storage", {}),
         "image.repository": "image" in defaults and "repository" not in spec.get("image", {}),
     }
-    return frozenset(name for name, is_open in found.items() if is_open)
+    return frozenset(name for name, is_defaulted in found.items() if is_defaulted)
 
 
 def complete(spec: Mapping[str, Any], defaults: Defaults) -> Mapping[str, Any]:
@@ -70,11 +70,11 @@ def complete(spec: Mapping[str, Any], defaults: Defaults) -> Mapping[str, Any]:
         return spec
     options: Mapping[str, Any] = spec.get("options", {})
     compaction: Mapping[str, Any] = options.get("autoCompaction", {})
-    kept = defaults["retentionRevisions" if compaction.get("mode") == "Revision" else "retentionTime"]
+    retention = defaults["retentionRevisions" if compaction.get("mode") == "Revision" else "retentionTime"]
     image = {"repository": defaults["image"]} if "image" in defaults else {}
     return {
         **spec,
         "image": {**image, **spec.get("image", {})},
         "storage": {"size": defaults["storageSize"], **spec.get("storage", {})},
-        "options": {**options, "autoCompaction": {"retention": kept, **compaction}},
+        "options": {**options, "autoCompaction": {"retention": retention, **compaction}},
     }

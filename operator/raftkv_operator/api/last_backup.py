@@ -57,21 +57,21 @@ class LastBackup:
         return self.phase == "Failed"
 
     @classmethod
-    def newest(cls, made: Iterable[Object]) -> Self | None:
+    def newest(cls, backups: Iterable[Object]) -> Self | None:
         """Returns the highest-numbered of a cluster's final backups, ignoring those that are being deleted.
 
         Returns None if there is none.
         """
-        found = [cls._read(raw) for raw in made if "deletionTimestamp" not in raw["metadata"]]
+        found = [cls._read(raw) for raw in backups if "deletionTimestamp" not in raw["metadata"]]
         if not found:
             return None
-        *before, newest = sorted(found, key=lambda one: one.number)
+        *before, newest = sorted(found, key=lambda backup: backup.number)
         return replace(newest, total=len(found), before=before[-1] if before else None)
 
     @classmethod
     def _read(cls, raw: Object) -> Self:
         name, status = raw["metadata"]["name"], raw.get("status") or {}
-        notes = raw["metadata"].get("annotations") or {}
+        annotations = raw["metadata"].get("annotations") or {}
         number = name.rpartition("-")[2]
         return cls(
             name=name,
@@ -81,7 +81,7 @@ class LastBackup:
             message=status.get("message", ""),
             revision=int(status.get("revision", 0)),
             created_at=raw["metadata"].get("creationTimestamp", ""),
-            goal=notes.get(OPENS) or notes.get(OPENED) or "",
+            goal=annotations.get(OPENS) or annotations.get(OPENED) or "",
             completed_at=status.get("completedAt", ""),
         )
 
@@ -107,13 +107,13 @@ def opens(backup: Object) -> Restore | None:
     text = (backup["metadata"].get("annotations") or {}).get(OPENS)
     if text is None:
         return None
-    said = json.loads(text)
-    place = replace(BackupLocation.parse(backup["spec"]["to"]), path=said.get("path", ""))
-    return Restore.read({**said, "from": place.to_spec()})
+    source = json.loads(text)
+    place = replace(BackupLocation.parse(backup["spec"]["to"]), path=source.get("path", ""))
+    return Restore.read({**source, "from": place.to_spec()})
 
 
 def manifest(
-    cluster: Mapping[str, Any], cluster_id: str, number: int, to: BackupLocation, notes: Mapping[str, str]
+    cluster: Mapping[str, Any], cluster_id: str, number: int, to: BackupLocation, annotations: Mapping[str, str]
 ) -> Object:
     """Builds the ``RaftKVBackup`` object. ``cluster`` is the metadata of the ``RaftKVCluster``.
 
@@ -126,7 +126,7 @@ def manifest(
             "name": name_of(cluster["name"], cluster_id, number),
             "namespace": cluster["namespace"],
             "labels": {LABEL: cluster_id, constants.LABEL_CLUSTER: cluster["name"]},
-            "annotations": dict(notes),
+            "annotations": dict(annotations),
         },
         "spec": {"cluster": cluster["name"], "to": to.to_spec()},
     }

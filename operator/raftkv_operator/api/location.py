@@ -40,20 +40,20 @@ class BackupLocation:
         """Parses a validated location. Raises ``ValueError`` or ``KeyError`` if it is invalid."""
         if ("s3" in group) == ("volume" in group):
             raise ValueError(MESSAGE_ONE_PLACE)
-        one: Mapping[str, Any] = group["volume"] if "volume" in group else group["s3"]
-        path = one.get("path", "")
+        fields: Mapping[str, Any] = group["volume"] if "volume" in group else group["s3"]
+        path = fields.get("path", "")
         if ".." in path:
             raise ValueError(MESSAGE_PATH)
         if "volume" in group:
-            return cls(claim_name=one["claimName"], path=path)
+            return cls(claim_name=fields["claimName"], path=path)
         return cls(
-            bucket=one["bucket"],
+            bucket=fields["bucket"],
             path=path,
-            endpoint=one.get("endpoint", ""),
-            region=one.get("region", ""),
-            style=one.get("style", ""),
-            secret_name=one.get("secretName", ""),
-            ca_secret_name=one.get("caSecretName", ""),
+            endpoint=fields.get("endpoint", ""),
+            region=fields.get("region", ""),
+            style=fields.get("style", ""),
+            secret_name=fields.get("secretName", ""),
+            ca_secret_name=fields.get("caSecretName", ""),
         )
 
     def to_spec(self) -> Object:
@@ -73,15 +73,15 @@ class BackupLocation:
 
     def beside(self, cluster: str) -> Self:
         """Returns the destination that puts a backup of ``cluster`` next to this file or archive."""
-        folders = self.path.split("/")[:-1]
-        if folders and folders[-1] == cluster:  # Backups are written to a subdirectory named after the cluster.
-            folders.pop()
-        return replace(self, path="/".join(folders))
+        directories = self.path.split("/")[:-1]
+        if directories and directories[-1] == cluster:  # Backups are written to a subdirectory named after the cluster.
+            directories.pop()
+        return replace(self, path="/".join(directories))
 
     def shown(self, name: str = "") -> str:
         """Formats the location for messages, as ``s3://BUCKET/PATH/NAME`` or ``CLAIM:PATH/NAME``."""
-        within = "/".join(part for part in (self.path, name) if part)
-        return f"{self.claim_name}:{within}" if self.claim_name else f"s3://{self.bucket}/{within}"
+        relative_path = "/".join(part for part in (self.path, name) if part)
+        return f"{self.claim_name}:{relative_path}" if self.claim_name else f"s3://{self.bucket}/{relative_path}"
 
     def place(self, name: str = "") -> str:
         """Returns the PLACE argument for ``raftkv``: the location itself, or the file ``name`` in it.

@@ -23,7 +23,7 @@ _LARGEST_SHARE: Final = (3, 8)
 MAX_REQUEST_BYTES: Final = 48 << 20
 """Maximum request size without a log buffer, from 0.3.0 on. Older members apply the limit of a 64Mi buffer."""
 
-_WHOLE: Final = r"0*[1-9][0-9]*"
+_POSITIVE_INTEGER: Final = r"0*[1-9][0-9]*"
 _DURATION: Final = r"([0-9]+(\.[0-9]+)?(us|ms|s|m|h))+"
 _BOOLEAN: Final = r"(?i:1|t|true|0|f|false)"
 _SUITE: Final = r"TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305(_SHA256)?)"
@@ -32,7 +32,7 @@ _PREFIX: Final = r"([ -#%-+\--\[\]-~]|\\\\|\\x[0-9a-fA-F]{2}){1,256}"
 """Pattern of one key prefix. It excludes the dollar sign, which Kubernetes would expand as a variable reference."""
 EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "auth-token": ("simple", "simple (signed tokens require key files, which the operator does not mount)", "0.2.0"),
-    "auth-token-ttl": (_WHOLE, "a number of seconds", "0.2.0"),
+    "auth-token-ttl": (_POSITIVE_INTEGER, "a number of seconds", "0.2.0"),
     "bcrypt-cost": (r"[4-9]|[12][0-9]|3[01]", "a number from 4 to 31", "0.2.0"),
     "cipher-suites": (f"{_SUITE}(,{_SUITE})*", "ECDHE suites with GCM or ChaCha20, separated by commas", "0.3.0"),
     "compact-hash-check-enabled": (_BOOLEAN, "true or false", "0.2.0"),
@@ -50,7 +50,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "initial-corrupt-check": (_BOOLEAN, "true or false", "0.2.0"),
     "log-format": ("text|json", "text or json", "0.1.0"),
     "max-concurrent-streams": (r"[0-9]{1,9}|4294967295", "a whole number below one billion", "0.3.0"),
-    "max-learners": (_WHOLE, "a whole number above 0", "0.1.0"),
+    "max-learners": (_POSITIVE_INTEGER, "a whole number above 0", "0.1.0"),
     "metrics-prefixes": (
         f"{_PREFIX}(,{_PREFIX}){{0,49}}",
         r"at most 50 comma-separated key prefixes, with non-ASCII bytes written as \xNN",
@@ -64,7 +64,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
 }
 """Flags allowed in ``extraArgs``. Each maps to its value's pattern, a description of that pattern for error messages,
 and the release that introduced the flag."""
-SWITCHES: Final = frozenset(name for name, (form, _, _) in EXTRA.items() if form == _BOOLEAN)
+SWITCHES: Final = frozenset(name for name, (pattern, _, _) in EXTRA.items() if pattern == _BOOLEAN)
 """Boolean flags, which mean true when given without a value."""
 _WITHOUT_EFFECT_NAMES: Final = """
     backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes
@@ -128,11 +128,11 @@ class NodeOptions:
         options: Mapping[str, Any] = spec.get("options", {})
         retention: Mapping[str, Any] = options.get("logRetention", {})
         flags: dict[str, str] = {}
-        for flag, group, name, written in _OWN:
+        for flag, group, name, format_value in _FIELD_FLAGS:
             given = (retention if group else options).get(name)
             if given is not None:
-                flags[flag] = written(given)
-        validation_error = _too_large(flags, spec, version)
+                flags[flag] = format_value(given)
+        validation_error = _request_size_error(flags, spec, version)
         ignored = []
         for argument in options.get("extraArgs", ()):
             written_name, _, value = argument.removeprefix("--").partition("=")
@@ -142,7 +142,7 @@ class NodeOptions:
                 continue
             if "=" not in argument and name in SWITCHES:
                 value = "true"
-            validation_error = validation_error or _complaint(name, value, version)
+            validation_error = validation_error or _flag_error(name, value, version)
             flags[name] = value
         if (flags.get("tls-min-version"), flags.get("tls-max-version")) == ("TLS1.3", "TLS1.2"):
             validation_error = (
@@ -158,7 +158,7 @@ class NodeOptions:
         return {f"RAFTKV_{name.replace('-', '_').upper()}": value for name, value in sorted(self.flags.items())}
 
 
-_OWN: Final[tuple[tuple[str, bool, str, Callable[[Any], str]], ...]] = (
+_FIELD_FLAGS: Final[tuple[tuple[str, bool, str, Callable[[Any], str]], ...]] = (
     ("max-request-bytes", False, "maxRequestBytes", lambda value: str(whole_bytes(value))),
     ("max-txn-ops", False, "maxTxnOperations", str),
     ("log-level", False, "logLevel", str),
@@ -175,7 +175,7 @@ def _current_name(name: str) -> str:
     return short if short in EXTRA or short in WITHOUT_EFFECT or RESERVED.fullmatch(short) else name
 
 
-def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) -> str:
+def _request_size_error(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) -> str:
     part, of = _LARGEST_SHARE
     buffer: Mapping[str, Any] = spec.get("logBuffer", {})
     requested = int(flags.get("max-request-bytes", 0))
@@ -187,7 +187,7 @@ def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) 
     return f"options.maxRequestBytes is more than three eighths of the log buffer ({size})"
 
 
-def _complaint(name: str, value: str, version: str) -> str:
+def _flag_error(name: str, value: str, version: str) -> str:
     if name in FIELDS:
         return f"options.extraArgs: --{name} is not allowed. Set {FIELDS[name]} instead"
     if RESERVED.fullmatch(name):
@@ -198,9 +198,9 @@ def _complaint(name: str, value: str, version: str) -> str:
             if older(RELEASE, version)
             else f"options.extraArgs: --{name} is not a supported flag. Correct or remove it"
         )
-    form, words, since = EXTRA[name]
-    if re.fullmatch(form, value) is None:
-        return f"options.extraArgs: --{name} must be {words}, but is {value or 'empty'}"
+    pattern, expected, since = EXTRA[name]
+    if re.fullmatch(pattern, value) is None:
+        return f"options.extraArgs: --{name} must be {expected}, but is {value or 'empty'}"
     return (
         f"options.extraArgs: version {version} does not support --{name}, which requires {since}"
         if older(version, since)

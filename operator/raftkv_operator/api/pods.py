@@ -38,7 +38,7 @@ class PodSettings:
         scheduling = spec.get("scheduling", {})
         return cls(
             digest=image.get("digest", ""),
-            pull_secrets=tuple(one["name"] for one in image.get("pullSecrets", ())),
+            pull_secrets=tuple(entry["name"] for entry in image.get("pullSecrets", ())),
             labels=dict(pod.get("labels", {})),
             annotations=dict(pod.get("annotations", {})),
             priority_class=scheduling.get("priorityClassName", ""),
@@ -64,7 +64,7 @@ class PodSettings:
             "labels": dict(self.labels),
             "annotations": dict(self.annotations),
             "priorityClassName": self.priority_class,
-            "topologySpreadConstraints": [dict(one) for one in self.spread],
+            "topologySpreadConstraints": [dict(entry) for entry in self.spread],
         }
         return {name: value for name, value in found.items() if value} or None
 
@@ -82,7 +82,7 @@ class PodSettings:
             found["priorityClassName"] = self.priority_class
         if self.spread:
             counted = {"labelSelector": {"matchLabels": dict(selector)}}
-            found["topologySpreadConstraints"] = [{**one, **counted} for one in self.spread]
+            found["topologySpreadConstraints"] = [{**entry, **counted} for entry in self.spread]
         return found
 
 

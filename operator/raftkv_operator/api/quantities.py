@@ -40,7 +40,7 @@ def mebibytes(value: str | float) -> str:
 def normalized(value: Any) -> Any:
     """Normalizes each quantity in a container's ``resources``, so that ``0.1`` and ``100m`` compare equal."""
     if isinstance(value, dict):
-        return {key: normalized(one) for key, one in value.items()}
+        return {key: normalized(item) for key, item in value.items()}
     try:
         return str(quantity(value).normalize())
     except ValueError:

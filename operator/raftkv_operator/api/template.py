@@ -84,12 +84,12 @@ class Template:
     defaulted_settings: frozenset[str] = field(default=frozenset(), compare=False)
     """Settings whose values come from the per-cluster defaults. They do not outdate a pod of release 0.1.0."""
 
-    def outdates(self, made: Template) -> bool:
-        """Returns whether a pod created from ``made`` must restart because the user has changed a setting since."""
-        if not made.settings:
+    def outdates(self, existing: Template) -> bool:
+        """Returns whether a pod created from ``existing`` must restart because the user has changed a setting since."""
+        if not existing.settings:
             later = UNKNOWN_TO_FIRST_RELEASE - self.defaulted_settings
-            return made.first != self.first or any(_value(self, name) is not None for name in later)
-        return any(_value(made, name) != _value(self, name) for name in SETTINGS)
+            return existing.first != self.first or any(_value(self, name) is not None for name in later)
+        return any(_value(existing, name) != _value(self, name) for name in SETTINGS)
 
     @property
     def pull_secrets(self) -> Any:
@@ -106,16 +106,16 @@ class Template:
         }
 
     @classmethod
-    def read(cls, notes: Mapping[str, str]) -> Self:
+    def read(cls, annotations: Mapping[str, str]) -> Self:
         """Decodes a template from a pod's annotations. Malformed settings, from a manual edit, are read as empty."""
         try:
-            found = json.loads(notes.get(constants.ANNOTATION_SETTINGS, "{}"))
+            found = json.loads(annotations.get(constants.ANNOTATION_SETTINGS, "{}"))
         except ValueError:
             found = {}
         return cls(
-            notes.get(constants.ANNOTATION_TEMPLATE, ""),
+            annotations.get(constants.ANNOTATION_TEMPLATE, ""),
             found if isinstance(found, dict) else {},
-            notes.get(constants.ANNOTATION_POD, ""),
+            annotations.get(constants.ANNOTATION_POD, ""),
         )
 
 
@@ -127,7 +127,7 @@ def _value(template: Template, name: str) -> Any:
     """
     value = template.settings.get(name)
     if name == "pod" and isinstance(value, dict):
-        return {key: one for key, one in value.items() if key != PULL_SECRETS} or None
+        return {key: item for key, item in value.items() if key != PULL_SECRETS} or None
     return normalized(value) if name == "resources" else value
 
 

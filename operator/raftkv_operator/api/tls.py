@@ -56,8 +56,8 @@ class Tls:
         )
 
 
-def _mode(noted: object) -> Mode:
-    return "Both" if noted == "Both" else "Required" if noted == "Required" else "Off"
+def _mode(value: object) -> Mode:
+    return "Both" if value == "Both" else "Required" if value == "Required" else "Off"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +78,8 @@ class Stage:
         """
         if not self:
             return None
-        asked = {"clientCertAuth": True} if self.client_cert_auth else {}
-        return {"peers": self.peers, "clients": self.clients, **asked}
+        client_auth = {"clientCertAuth": True} if self.client_cert_auth else {}
+        return {"peers": self.peers, "clients": self.clients, **client_auth}
 
     @classmethod
     def read(cls, settings: Mapping[str, Any]) -> Self:

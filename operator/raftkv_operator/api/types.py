@@ -201,7 +201,7 @@ class ClusterSpec:
             replace_after_milliseconds=_duration(
                 spec.get("nodeLossPolicy", {}), "replaceAfter", cls.replace_after_milliseconds
             ),
-            replace_members=frozenset(int(one, 16) for one in spec.get("replaceMembers", ())),
+            replace_members=frozenset(int(member_id, 16) for member_id in spec.get("replaceMembers", ())),
             compaction_mode=compaction.get("mode", cls.compaction_mode),
             compaction_retention=compaction.get("retention", cls.compaction_retention),
             quota_bytes=whole_bytes(options.get("quotaBackendBytes", cls.quota_bytes)),
@@ -227,8 +227,8 @@ class ClusterSpec:
     @property
     def desired_voters(self) -> int:
         """Desired number of voters: the largest odd number not above ``min(replicas, maxVoters)`` (M7)."""
-        most = min(self.replicas, self.max_voters)
-        return most if most % 2 else max(0, most - 1)
+        limit = min(self.replicas, self.max_voters)
+        return limit if limit % 2 else max(0, limit - 1)
 
     @property
     def replace_after(self) -> timedelta:

@@ -28,16 +28,16 @@ def _parsed(version: str) -> tuple[Core, bool, tuple[Identifier, ...]] | None:
     return (int(major), int(minor), int(patch)), before is None, identifiers
 
 
-def older(one: str, other: str) -> bool:
-    """Returns whether version ``one`` precedes ``other``. Returns False if either is not a semantic version."""
-    first, second = _parsed(one), _parsed(other)
+def older(version: str, other: str) -> bool:
+    """Returns whether version ``version`` precedes ``other``. Returns False if either is not a semantic version."""
+    first, second = _parsed(version), _parsed(other)
     return first is not None and second is not None and first < second
 
 
 def latest(versions: list[str]) -> str:
     """Returns the highest of the valid versions in the list, or an empty string if there is none."""
-    known = [one for one in versions if _parsed(one) is not None]
-    return max(known, key=lambda one: _parsed(one) or ((0, 0, 0), False, ()), default="")
+    known = [version for version in versions if _parsed(version) is not None]
+    return max(known, key=lambda version: _parsed(version) or ((0, 0, 0), False, ()), default="")
 
 
 def leads_to(before: str, release: str) -> bool:

@@ -68,12 +68,12 @@ def current_pod(pods: Sequence[Object], spec: ScheduleSpec, cluster: Cluster) ->
     """
     place = objects.archive_place(spec.to, cluster)
     live = [
-        one
-        for one in pods
-        if "deletionTimestamp" not in one["metadata"] and (one.get("status") or {}).get("phase") != "Failed"
-        if place in container_spec(one["spec"], ARCHIVE_CONTAINER).get("args", ())
+        item
+        for item in pods
+        if "deletionTimestamp" not in item["metadata"] and (item.get("status") or {}).get("phase") != "Failed"
+        if place in container_spec(item["spec"], ARCHIVE_CONTAINER).get("args", ())
     ]
-    return max(live, key=lambda one: str(one["metadata"].get("creationTimestamp", "")), default=None)
+    return max(live, key=lambda item: str(item["metadata"].get("creationTimestamp", "")), default=None)
 
 
 def address(pod: Object | None) -> str:
@@ -96,17 +96,19 @@ def reconcile(
         return None
     body = objects.archive(schedule, spec.to, spec.archive, cluster)
     template = body["spec"]["template"]
-    notes = template["metadata"].setdefault("annotations", {})
+    annotations = template["metadata"].setdefault("annotations", {})
     # The hash reveals removed fields, which a comparison with the server's defaulted copy cannot.
-    notes[constants.ANNOTATION_POD] = hashlib.sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[:16]
+    annotations[constants.ANNOTATION_POD] = hashlib.sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[
+        :16
+    ]
     previous = actual["spec"]["template"]["metadata"].get("annotations") or {} if actual is not None else {}
     credentials = observed.credentials or previous.get(ANNOTATION_CREDENTIALS)
     if credentials:
-        notes[ANNOTATION_CREDENTIALS] = credentials
+        annotations[ANNOTATION_CREDENTIALS] = credentials
     if actual is None:
         return Create(DEPLOYMENTS, body)
     # While no member is ready, it is unknown which image runs and whether the members accept TLS.
-    if (controller_uid(actual) and _up_to_date(actual, body)) or not any(one.get("ready") for one in cluster.members):
+    if (controller_uid(actual) and _up_to_date(actual, body)) or not any(item.get("ready") for item in cluster.members):
         return None
     body["metadata"]["resourceVersion"] = actual["metadata"]["resourceVersion"]
     return Replace(DEPLOYMENTS, body)
@@ -164,9 +166,9 @@ def _pod_failure(pod: Object | None) -> str:
 def _not_running(observed: Archive) -> str:
     if observed.pod is not None:
         return _pod_failure(observed.pod) or "its pod is starting"
-    for one in ((observed.deployment or {}).get("status") or {}).get("conditions") or ():
-        if (one.get("type"), one.get("status")) == ("ReplicaFailure", "True"):
-            return one_line(one.get("message") or "its pod was rejected")
+    for item in ((observed.deployment or {}).get("status") or {}).get("conditions") or ():
+        if (item.get("type"), item.get("status")) == ("ReplicaFailure", "True"):
+            return one_line(item.get("message") or "its pod was rejected")
     return "it has no pod yet"
 
 

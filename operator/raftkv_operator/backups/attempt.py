@@ -108,9 +108,12 @@ def report(observed: ObservedBackup, phase: str, message: str, reason: str = "",
     generation = int(observed.raw["metadata"].get("generation", 1))
     conditions = [
         with_transition_time(
-            Condition(kind, str(phase == ended), reason or phase, message), observed.status, generation, observed.now
+            Condition(kind, str(phase == terminal_phase), reason or phase, message),
+            observed.status,
+            generation,
+            observed.now,
         )
-        for kind, ended in (("Complete", "Completed"), ("Failed", "Failed"))
+        for kind, terminal_phase in (("Complete", "Completed"), ("Failed", "Failed"))
     ]
     kept = {} if phase == "Deleting" else {"conditions": conditions}
     return {"observedGeneration": generation, "phase": phase, "message": message, **kept, **more}
@@ -120,7 +123,7 @@ def set_finalizer(observed: ObservedBackup, *, wanted: bool) -> Decision:
     """Adds or removes the finalizer that deletes the file with the object."""
     if observed.has_finalizer == wanted:
         return Decision({})
-    others = [one for one in observed.raw["metadata"].get("finalizers") or () if one != FINALIZER]
+    others = [item for item in observed.raw["metadata"].get("finalizers") or () if item != FINALIZER]
     patch = {"metadata": {"finalizers": [*others, *([FINALIZER] if wanted else [])]}}
     return Decision({}, Edit(observed.name, patch), AFTER_ACTION_SECONDS)
 
@@ -164,7 +167,7 @@ def finished(pod: Object) -> bool:
 def running(pod: Object) -> bool:
     """Returns whether the backup container or its init container is running."""
     states = [container_status(pod, name).get("state") or {} for name in (OPEN_CONTAINER, CONTAINER)]
-    return any("running" in one for one in states) or (
+    return any("running" in item for item in states) or (
         not any(states) and helper_pods.phase(pod, CONTAINER) == "Running"
     )
 
@@ -172,7 +175,7 @@ def running(pod: Object) -> bool:
 def pulls_other_image(pod: Object, user: Object) -> bool:
     """Returns whether the pod's image cannot be pulled, and a new pod would use another image."""
     states = (container_status(pod, name).get("state") or {} for name in (OPEN_CONTAINER, CONTAINER))
-    stuck = any((one.get("waiting") or {}).get("reason") in _PULL_FAILURES for one in states)
+    stuck = any((item.get("waiting") or {}).get("reason") in _PULL_FAILURES for item in states)
     return stuck and container_spec(pod["spec"], CONTAINER).get("image") != user["image"]
 
 

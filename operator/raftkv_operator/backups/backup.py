@@ -58,9 +58,9 @@ _ACTIVITY: Final = {
 def is_reconciled(raw: Object) -> bool:
     """Returns whether the backup object itself needs no action. A remaining pod triggers its own pass."""
     meta, has_finalizer = raw["metadata"], FINALIZER in (raw["metadata"].get("finalizers") or ())
-    ended = (raw.get("status") or {}).get("phase") in TERMINAL_PHASES and "deletionTimestamp" not in meta
+    finished = (raw.get("status") or {}).get("phase") in TERMINAL_PHASES and "deletionTimestamp" not in meta
     settled = has_finalizer == (raw["spec"].get("deletionPolicy") == "Delete") and not check_pending(raw)
-    return ended and settled and not record.missing_annotations(raw)
+    return finished and settled and not record.missing_annotations(raw)
 
 
 def check_pending(raw: Object) -> bool:
@@ -106,7 +106,7 @@ def _task(observed: ObservedBackup, spec: BackupSpec) -> Task:
 
 def _awaited_by_own_cluster(observed: ObservedBackup) -> bool:
     """Returns whether the cluster cannot start without this backup, which cannot be taken without the cluster."""
-    return any(one.names.cluster == observed.raw["spec"]["cluster"] and not one.opened for one in observed.waiting)
+    return any(item.names.cluster == observed.raw["spec"]["cluster"] and not item.opened for item in observed.waiting)
 
 
 def _undecided(observed: ObservedBackup, spec: BackupSpec) -> bool:
@@ -127,7 +127,7 @@ def _may_be_old(observed: ObservedBackup, spec: BackupSpec) -> bool:
     That is the case if a cluster waits to restore this backup, and that cluster is the backup's own source or the
     source cannot provide a snapshot now.
     """
-    own = any(one.names.cluster == spec.cluster for one in observed.waiting)
+    own = any(item.names.cluster == spec.cluster for item in observed.waiting)
     awaited = own or (bool(observed.waiting) and bool(_unavailable(observed, spec)))
     return awaited and _undecided(observed, spec) and not observed.status.get("searched")
 
@@ -140,9 +140,9 @@ def _time_left(observed: ObservedBackup, spec: BackupSpec, task: Task) -> timede
 
 def _begin(observed: ObservedBackup, spec: BackupSpec, task: Task) -> Decision:
     """Starts a pod, once the pause after a failure is over."""
-    again = parse_time(observed.status.get("nextTry")) if observed.status.get("failures") else None
-    if again is not None and observed.now < again:
-        pause = (again - observed.now).total_seconds()
+    next_attempt = parse_time(observed.status.get("nextTry")) if observed.status.get("failures") else None
+    if next_attempt is not None and observed.now < next_attempt:
+        pause = (next_attempt - observed.now).total_seconds()
         return Decision(report(observed, "Pending", str(observed.status.get("message", ""))), None, pause)
     if task == "save":
         return _begin_save(observed, spec)
@@ -195,7 +195,7 @@ def _unavailable(observed: ObservedBackup, spec: BackupSpec) -> str:
         return f"RaftKVCluster {name} does not exist in this namespace"
     if cluster.spec.hibernates:
         return f"cluster {name} is hibernated"
-    if any(one.get("ready") for one in cluster.members) or (cluster.opened and spec.allow_incomplete):
+    if any(item.get("ready") for item in cluster.members) or (cluster.opened and spec.allow_incomplete):
         return ""
     remedy = ": to back up a surviving member without a quorum, set spec.allowIncomplete" if cluster.opened else ""
     return f"no member of {name} is ready{remedy}"
@@ -223,7 +223,7 @@ def _watch(observed: ObservedBackup, spec: BackupSpec, task: Task, pod: Object) 
         )  # an earlier pod saved it, and its result was lost
     if files is not None:
         return _searched(observed, spec, files) if task == "search" else _name_in_use(observed, spec, files)
-    if attempt.succeeded(pod) and all(isinstance(result.get(one), int) for one in ("revision", "bytes", "keys")):
+    if attempt.succeeded(pod) and all(isinstance(result.get(item), int) for item in ("revision", "bytes", "keys")):
         return _complete(observed, spec, pod, result)
     place = spec.to.shown(observed.file)
     if task == "verify" and result.get("missing"):
@@ -236,7 +236,7 @@ def _watch(observed: ObservedBackup, spec: BackupSpec, task: Task, pod: Object) 
 def _files(observed: ObservedBackup, pod: Object) -> list[str] | None:
     """Returns the files of this backup's name that the pod listed, or None if its result contains no list."""
     files = attempt.result(pod).get("files")
-    return [one for one in files if record.belongs_to(observed.name, str(one))] if isinstance(files, list) else None
+    return [item for item in files if record.belongs_to(observed.name, str(item))] if isinstance(files, list) else None
 
 
 def _searched(observed: ObservedBackup, spec: BackupSpec, files: list[str]) -> Decision:
@@ -280,7 +280,7 @@ def _complete(observed: ObservedBackup, spec: BackupSpec, pod: Object, result: M
     incomplete = not result.get("quorum", True) or recorded.get("possiblyIncomplete")
     saved_at = parse_time(recorded.get("completedAt") or (result.get("saved_at") if existed else None)) or observed.now
     # A file does not contain the cluster id, and an existing one may be from an earlier cluster with this name.
-    asked = "" if existed else (pod["metadata"].get("annotations") or {}).get(objects.ANNOTATION_CLUSTER_ID, "")
+    cluster_id = "" if existed else (pod["metadata"].get("annotations") or {}).get(objects.ANNOTATION_CLUSTER_ID, "")
     message = f"{result['keys']} keys, verified"
     if existed:
         message += f"; this is the existing file from {format_time(saved_at)}"
@@ -295,7 +295,7 @@ def _complete(observed: ObservedBackup, spec: BackupSpec, pod: Object, result: M
         place=place,
         size=size(result["bytes"]),
         keys=result["keys"],
-        clusterID=recorded.get("clusterID", asked),
+        clusterID=recorded.get("clusterID", cluster_id),
         possiblyIncomplete=True if incomplete else None,
         runsAs=observed.status.get("runsAs") or _stored(objects.user_for("verify", observed.runs_as)),
     )

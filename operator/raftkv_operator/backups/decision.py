@@ -73,7 +73,7 @@ class Decision:
 
 def condition(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
     """Returns the condition of this type in a status. Empty if there is none."""
-    return next((one for one in status.get("conditions") or () if one["type"] == kind), {})
+    return next((entry for entry in status.get("conditions") or () if entry["type"] == kind), {})
 
 
 def with_transition_time(new: Condition, old: Mapping[str, Any], generation: int, now: datetime) -> Object:

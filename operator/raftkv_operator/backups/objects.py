@@ -90,9 +90,10 @@ class Cluster:
             return False
         place = (backup.get("status") or {}).get("place")
         return any(
-            one.backup == backup["metadata"]["name"] or (one.location is not None and one.location.shown() == place)
-            for one in (self.spec.restore, recovery.back_to if recovery is not None else None)
-            if one is not None
+            source.backup == backup["metadata"]["name"]
+            or (source.location is not None and source.location.shown() == place)
+            for source in (self.spec.restore, recovery.back_to if recovery is not None else None)
+            if source is not None
         )
 
 
@@ -124,24 +125,24 @@ def save_pod(
     ``unless_exists``. With ``any_member`` it also contacts members that are not ready.
     """
     user = cluster.runs_as
-    reach = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
-    words = [
+    connection = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
+    arguments = [
         "snapshot",
         "save",
         to.place(file),
         "--verify",
         f"--result-file={helper_pods.RESULT_FILE}",
-        *reach.arguments,
+        *connection.arguments,
     ]
     if unless_exists and images.supports(user, FILE_CHECKS_VERSION):
-        words.append(f"--unless-exists={unless_exists}")
-    pod = _pod(backup, "save", words, to, user, reach, resources)
+        arguments.append(f"--unless-exists={unless_exists}")
+    pod = _pod(backup, "save", arguments, to, user, connection, resources)
     pod["metadata"]["annotations"] = {ANNOTATION_CLUSTER_ID: cluster.cluster_id}
     pod["spec"] |= {"activeDeadlineSeconds": deadline_seconds, **helper_pods.where(cluster.spec)}
     if opens is not None and (source := opens.location) is not None:
-        words = ["snapshot", "verify", *opens.arguments(source.place())]
+        arguments = ["snapshot", "verify", *opens.arguments(source.place())]
         first = helper_pods.container(
-            OPEN_CONTAINER, words, user, source.env(), source.mounts(read_only=True), resources
+            OPEN_CONTAINER, arguments, user, source.env(), source.mounts(read_only=True), resources
         )
         pod["spec"]["initContainers"] = [first]
     return helper_pods.customize(pod, user)
@@ -149,15 +150,15 @@ def save_pod(
 
 def verify_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object, resources: Object) -> Object:
     """Returns a pod that verifies the existing ``file`` within ``to``."""
-    words = ["snapshot", "verify", to.place(file), f"--result-file={helper_pods.RESULT_FILE}"]
-    return helper_pods.customize(_pod(backup, "verify", words, to, runs_as, ClientSettings(()), resources), runs_as)
+    arguments = ["snapshot", "verify", to.place(file), f"--result-file={helper_pods.RESULT_FILE}"]
+    return helper_pods.customize(_pod(backup, "verify", arguments, to, runs_as, ClientSettings(()), resources), runs_as)
 
 
 def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -> Object:
     """Returns a pod that lists the cluster's files that match ``glob``."""
     directory = to.place(backup["spec"]["cluster"])
-    words = ["snapshot", "list", directory, f"--match={glob}", f"--result-file={helper_pods.RESULT_FILE}"]
-    pod = _pod(backup, "search", words, to, runs_as, ClientSettings(()), {})
+    arguments = ["snapshot", "list", directory, f"--match={glob}", f"--result-file={helper_pods.RESULT_FILE}"]
+    pod = _pod(backup, "search", arguments, to, runs_as, ClientSettings(()), {})
     if request := (backup["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK):
         pod["metadata"]["annotations"] = {ANNOTATION_CHECK: request}
     return helper_pods.customize(pod, runs_as)
@@ -165,8 +166,8 @@ def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -
 
 def delete_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object) -> Object:
     """Returns a pod that deletes ``file`` within ``to``."""
-    words = ["snapshot", "delete", to.place(file)]
-    return helper_pods.customize(_pod(backup, "delete", words, to, runs_as, ClientSettings(()), {}), runs_as)
+    arguments = ["snapshot", "delete", to.place(file)]
+    return helper_pods.customize(_pod(backup, "delete", arguments, to, runs_as, ClientSettings(()), {}), runs_as)
 
 
 def scheduled_backup(schedule: Object, spec: Object, due: datetime, now: datetime) -> Object:
@@ -253,26 +254,26 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
 def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) -> Object:
     """Returns the spec of the archive's pod, without ``spec.helperPods``."""
     user = cluster.runs_as
-    reach = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
-    words = [
+    connection = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
+    arguments = [
         "archive",
         archive_place(to, cluster),
         f"--listen=$(POD_IP):{METRICS_PORT}",
         f"--every={spec.every}",
         f"--snapshot-every={spec.snapshot_every}",
         f"--keep={spec.keep}",
-        *reach.arguments,
+        *connection.arguments,
     ]
-    env = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}, *to.env(), *reach.env]
-    volumes, mounts = [*to.volumes(), *reach.volumes], [*to.mounts(), *reach.mounts]
+    env = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}, *to.env(), *connection.env]
+    volumes, mounts = [*to.volumes(), *connection.volumes], [*to.mounts(), *connection.mounts]
     if images.supports(user, FILE_CHECKS_VERSION):
-        words += [f"--drill-every={spec.drill_every}"] if spec.drill_every else []
+        arguments += [f"--drill-every={spec.drill_every}"] if spec.drill_every else []
         if to.secret_name:
             # The kubelet updates mounted Secrets but never variables, and a restart would abort a running snapshot.
             env.append({"name": "RAFTKV_S3_CREDENTIALS_DIR", "value": _CREDENTIALS_DIR})
             volumes.append(helper_pods.secret_volume("storage-keys", to.secret_name))
             mounts.append(helper_pods.secret_mount("storage-keys", _CREDENTIALS_DIR))
-    container = helper_pods.container(ARCHIVE_CONTAINER, words, user, env, mounts, spec.resources)
+    container = helper_pods.container(ARCHIVE_CONTAINER, arguments, user, env, mounts, spec.resources)
     container["ports"] = [helper_pods.metrics_port(METRICS_PORT)]
     return {**helper_pods.pod(user, volumes), **helper_pods.where(cluster.spec), "containers": [container]}
 
@@ -280,14 +281,14 @@ def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) ->
 def _pod(
     backup: Object,
     task: Task,
-    words: list[str],
+    arguments: list[str],
     to: BackupLocation,
     runs_as: Object,
-    reach: ClientSettings,
+    connection: ClientSettings,
     resources: Object,
 ) -> Object:
     meta, user = backup["metadata"], user_for(task, runs_as)
-    mounts = [*to.mounts(read_only=task in ("verify", "search")), *reach.mounts]
+    mounts = [*to.mounts(read_only=task in ("verify", "search")), *connection.mounts]
     return {
         "apiVersion": "v1",
         "kind": "Pod",
@@ -306,9 +307,11 @@ def _pod(
             "ownerReferences": [_owner(backup, BACKUPS)],
         },
         "spec": {
-            **helper_pods.pod(user, [*to.volumes(), *reach.volumes]),
+            **helper_pods.pod(user, [*to.volumes(), *connection.volumes]),
             "restartPolicy": "Never",
-            "containers": [helper_pods.container(CONTAINER, words, user, [*to.env(), *reach.env], mounts, resources)],
+            "containers": [
+                helper_pods.container(CONTAINER, arguments, user, [*to.env(), *connection.env], mounts, resources)
+            ],
         },
     }
 

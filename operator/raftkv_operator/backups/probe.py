@@ -57,6 +57,6 @@ def _from_json(text: str) -> Progress:
 
 def _from_metrics(text: str) -> Progress:
     """Parses the progress from Prometheus metrics, with which release 0.2.0 answers every path."""
-    values = {one.name: one.value for family in text_string_to_metric_families(text) for one in family.samples}
+    values = {sample.name: sample.value for family in text_string_to_metric_families(text) for sample in family.samples}
     age = values["raftkv_archive_newest_age_seconds"]
     return Progress(int(values["raftkv_archive_revision"]), age if math.isfinite(age) else None)

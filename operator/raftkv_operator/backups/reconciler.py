@@ -60,7 +60,7 @@ from raftkv_operator.status.builder import changes
 
 log = logging.getLogger(__name__)
 
-PASSES_AT_ONCE: Final = 8
+MAX_CONCURRENT_PASSES: Final = 8
 FIRST_RETRY_SECONDS: Final = 1.0
 LAST_RETRY_SECONDS: Final = 60.0
 
@@ -87,8 +87,8 @@ class BackupReconciler:
         """Time of each object's next pass, on the monotonic clock."""
         self._failures: dict[Key, tuple[int, str]] = {}
         """Number of consecutive failed passes for each object, and the last error."""
-        self._news = asyncio.Event()
-        self._good: dict[tuple[str, str], dict[str, datetime]] = {}
+        self._wakeup = asyncio.Event()
+        self._completed: dict[tuple[str, str], dict[str, datetime]] = {}
         """Completion time of each completed backup, by namespace and cluster name, and then by backup name."""
 
     def observed(self, resource: Resource, raw: Object, deleted: bool) -> None:
@@ -118,17 +118,19 @@ class BackupReconciler:
         metrics.forget_backups()  # backups may have been deleted while no watch was running
         try:
             while True:
-                self._news.clear()
+                self._wakeup.clear()
                 now, busy = time.monotonic(), set(running.values())
-                for key in [one for one, due in self._due.items() if due <= now and one not in busy]:
-                    if len(running) < PASSES_AT_ONCE:
+                for key in [item for item, due in self._due.items() if due <= now and item not in busy]:
+                    if len(running) < MAX_CONCURRENT_PASSES:
                         del self._due[key]
                         running[asyncio.create_task(self._pass(key))] = key
-                waiting = [due for one, due in self._due.items() if one not in running.values()]
-                pause = max(0.0, min(waiting, default=math.inf) - now) if len(running) < PASSES_AT_ONCE else math.inf
-                news = asyncio.create_task(self._news.wait())
-                await asyncio.wait([news, *running], timeout=min(pause, 3600.0), return_when=asyncio.FIRST_COMPLETED)
-                news.cancel()
+                waiting = [due for item, due in self._due.items() if item not in running.values()]
+                pause = (
+                    max(0.0, min(waiting, default=math.inf) - now) if len(running) < MAX_CONCURRENT_PASSES else math.inf
+                )
+                wakeup = asyncio.create_task(self._wakeup.wait())
+                await asyncio.wait([wakeup, *running], timeout=min(pause, 3600.0), return_when=asyncio.FIRST_COMPLETED)
+                wakeup.cancel()
                 running = {task: key for task, key in running.items() if not task.done()}
         finally:
             for task in running:
@@ -156,10 +158,10 @@ class BackupReconciler:
         self._failures.pop(key, None)
         return pause
 
-    def _failed(self, key: Key, words: str) -> float:
+    def _failed(self, key: Key, message: str) -> float:
         count = self._failures.get(key, (0, ""))[0] + 1
-        self._failures[key] = (count, words)
-        log.log(logging.WARNING if count == 1 else logging.INFO, "%s %s/%s: %s", *key, words)
+        self._failures[key] = (count, message)
+        log.log(logging.WARNING if count == 1 else logging.INFO, "%s %s/%s: %s", *key, message)
         return float(min(FIRST_RETRY_SECONDS * 2**count, LAST_RETRY_SECONDS))
 
     async def _backup(self, key: Key) -> float:
@@ -175,7 +177,7 @@ class BackupReconciler:
         )
         if observed.status.get("phase") in (*TERMINAL_PHASES, "Deleting"):
             return await self._advance(observed)
-        observed = replace(observed, waiting=[one for one in await self._clusters(namespace) if one.waits_for(raw)])
+        observed = replace(observed, waiting=[item for item in await self._clusters(namespace) if item.waits_for(raw)])
         if pod is not None or not observed.record.taken:
             return await self._advance(observed)
         async with self._starting_verification:
@@ -184,13 +186,15 @@ class BackupReconciler:
 
     async def _advance(self, observed: ObservedBackup) -> float:
         try:
-            return await self._do(BACKUPS, observed.raw, backup.decide(observed))
+            return await self._apply(BACKUPS, observed.raw, backup.decide(observed))
         except KubeError as error:
             terminating = error.code == 403 and "being terminated" in error.message
             if not terminating or observed.status.get("phase") != "Deleting":
                 raise
-        verdict = removal.leave_file(observed, BackupSpec.parse(observed.raw["spec"]), "the namespace is being deleted")
-        return await self._do(BACKUPS, observed.raw, verdict)
+        decision = removal.leave_file(
+            observed, BackupSpec.parse(observed.raw["spec"]), "the namespace is being deleted"
+        )
+        return await self._apply(BACKUPS, observed.raw, decision)
 
     async def _schedule(self, key: Key) -> float:
         _, namespace, name = key
@@ -199,19 +203,23 @@ class BackupReconciler:
         if raw is None:
             return math.inf
         # An earlier schedule with this name may have backed up another cluster.
-        made = [retention.ScheduledBackup(one) for one in labelled if one["spec"]["cluster"] == raw["spec"]["cluster"]]
+        backups = [
+            retention.ScheduledBackup(item) for item in labelled if item["spec"]["cluster"] == raw["spec"]["cluster"]
+        ]
         last_error = self._failures.get(key, (0, ""))[1]
-        observed = schedule.ObservedSchedule(raw, self._clock(), made, await self._cluster(raw), last_error=last_error)
+        observed = schedule.ObservedSchedule(
+            raw, self._clock(), backups, await self._cluster(raw), last_error=last_error
+        )
         try:
             spec = ScheduleSpec.parse(raw["spec"])
         except (KeyError, TypeError, ValueError):
             spec = None  # the decision reports it
         if spec is not None:
             observed = replace(observed, archive=await self._archive(namespace, name, spec, observed.cluster))
-            if retention.expired(made, spec, observed.now):
+            if retention.expired(backups, spec, observed.now):
                 observed = replace(observed, clusters=await self._clusters(namespace))
         metrics.backup_due(namespace, raw["spec"]["cluster"], name, schedule.late_since(observed))
-        return await self._do(SCHEDULES, raw, schedule.decide(observed))
+        return await self._apply(SCHEDULES, raw, schedule.decide(observed))
 
     async def _archive(self, namespace: str, name: str, spec: ScheduleSpec, cluster: Cluster | None) -> Archive:
         observed = Archive(await self._kube.get(DEPLOYMENTS, namespace, archive_name(name)))
@@ -236,8 +244,8 @@ class BackupReconciler:
         return _parsed(found, await self._kube.select(PODS, namespace, selector_text(name)))
 
     async def _clusters(self, namespace: str) -> list[Cluster]:
-        found = (_parsed(one) for one in await self._kube.select(CLUSTERS, namespace, ""))
-        return [one for one in found if one is not None]
+        found = (_parsed(item) for item in await self._kube.select(CLUSTERS, namespace, ""))
+        return [item for item in found if item is not None]
 
     async def _report_file_left(self, raw: Object, message: str) -> None:
         """Logs, counts and records the warning. A terminating namespace rejects the Event, which must not block."""
@@ -247,19 +255,19 @@ class BackupReconciler:
         with contextlib.suppress(KubeError):
             await self._kube.create(EVENTS, meta["namespace"], file_left_event(raw, message, self._clock()))
 
-    async def _do(self, resource: Resource, raw: Object, verdict: Decision) -> float:
+    async def _apply(self, resource: Resource, raw: Object, decision: Decision) -> float:
         """Writes the status and then acts, so that a pod's outcome is stored before the pod is deleted."""
         meta = raw["metadata"]
-        namespace, same = meta["namespace"], {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
-        patch = changes(verdict.status, raw.get("status") or {})
+        namespace, precondition = meta["namespace"], {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
+        patch = changes(decision.status, raw.get("status") or {})
         if patch:
             answer = await self._kube.merge(
-                resource, namespace, meta["name"], {"metadata": same, "status": patch}, "status"
+                resource, namespace, meta["name"], {"metadata": precondition, "status": patch}, "status"
             )
-            same["resourceVersion"] = answer["metadata"]["resourceVersion"]
-        if verdict.file_left:
-            await self._report_file_left(raw, verdict.file_left)
-        match verdict.action:
+            precondition["resourceVersion"] = answer["metadata"]["resourceVersion"]
+        if decision.file_left:
+            await self._report_file_left(raw, decision.file_left)
+        match decision.action:
             case Create(kind, body):
                 await self._kube.create(kind, namespace, body)
             case Replace(kind, body):
@@ -267,15 +275,15 @@ class BackupReconciler:
             case Delete(kind, name, uid, unchanged):
                 await self._kube.delete(kind, namespace, name, uid, unchanged)
             case Edit(name, edit):
-                version = {**(same if name == meta["name"] and resource is BACKUPS else {}), **edit["metadata"]}
+                version = {**(precondition if name == meta["name"] and resource is BACKUPS else {}), **edit["metadata"]}
                 await self._kube.merge(BACKUPS, namespace, name, {**edit, "metadata": version})
-        return verdict.requeue_seconds
+        return decision.requeue_seconds
 
     # --- in-memory state, updated without API requests ---
 
     def _mark(self, key: Key) -> None:
         self._due[key] = time.monotonic()
-        self._news.set()
+        self._wakeup.set()
 
     def _forget(self, key: Key) -> None:
         self._due.pop(key, None)
@@ -287,15 +295,15 @@ class BackupReconciler:
         """Updates the metric for the time of the last completed backup of this backup's cluster."""
         meta, status = raw["metadata"], raw.get("status") or {}
         cluster = (meta["namespace"], raw["spec"]["cluster"])
-        good = self._good.setdefault(cluster, {})
+        completed = self._completed.setdefault(cluster, {})
         done = parse_time(status.get("completedAt")) if status.get("phase") == "Completed" else None
         if done is None or deleted or "deletionTimestamp" in meta:
-            good.pop(meta["name"], None)
+            completed.pop(meta["name"], None)
         else:
-            good[meta["name"]] = done
-        metrics.backup_done(*cluster, max(good.values(), default=None))
-        if not good:
-            del self._good[cluster]
+            completed[meta["name"]] = done
+        metrics.backup_done(*cluster, max(completed.values(), default=None))
+        if not completed:
+            del self._completed[cluster]
 
 
 def _parsed(cluster: Object, member_pods: Sequence[Object] = ()) -> Cluster | None:

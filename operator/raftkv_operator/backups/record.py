@@ -55,12 +55,15 @@ class Record:
     @classmethod
     def read(cls, raw: Object) -> Self:
         """Reads the record. Annotations copied from a backup with another name are ignored."""
-        meta, notes = raw["metadata"], _annotations(raw)
+        meta, annotations = raw["metadata"], _annotations(raw)
         own = f"{meta['name']}.{meta['uid'][:8]}.db"
-        known = (str((raw.get("status") or {}).get("place", "")).rpartition("/")[2], notes.get(ANNOTATION_FILE, ""))
-        file = next((one for one in known if belongs_to(meta["name"], one)), own)
+        known = (
+            str((raw.get("status") or {}).get("place", "")).rpartition("/")[2],
+            annotations.get(ANNOTATION_FILE, ""),
+        )
+        file = next((name_in_record for name_in_record in known if belongs_to(meta["name"], name_in_record)), own)
         try:
-            stored = json.loads(notes.get(ANNOTATION_RESULT, ""))
+            stored = json.loads(annotations.get(ANNOTATION_RESULT, ""))
         except ValueError:
             stored = None
         if not isinstance(stored, dict) or stored.get("file") != file:
@@ -112,10 +115,10 @@ def restored_without_record(raw: Object) -> bool:
 
     An example is an object restored from a Velero backup of release 0.2.0.
     """
-    meta, notes = raw["metadata"], _annotations(raw)
-    if ANNOTATION_FILE in notes:
+    meta, annotations = raw["metadata"], _annotations(raw)
+    if ANNOTATION_FILE in annotations:
         return False
-    requested = parse_time(notes.get(ANNOTATION_REQUESTED) or notes.get(ANNOTATION_DUE))
+    requested = parse_time(annotations.get(ANNOTATION_REQUESTED) or annotations.get(ANNOTATION_DUE))
     created = parse_time(meta.get("creationTimestamp"))
     late = requested is not None and created is not None and created - requested > _MAX_CREATION_DELAY
     # 0.2.0 recorded only the due time, so a missed run that it made up for is late too. A copy has no status.

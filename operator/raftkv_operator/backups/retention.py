@@ -58,24 +58,29 @@ class ScheduledBackup:
 
 def completed(backups: Sequence[ScheduledBackup], now: datetime) -> list[ScheduledBackup]:
     """Returns the completed backups, newest first."""
-    return sorted((one for one in backups if one.phase == "Completed"), key=lambda o: o.completed(now), reverse=True)
+    return sorted(
+        (backup for backup in backups if backup.phase == "Completed"), key=lambda o: o.completed(now), reverse=True
+    )
 
 
 def expired(backups: Sequence[ScheduledBackup], spec: ScheduleSpec, now: datetime) -> list[ScheduledBackup]:
     """Returns the backups that the retention policy no longer keeps, oldest first. Pinned backups do not count."""
-    counted = [one for one in backups if not one.raw["spec"].get("pinned")]
-    good = completed(counted, now)
+    counted = [backup for backup in backups if not backup.raw["spec"].get("pinned")]
+    successful = completed(counted, now)
     # The newest backup of each cluster id may be all that remains of a cluster that was lost and re-created. A possibly
     # incomplete backup does not replace a complete one.
-    newest = {(one.status.get("clusterID"), one.status.get("possiblyIncomplete")): one.name for one in reversed(good)}
+    newest = {
+        (backup.status.get("clusterID"), backup.status.get("possiblyIncomplete")): backup.name
+        for backup in reversed(successful)
+    }
     old = [
-        one
-        for position, one in enumerate(good)
-        if position >= spec.max_count or (spec.max_age is not None and now - one.completed(now) > spec.max_age)
-        if one.name not in newest.values()
+        backup
+        for position, backup in enumerate(successful)
+        if position >= spec.max_count or (spec.max_age is not None and now - backup.completed(now) > spec.max_age)
+        if backup.name not in newest.values()
     ]
-    failed = [one for one in counted if one.phase == "Failed" and not _may_have_good_file(one)]
-    failed.sort(key=lambda one: one.due or now, reverse=True)
+    failed = [backup for backup in counted if backup.phase == "Failed" and not _may_have_good_file(backup)]
+    failed.sort(key=lambda backup: backup.due or now, reverse=True)
     return [*reversed(old), *failed[KEPT_FAILURES:]]
 
 
@@ -86,7 +91,9 @@ def _may_have_good_file(failed: ScheduledBackup) -> bool:
 
 def expire(candidates: Sequence[ScheduledBackup], clusters: Sequence[Cluster]) -> Edit | Delete | None:
     """Returns the next step in deleting, with its file, the first candidate that no cluster waits to restore."""
-    chosen = next((one for one in candidates if not any(cluster.waits_for(one.raw) for cluster in clusters)), None)
+    chosen = next(
+        (backup for backup in candidates if not any(cluster.waits_for(backup.raw) for cluster in clusters)), None
+    )
     if chosen is None:
         return None
     meta = chosen.raw["metadata"]

@@ -33,11 +33,11 @@ from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.status.condition import Condition
 
-LOOK_SECONDS: Final = 600.0
+MAX_REQUEUE_SECONDS: Final = 600.0
 """Maximum time between two passes, because backups age without any event."""
-_ARCHIVE_LOOK_SECONDS: Final = 30.0
+_ARCHIVE_POLL_SECONDS: Final = 30.0
 """Maximum time between two passes while an archive's progress is polled or a backup is running."""
-_LOOKS_SECONDS: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": POLL_SECONDS}
+_POLL_SECONDS_BY_STATE: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": POLL_SECONDS}
 """Time between two passes in the states that need polling. Clusters and Deployments are not watched."""
 _ACTIVE: Final = ("Scheduled", "BackupRunning")
 _BACKUP_FAILED: Final = "BackupFailed"
@@ -70,20 +70,20 @@ class ObservedSchedule:
         return parse_time(self.raw["metadata"]["creationTimestamp"]) or self.now
 
     @property
-    def good(self) -> list[ScheduledBackup]:
+    def successful(self) -> list[ScheduledBackup]:
         """The completed backups, newest first."""
         return retention.completed(self.backups, self.now)
 
     @property
     def running(self) -> list[ScheduledBackup]:
         """The backups that are being taken."""
-        return [one for one in self.backups if one.phase not in (*TERMINAL_PHASES, "Deleting") and not one.taken]
+        return [item for item in self.backups if item.phase not in (*TERMINAL_PHASES, "Deleting") and not item.taken]
 
     @property
     def last_run(self) -> datetime | None:
         """The latest scheduled time for which a backup was created."""
-        known = [parse_time(self.status.get("lastScheduleTime")), *(one.due for one in self.backups)]
-        return max((one for one in known if one is not None), default=None)
+        known = [parse_time(self.status.get("lastScheduleTime")), *(item.due for item in self.backups)]
+        return max((item for item in known if item is not None), default=None)
 
 
 def decide(observed: ObservedSchedule) -> Decision:
@@ -97,10 +97,10 @@ def decide(observed: ObservedSchedule) -> Decision:
         return Decision(_status(observed, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
     due = _due(observed, spec, times) if times else None
     state, message = _state(observed, spec, due)
-    following = times.after(observed.now) if times and not spec.suspend else None
-    of_archive, drill = _archive_conditions(observed, spec, state, message)
-    ready = _ready(observed, state, message, of_archive)
-    status = {**_status(observed, [ready, *of_archive], following), "restoreDrill": drill}
+    next_run = times.after(observed.now) if times and not spec.suspend else None
+    archive_conditions, drill = _archive_conditions(observed, spec, state, message)
+    ready = _ready(observed, state, message, archive_conditions)
+    status = {**_status(observed, [ready, *archive_conditions], next_run), "restoreDrill": drill}
     starts = (
         objects.scheduled_backup(observed.raw, spec.backup, due, observed.now) if due and state == "Scheduled" else None
     )
@@ -113,14 +113,16 @@ def decide(observed: ObservedSchedule) -> Decision:
     )
     if action is not None:
         return Decision(status, action, AFTER_ACTION_SECONDS)
-    looks = [_LOOKS_SECONDS.get(state, LOOK_SECONDS)]
-    if following is not None:
-        looks.append(max((following - observed.now).total_seconds(), 0.0))
+    delays = [_POLL_SECONDS_BY_STATE.get(state, MAX_REQUEUE_SECONDS)]
+    if next_run is not None:
+        delays.append(max((next_run - observed.now).total_seconds(), 0.0))
     if observed.running:
-        looks.append(_ARCHIVE_LOOK_SECONDS)
-    if of_archive and state in _ACTIVE:
-        looks.append(_ARCHIVE_LOOK_SECONDS if all(one.status == "True" for one in of_archive) else POLL_SECONDS)
-    return Decision(status, None, min(looks))
+        delays.append(_ARCHIVE_POLL_SECONDS)
+    if archive_conditions and state in _ACTIVE:
+        delays.append(
+            _ARCHIVE_POLL_SECONDS if all(item.status == "True" for item in archive_conditions) else POLL_SECONDS
+        )
+    return Decision(status, None, min(delays))
 
 
 def late_since(observed: ObservedSchedule) -> datetime | None:
@@ -135,8 +137,8 @@ def late_since(observed: ObservedSchedule) -> datetime | None:
         return None
     if times is None or spec.suspend or observed.cluster is None or observed.cluster.spec.hibernates:
         return None
-    good = observed.good
-    return times.after((good[0].due if good else None) or observed.created)
+    successful = observed.successful
+    return times.after((successful[0].due if successful else None) or observed.created)
 
 
 def _due(observed: ObservedSchedule, spec: ScheduleSpec, times: CronSchedule) -> datetime | None:
@@ -186,31 +188,31 @@ def _archive_conditions(
     ], drill
 
 
-def _ready(observed: ObservedSchedule, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
+def _ready(observed: ObservedSchedule, state: str, message: str, archive_conditions: Sequence[Condition]) -> Condition:
     if state not in _ACTIVE:
         return Condition("Ready", "False", state, message)
     if observed.last_error:
         return Condition("Ready", "False", "ReconcileError", observed.last_error)
     if observed.raw["spec"].get("schedule") and (failure := _backup_failure(observed)):
         return Condition("Ready", "False", _BACKUP_FAILED, failure)
-    for one in of_archive:
-        if one.type == ARCHIVING and one.status != "True":
-            return Condition("Ready", "False", "NotArchiving", one.message)
-        if one.type == RESTORE_VERIFIED and one.status == "False":
-            return Condition("Ready", "False", "RestoreNotVerified", one.message)
+    for item in archive_conditions:
+        if item.type == ARCHIVING and item.status != "True":
+            return Condition("Ready", "False", "NotArchiving", item.message)
+        if item.type == RESTORE_VERIFIED and item.status == "False":
+            return Condition("Ready", "False", "RestoreNotVerified", item.message)
     return Condition("Ready", "True", state, message)
 
 
 def _backup_failure(observed: ObservedSchedule) -> str:
     """Returns the reason why the latest backup failed or is stuck. Empty if a later one completed."""
-    ended = [one for one in observed.backups if one.phase in TERMINAL_PHASES]
-    latest = max(ended, key=lambda one: one.due or observed.created, default=None)
+    ended = [item for item in observed.backups if item.phase in TERMINAL_PHASES]
+    latest = max(ended, key=lambda item: item.due or observed.created, default=None)
     if latest is not None and latest.phase == "Failed":
         return f"backup {latest.name} failed: {latest.status.get('message', '')}"
-    for one in observed.running:
-        age = observed.now - (parse_time(one.raw["metadata"]["creationTimestamp"]) or observed.now)
-        if age > MAX_PENDING and (one.phase != "Running" or one.status.get("failures")):
-            return f"backup {one.name} is not making progress: {one.status.get('message', '')}"
+    for item in observed.running:
+        age = observed.now - (parse_time(item.raw["metadata"]["creationTimestamp"]) or observed.now)
+        if age > MAX_PENDING and (item.phase != "Running" or item.status.get("failures")):
+            return f"backup {item.name} is not making progress: {item.status.get('message', '')}"
     # Deleting the failed backup is no evidence that the next one will succeed.
     previous = condition(observed.status, "Ready")
     succeeded_since = latest is not None and latest.due == observed.last_run
@@ -222,29 +224,29 @@ def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Edit | Non
     """Asks each backup once per drill interval, one at a time, to check that its file still exists."""
     if spec.archive is None or not spec.archive.drill_every or spec.suspend:
         return None
-    if any(check_pending(one.raw) for one in observed.good):
+    if any(check_pending(item.raw) for item in observed.successful):
         return None
-    for one in observed.good:
-        checked = parse_time(one.status.get("checkedFor")) or one.completed(observed.now)
+    for item in observed.successful:
+        checked = parse_time(item.status.get("checkedFor")) or item.completed(observed.now)
         if observed.now - checked >= duration(spec.archive.drill_every):
             request = {ANNOTATION_CHECK: format_time(observed.now)}
-            return Edit(one.name, {"metadata": {"uid": one.raw["metadata"]["uid"], "annotations": request}})
+            return Edit(item.name, {"metadata": {"uid": item.raw["metadata"]["uid"], "annotations": request}})
     return None
 
 
-def _status(observed: ObservedSchedule, conditions: Sequence[Condition], following: datetime | None = None) -> Object:
+def _status(observed: ObservedSchedule, conditions: Sequence[Condition], next_run: datetime | None = None) -> Object:
     """Returns the schedule's status. ``conditions`` starts with ``Ready``."""
     generation = int(observed.raw["metadata"].get("generation", 1))
-    good, last = observed.good, observed.last_run
-    newest = good[0].status if good else {}
+    successful, last = observed.successful, observed.last_run
+    newest = successful[0].status if successful else {}
     return {
         "observedGeneration": generation,
         "message": conditions[0].message,
-        "backups": len(good),
+        "backups": len(successful),
         "lastScheduleTime": format_time(last) if last else None,
-        "nextScheduleTime": format_time(following) if following else None,
+        "nextScheduleTime": format_time(next_run) if next_run else None,
         "lastSuccessfulTime": newest.get("completedAt") or observed.status.get("lastSuccessfulTime"),
-        "lastBackup": good[0].name if good else None,
+        "lastBackup": successful[0].name if successful else None,
         "lastRevision": newest.get("revision"),
-        "conditions": [with_transition_time(one, observed.status, generation, observed.now) for one in conditions],
+        "conditions": [with_transition_time(item, observed.status, generation, observed.now) for item in conditions],
     }

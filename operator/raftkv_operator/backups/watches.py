@@ -21,7 +21,7 @@ from raftkv_operator.observe.interfaces import BACKUPS, PODS, SCHEDULES, KubeErr
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS: Final = 60.0
+RETRY_SECONDS: Final = 60.0
 
 
 class Backups:
@@ -33,8 +33,8 @@ class Backups:
     def __init__(self, kube: KubeClient, namespaces: Sequence[str]) -> None:
         self._kube = kube
         self._namespaces = namespaces
-        self._keeper: BackupReconciler | None = None
-        self._said = ""
+        self._reconciler: BackupReconciler | None = None
+        self._last_warning = ""
 
     async def look(self) -> bool:
         """Returns whether backups can be reconciled, and creates the reconciler if so.
@@ -44,25 +44,25 @@ class Backups:
         try:
             for resource in (BACKUPS, SCHEDULES):
                 if "patch" not in await self._kube.verbs(resource):
-                    return self._without(f"{resource.plural} are not installed: apply deploy/crd-backups.yaml")
+                    return self._unavailable(f"{resource.plural} are not installed: apply deploy/crd-backups.yaml")
                 for namespace in self._namespaces or ("",):
                     await self._kube.versions(resource, namespace, limit=1)
         except KubeError as error:
-            return self._without(str(error))
-        self._keeper = BackupReconciler(self._kube)
+            return self._unavailable(str(error))
+        self._reconciler = BackupReconciler(self._kube)
         return True
 
-    def _without(self, words: str) -> bool:
-        if words != self._said:
-            log.warning("backups are not reconciled: %s", words)
-            self._said = words
+    def _unavailable(self, reason: str) -> bool:
+        if reason != self._last_warning:
+            log.warning("backups are not reconciled: %s", reason)
+            self._last_warning = reason
         return False
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
         """Registers the handlers. The watch on member pods also reports backup pods, which have the same label."""
-        if self._keeper is not None:
+        if self._reconciler is not None:
             for resource in (BACKUPS, SCHEDULES, PODS):
-                _watch(registry, self._keeper, resource)
+                _watch(registry, self._reconciler, resource)
 
     async def run(self, ended: asyncio.Event) -> None:
         """Runs the reconciler until the task is cancelled.
@@ -70,19 +70,19 @@ class Backups:
         If backups are unavailable, polls until they become available and then sets ``ended``, which ends the current
         watches so that they can be set up again with the backup resources.
         """
-        while self._keeper is not None:
+        while self._reconciler is not None:
             try:
-                await self._keeper.run()
+                await self._reconciler.run()
             except Exception:
                 log.exception("the backup reconciler failed and will be restarted")
-                await asyncio.sleep(LOOK_SECONDS)
-        await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(RETRY_SECONDS)
+        await asyncio.sleep(RETRY_SECONDS)
         while not await self.look():
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(RETRY_SECONDS)
         ended.set()
 
 
-def _watch(registry: kopf.OperatorRegistry, keeper: BackupReconciler, resource: Resource) -> None:
+def _watch(registry: kopf.OperatorRegistry, reconciler: BackupReconciler, resource: Resource) -> None:
     group, version, plural = resource.group, resource.version, resource.plural
 
     @kopf.on.event(group, version, plural, registry=registry, id=f"see-{plural}-of-backups")
@@ -90,4 +90,4 @@ def _watch(registry: kopf.OperatorRegistry, keeper: BackupReconciler, resource: 
         metrics.WATCH_LAST_EVENT.labels(plural).set_to_current_time()
         # A malformed object must not prevent the other objects from being handled.
         with contextlib.suppress(KeyError, TypeError, ValueError):
-            keeper.observed(resource, dict(event["object"]), event["type"] == "DELETED")
+            reconciler.observed(resource, dict(event["object"]), event["type"] == "DELETED")

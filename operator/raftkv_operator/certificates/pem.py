@@ -16,7 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 Certificate = x509.Certificate
 CA_LIFETIME: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=90)
-CLOCKS: Final = timedelta(minutes=5)
+CLOCK_SKEW: Final = timedelta(minutes=5)
 """Allowance for clock skew. A new certificate's validity starts this much in the past."""
 _BOTH_SIDES: Final = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
@@ -31,7 +31,7 @@ def read(text: bytes) -> tuple[Certificate, ...]:
 
 def write(certificates: Iterable[Certificate]) -> bytes:
     """Encodes certificates as PEM."""
-    return b"".join(one.public_bytes(serialization.Encoding.PEM) for one in certificates)
+    return b"".join(item.public_bytes(serialization.Encoding.PEM) for item in certificates)
 
 
 def signed_by(certificate: Certificate, authorities: Iterable[Certificate]) -> bool:
@@ -55,10 +55,10 @@ def trusted(chain: Sequence[Certificate], authorities: Sequence[Certificate]) ->
     for _ in chain:
         if signed_by(reached, authorities):
             return True
-        above = next((one for one in chain[1:] if one != reached and signed_by(reached, [one])), None)
-        if above is None:
+        issuer = next((item for item in chain[1:] if item != reached and signed_by(reached, [item])), None)
+        if issuer is None:
             return False
-        reached = above
+        reached = issuer
     return False
 
 
@@ -68,7 +68,7 @@ def names(certificate: Certificate) -> frozenset[str]:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
         return frozenset()
-    addresses = (str(one) for one in found.get_values_for_type(x509.IPAddress))
+    addresses = (str(item) for item in found.get_values_for_type(x509.IPAddress))
     return frozenset({*found.get_values_for_type(x509.DNSName), *addresses})
 
 
@@ -163,7 +163,7 @@ def issue(
     builder = builder.add_extension(x509.ExtendedKeyUsage(usage), critical=False)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     if hosts:
-        builder = builder.add_extension(x509.SubjectAlternativeName([_host(one) for one in hosts]), critical=False)
+        builder = builder.add_extension(x509.SubjectAlternativeName([_host(item) for item in hosts]), critical=False)
     return builder.sign(signer, hashes.SHA256()), _pem(key)
 
 
@@ -177,10 +177,10 @@ def _builder(
 ) -> x509.CertificateBuilder:
     builder = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key.public_key())
     builder = builder.serial_number(x509.random_serial_number())
-    own, above = key.public_key(), signer.public_key()
+    own, issuer_key = key.public_key(), signer.public_key()
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(own), critical=False)
-    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(above), critical=False)
-    return builder.not_valid_before(now - CLOCKS).not_valid_after(now + life)
+    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key), critical=False)
+    return builder.not_valid_before(now - CLOCK_SKEW).not_valid_after(now + life)
 
 
 def _name(text: str) -> x509.Name:

@@ -78,7 +78,7 @@ class Certificates:
     @property
     def expires(self) -> datetime | None:
         """The earliest expiry time of any certificate, or None if there is no certificate."""
-        return min((one.until for one in self.listed), default=None)
+        return min((item.until for item in self.listed), default=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,9 +130,9 @@ class DesiredTls:
         return f"{self.names.cluster}-{'members' if role == 'members' else 'client'}"
 
 
-def look(desired: DesiredTls, held: ObservedSecrets, now: datetime) -> Certificates:
+def look(desired: DesiredTls, current_secrets: ObservedSecrets, now: datetime) -> Certificates:
     """Returns the state of the cluster's certificates, with the changes that are due now."""
-    foreign = [one.name for one in held.managed.values() if one.foreign]
+    foreign = [item.name for item in current_secrets.managed.values() if item.foreign]
     if foreign:
         return Certificates(
             problem=f"Secret {foreign[0]} already exists and is not owned by this cluster. Rename or delete it"
@@ -140,41 +140,48 @@ def look(desired: DesiredTls, held: ObservedSecrets, now: datetime) -> Certifica
     changes: list[Change] = []
     problems: list[str] = []
     own = not desired.external("members")
-    authority = held.managed.get("authority") if own else None
+    authority = current_secrets.managed.get("authority") if own else None
     if own:
         changes += _authority(desired, authority, now)
-    unfit = {role: "" if own else _unfit(desired, role, held.external.get(role), held, now) for role in LEAVES}
+    source_errors = {
+        role: "" if own else _source_error(desired, role, current_secrets.external.get(role), current_secrets, now)
+        for role in LEAVES
+    }
     # The pair that would be in use after copying. It is copied only if the two sides accept each other.
-    usable = {role: held.external[role] for role in LEAVES if not own and not unfit[role]}
-    mismatch = _distrust(desired, {**held.managed, **usable}) if usable else ""
+    usable = {role: current_secrets.external[role] for role in LEAVES if not own and not source_errors[role]}
+    mismatch = _trust_error(desired, {**current_secrets.managed, **usable}) if usable else ""
     for role in LEAVES:
-        if own and (authority is None or any(one.role == "authority" for one in changes)):
+        if own and (authority is None or any(item.role == "authority" for item in changes)):
             break
-        source = authority if own else held.external.get(role)
-        why = unfit[role] or mismatch
+        source = authority if own else current_secrets.external.get(role)
+        why = source_errors[role] or mismatch
         if source is None or why:
             problems.append(why)
             continue
-        failure = _failure(held, role)
+        failure = _failure(current_secrets, role)
         if failure:
             problems.append(f"cert-manager has not renewed Certificate {desired.secret(role)}: {failure}")
-        changes += _leaf(desired, role, held, source, own, now)
-    listed = (CertificateExpiry(one.name, one.expires) for one in held.managed.values() if one.expires is not None)
-    in_use = _distrust(desired, held.managed)
-    supplied = held.external.get("members") if desired.tls.secret and not unfit["members"] else None
+        changes += _leaf(desired, role, current_secrets, source, own, now)
+    listed = (
+        CertificateExpiry(item.name, item.expires)
+        for item in current_secrets.managed.values()
+        if item.expires is not None
+    )
+    in_use = _trust_error(desired, current_secrets.managed)
+    supplied = current_secrets.external.get("members") if desired.tls.secret and not source_errors["members"] else None
     return Certificates(
-        ready=all(role in held.managed for role in LEAVES) and not in_use,
+        ready=all(role in current_secrets.managed for role in LEAVES) and not in_use,
         changes=tuple(changes),
-        requests=tuple(_requests(desired, held)),
+        requests=tuple(_requests(desired, current_secrets)),
         problem="; ".join(dict.fromkeys(problems)) or in_use,
-        listed=tuple(sorted(listed, key=lambda one: (one.until, one.secret))),
+        listed=tuple(sorted(listed, key=lambda item: (item.until, item.secret))),
         missing_names=tuple(
             name for name in desired.tls.names if supplied and not pem.serves(pem.plain(name), supplied.chain[0])
         ),
     )
 
 
-def _distrust(desired: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> str:
+def _trust_error(desired: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> str:
     """Returns the reason why members and clients with these Secrets would reject each other.
 
     The reason is empty if they would not, or if one of the Secrets is missing.
@@ -205,40 +212,51 @@ def _authority(desired: DesiredTls, stored: CertificateSecret | None, now: datet
 
 
 def _leaf(
-    desired: DesiredTls, role: Role, held: ObservedSecrets, source: CertificateSecret, own: bool, now: datetime
+    desired: DesiredTls,
+    role: Role,
+    current_secrets: ObservedSecrets,
+    source: CertificateSecret,
+    own: bool,
+    now: datetime,
 ) -> Iterator[Change]:
     """Yields the change that is due for the members' or the clients' Secret, if any.
 
     A CA is rotated in three steps. The new CA is trusted first, then a certificate that it signed is presented, and
     finally the old CA is no longer trusted.
     """
-    stored, other = held.managed.get(role), held.managed.get("clients" if role == "members" else "members")
+    stored, other = (
+        current_secrets.managed.get(role),
+        current_secrets.managed.get("clients" if role == "members" else "members"),
+    )
     current = source.chain[:1] if own else source.authorities
-    secret, noted = desired.secret(role), ((constants.ANNOTATION_LAST_REQUEST, desired.renew),) if desired.renew else ()
+    secret, request_annotation = (
+        desired.secret(role),
+        ((constants.ANNOTATION_LAST_REQUEST, desired.renew),) if desired.renew else (),
+    )
     if stored is None or not stored.chain:
         observed = stored.resource_version if stored is not None else ""
-        why, first = f"{role} need a certificate", dict(noted)
+        why, first = f"{role} need a certificate", dict(request_annotation)
         # A Secret that was deleted during a change of CA must go on trusting the old CA, as the other Secret does.
-        old = _former(other, current, now) if own and other is not None else ()
+        old = _old_cas(other, current, now) if own and other is not None else ()
         if other is not None and old:
             end = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + OLD_CA_TRUSTED_FOR
             first[constants.ANNOTATION_TRUSTED_UNTIL] = end.isoformat(timespec="seconds")
         yield Change(role, secret, why, observed, source.resource_version, True, (*current, *old), tuple(first.items()))
         return
     why = _outdated(desired, role, stored, source, now) if own else _renewed(stored, source)
-    arrives = any(one not in stored.authorities for one in current)
-    old = _former(stored, current, now)
+    adds_ca = any(item not in stored.authorities for item in current)
+    old = _old_cas(stored, current, now)
     since, until = (
         _time(stored.notes.get(name))
         for name in (constants.ANNOTATION_TRUSTED_SINCE, constants.ANNOTATION_TRUSTED_UNTIL)
     )
     settled = since is None or now - since >= PROPAGATION_DELAY
     # A pod that has not received the last change trusts an old CA, and can verify the chain through cross-signing.
-    settled = settled or (own and all(pem.trusted(source.cross_signed, [one]) for one in old))
-    known = not arrives or pem.trusted(source.cross_signed[:1] if own else source.chain, stored.authorities)
+    settled = settled or (own and all(pem.trusted(source.cross_signed, [item]) for item in old))
+    known = not adds_ca or pem.trusted(source.cross_signed[:1] if own else source.chain, stored.authorities)
     # The clients' Secret, which the operator also uses, trusts the old CA for as long as the members' Secret does.
-    needed = own and role == "clients" and other is not None and any(one in other.authorities for one in old)
-    if arrives or (old and until is None):
+    needed = own and role == "clients" and other is not None and any(item in other.authorities for item in old)
+    if adds_ca or (old and until is None):
         until = now + OLD_CA_TRUSTED_FOR
     elif until is not None and now >= until and not why and not needed:
         old = ()
@@ -248,16 +266,16 @@ def _leaf(
     installs_certificate = bool(why) and known and settled and not (uncrossed and until is not None and now < until)
     if installs_certificate and old and until is not None:
         until = max(until, now + PROPAGATION_DELAY)  # pods present the old certificate until their kubelets update it
-    wished = (*current, *old)
-    if not installs_certificate and set(wished) == set(stored.authorities):
+    trusted_cas = (*current, *old)
+    if not installs_certificate and set(trusted_cas) == set(stored.authorities):
         return
-    notes = dict(noted if installs_certificate else ())
-    if arrives:
+    notes = dict(request_annotation if installs_certificate else ())
+    if adds_ca:
         notes[constants.ANNOTATION_TRUSTED_SINCE] = now.isoformat(timespec="seconds")
     if until is not None:
         notes[constants.ANNOTATION_TRUSTED_UNTIL] = until.isoformat(timespec="seconds") if old else ""
     if not installs_certificate:
-        why = "a new CA is trusted ahead of its use" if arrives else "an old CA is no longer trusted"
+        why = "a new CA is trusted ahead of its use" if adds_ca else "an old CA is no longer trusted"
     yield Change(
         role,
         secret,
@@ -265,16 +283,16 @@ def _leaf(
         stored.resource_version,
         source.resource_version,
         installs_certificate,
-        wished,
+        trusted_cas,
         tuple(sorted(notes.items())),
     )
 
 
-def _former(
+def _old_cas(
     stored: CertificateSecret, current: tuple[pem.Certificate, ...], now: datetime
 ) -> tuple[pem.Certificate, ...]:
     """Returns the unexpired CAs that a Secret trusts in addition to the current ones."""
-    return tuple(one for one in stored.authorities if one not in current and one.not_valid_after_utc > now)
+    return tuple(item for item in stored.authorities if item not in current and item.not_valid_after_utc > now)
 
 
 def _outdated(
@@ -302,16 +320,18 @@ def _renewed(stored: CertificateSecret, source: CertificateSecret) -> str:
     return "" if same else f"Secret {source.name} has changed"
 
 
-def _unfit(
-    desired: DesiredTls, role: Role, source: CertificateSecret | None, held: ObservedSecrets, now: datetime
+def _source_error(
+    desired: DesiredTls, role: Role, source: CertificateSecret | None, current_secrets: ObservedSecrets, now: datetime
 ) -> str:
     """Returns the reason why a Secret from cert-manager or a user cannot be used. Empty if it can."""
     name = desired.external(role)
     if source is None:
         if desired.tls.issuer is None:
             return f"Secret {name} does not exist"
-        words = _failure(held, role) or _said(held, role, "Ready").get("message")
-        more = f"{words} (see kubectl describe certificaterequests)" if words else "it has no status yet"
+        detail = _failure(current_secrets, role) or _certificate_condition(current_secrets, role, "Ready").get(
+            "message"
+        )
+        more = f"{detail} (see kubectl describe certificaterequests)" if detail else "it has no status yet"
         return f"cert-manager has not issued Certificate {desired.secret(role)}: {more}"
     found = pem.validation_error(source.chain, source.key, source.authorities, now)
     if found:
@@ -325,26 +345,26 @@ def _unfit(
     return ""
 
 
-def _said(held: ObservedSecrets, role: Role, condition: str) -> Mapping[str, Any]:
+def _certificate_condition(current_secrets: ObservedSecrets, role: Role, condition: str) -> Mapping[str, Any]:
     """Returns the condition of this type from a role's cert-manager Certificate. Empty if there is none."""
-    found = (held.requests.get(role) or {}).get("status", {}).get("conditions") or ()
-    return next((one for one in found if one.get("type") == condition), {})
+    found = (current_secrets.requests.get(role) or {}).get("status", {}).get("conditions") or ()
+    return next((item for item in found if item.get("type") == condition), {})
 
 
-def _failure(held: ObservedSecrets, role: Role) -> str:
+def _failure(current_secrets: ObservedSecrets, role: Role) -> str:
     """Returns the reason why cert-manager's last attempt to issue a certificate failed. Empty if it did not fail.
 
     The ``Issuing`` condition is used, because ``Ready`` only reports what the Secret lacks.
     """
-    found = _said(held, role, "Issuing")
+    found = _certificate_condition(current_secrets, role, "Issuing")
     return str(found.get("message") or found.get("reason") or "") if found.get("status") == "False" else ""
 
 
-def _requests(desired: DesiredTls, held: ObservedSecrets) -> Iterator[Role]:
+def _requests(desired: DesiredTls, current_secrets: ObservedSecrets) -> Iterator[Role]:
     if desired.tls.issuer is not None:
         for role in LEAVES:
-            asked: Mapping[str, Any] = held.requests.get(role, {}).get("spec") or {}
-            if any(asked.get(key) != value for key, value in request(desired, role).items()):
+            actual: Mapping[str, Any] = current_secrets.requests.get(role, {}).get("spec") or {}
+            if any(actual.get(key) != value for key, value in request(desired, role).items()):
                 yield role
 
 
@@ -353,7 +373,7 @@ def request(desired: DesiredTls, role: Role) -> Object:
     issuer = desired.tls.issuer
     assert issuer is not None
     hosts = desired.hosts if role == "members" else ()
-    addresses = [one for one in hosts if pem.is_address(one)]
+    addresses = [item for item in hosts if pem.is_address(item)]
     found: Object = {
         "secretName": desired.external(role),
         "commonName": desired.common_name(role),
@@ -362,7 +382,7 @@ def request(desired: DesiredTls, role: Role) -> Object:
         "privateKey": {"rotationPolicy": "Always"},
     }
     if hosts:
-        found |= {"dnsNames": [one for one in hosts if one not in addresses], "ipAddresses": addresses}
+        found |= {"dnsNames": [item for item in hosts if item not in addresses], "ipAddresses": addresses}
     return found
 
 

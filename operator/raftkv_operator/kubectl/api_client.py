@@ -17,7 +17,7 @@ from raftkv_operator.clients import api_connection, kube
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, KubeError
 
 MANAGER: Final = "kubectl-raftkv"
-ANSWER_SECONDS: Final = 4.0
+METRICS_TIMEOUT_SECONDS: Final = 4.0
 """Timeout for a member's metrics. A member that does not respond in time is omitted."""
 LOG_SECONDS: Final = 120.0
 
@@ -41,8 +41,8 @@ class ApiClient(kube.KubeClient):
     async def events(self, namespace: str, uid: str) -> list[Object]:
         """Returns the Events about the object with the given UID."""
         query = urlencode({"fieldSelector": f"involvedObject.uid={uid}", "limit": str(kube.LIST_PAGE_OBJECTS)})
-        answer = await self._request("GET", EVENTS, f"{_namespace('/api/v1', namespace)}/events?{query}")
-        return list(answer.get("items") or ())
+        response = await self._request("GET", EVENTS, f"{_namespace('/api/v1', namespace)}/events?{query}")
+        return list(response.get("items") or ())
 
     async def server_version(self) -> str:
         """Returns the API server's version."""
@@ -52,8 +52,8 @@ class ApiClient(kube.KubeClient):
         """Returns a member's metrics through the API server's pod proxy, because users can rarely reach pods
         directly."""
         path = f"{_pod(namespace, f'{pod}:{constants.METRICS_PORT}')}/proxy/metrics"
-        answer = await self._open(path, aiohttp.ClientTimeout(total=ANSWER_SECONDS))
-        return (await _read(answer)).decode(errors="replace")
+        response = await self._open(path, aiohttp.ClientTimeout(total=METRICS_TIMEOUT_SECONDS))
+        return (await _read(response)).decode(errors="replace")
 
     async def log(
         self, namespace: str, pod: str, query: Mapping[str, str], *, follow: bool = False
@@ -61,9 +61,9 @@ class ApiClient(kube.KubeClient):
         """Yields the lines of the member container's log in a pod."""
         wanted = {"container": "node", **query, **({"follow": "true"} if follow else {})}
         timeout = aiohttp.ClientTimeout(total=None if follow else LOG_SECONDS, sock_connect=LOG_SECONDS)
-        answer = await self._open(f"{_pod(namespace, pod)}/log?{urlencode(wanted)}", timeout)
+        response = await self._open(f"{_pod(namespace, pod)}/log?{urlencode(wanted)}", timeout)
         try:
-            async for line in answer.content:
+            async for line in response.content:
                 yield line
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:  # ValueError: a line is too long
             raise KubeError(0, "Unreachable", f"{pod}: {str(error) or type(error).__name__}") from error
@@ -71,22 +71,22 @@ class ApiClient(kube.KubeClient):
     async def _open(self, path: str, timeout: aiohttp.ClientTimeout) -> aiohttp.ClientResponse:
         headers = {"Accept": "*/*", "User-Agent": self.agent}
         try:
-            answer = await self._send("GET", path, headers, timeout)
+            response = await self._send("GET", path, headers, timeout)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise KubeError(0, "Unreachable", f"GET {path}: {str(error) or type(error).__name__}") from error
-        if answer.status >= 300:
-            raise KubeError(answer.status, answer.reason or "", _words(await _read(answer)))
-        return answer
+        if response.status >= 300:
+            raise KubeError(response.status, response.reason or "", _error_message(await _read(response)))
+        return response
 
 
-async def _read(answer: aiohttp.ClientResponse) -> bytes:
+async def _read(response: aiohttp.ClientResponse) -> bytes:
     try:
-        return await answer.read()
+        return await response.read()
     except (aiohttp.ClientError, TimeoutError, OSError) as error:
         raise KubeError(0, "Unreachable", str(error) or type(error).__name__) from error
 
 
-def _words(raw: bytes) -> str:
+def _error_message(raw: bytes) -> str:
     """Extracts the error message from a response body.
 
     The API server returns a ``Status`` object, but a proxy in front of it may return any text.
@@ -117,5 +117,5 @@ async def connect(kubeconfig: str | None, context: str | None) -> tuple[ApiClien
     if named is None:
         return client, "default"
     contexts, current = api_connection.config.list_kube_config_contexts(named)
-    chosen = next((one for one in contexts if one["name"] == context), current)
+    chosen = next((entry for entry in contexts if entry["name"] == context), current)
     return client, str(chosen["context"].get("namespace") or "default")

@@ -41,7 +41,8 @@ def place(text: str, secret: str | None) -> Object:
 def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
     """Returns the destination of the cluster's backup schedule. If there are several, the first by name is used."""
     found = sorted(
-        (one for one in schedules if one["spec"]["cluster"] == cluster), key=lambda o: str(o["metadata"]["name"])
+        (schedule for schedule in schedules if schedule["spec"]["cluster"] == cluster),
+        key=lambda o: str(o["metadata"]["name"]),
     )
     if not found:
         raise DestinationError(f"{cluster} has no backup schedule to take the destination from. Specify one with --to")

@@ -35,7 +35,7 @@ class Bundle:
     """A bundle archive that is open for writing."""
 
     def __init__(self, path: Path, moment: datetime) -> None:
-        self._folder = path.name.removesuffix(".gz").removesuffix(".tar")
+        self._directory = path.name.removesuffix(".gz").removesuffix(".tar")
         self._moment = moment
         # O_EXCL prevents following a symlink or overwriting an existing file.
         self._file = os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
@@ -44,7 +44,7 @@ class Bundle:
     def add(self, name: str, content: str | bytes) -> None:
         """Adds a file to the archive."""
         raw = content.encode() if isinstance(content, str) else content
-        entry = tarfile.TarInfo(f"{self._folder}/{name}")
+        entry = tarfile.TarInfo(f"{self._directory}/{name}")
         entry.size, entry.mtime = len(raw), int(self._moment.timestamp())
         self._tar.addfile(entry, io.BytesIO(raw))
 
@@ -70,7 +70,7 @@ async def write(
             await _objects(bundle, client, cluster, selector, missing)
             bundle.add("versions.json", json.dumps(await _versions(client, document, missing), indent=2))
             missing = list(dict.fromkeys(missing))
-            bundle.add("missing.txt", "".join(f"{one}\n" for one in missing))
+            bundle.add("missing.txt", "".join(f"{item}\n" for item in missing))
         except BaseException:
             path.unlink()  # a partial bundle could be mistaken for a complete one
             raise
@@ -92,24 +92,24 @@ async def _objects(bundle: Bundle, client: ApiClient, cluster: Object, selector:
             missing.append(f"{resource.plural}: {error}")
             continue
         about += found
-        bundle.add(f"{resource.plural}.yaml", yaml.safe_dump_all([clean(one) for one in found]))
+        bundle.add(f"{resource.plural}.yaml", yaml.safe_dump_all([clean(item) for item in found]))
         if resource is PODS:
             for pod in found:
                 await _logs(bundle, client, pod, missing)
     events: list[Object] = []
     try:
-        for one in about:
-            events += await client.events(namespace, one["metadata"]["uid"])
+        for item in about:
+            events += await client.events(namespace, item["metadata"]["uid"])
     except KubeError as error:
         missing.append(f"Events: {error}")
-    bundle.add("events.yaml", yaml.safe_dump_all([clean(one) for one in events]))
+    bundle.add("events.yaml", yaml.safe_dump_all([clean(item) for item in events]))
 
 
 async def _logs(bundle: Bundle, client: ApiClient, pod: Object, missing: list[str]) -> None:
     """Adds a member's current log to the bundle, and also the previous log if its container has restarted."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
-    again = container_status(pod, MEMBER_CONTAINER).get("restartCount")
-    for previous in (False, True) if again else (False,):
+    restarts = container_status(pod, MEMBER_CONTAINER).get("restartCount")
+    for previous in (False, True) if restarts else (False,):
         query = {"tailLines": str(LOG_LINES), "limitBytes": str(LOG_BYTES), "timestamps": "true"}
         lines = client.log(namespace, name, {**query, "previous": "true"} if previous else query)
         try:
@@ -123,7 +123,7 @@ async def _versions(client: ApiClient, document: Object, missing: list[str]) -> 
     try:
         found["kubernetes"] = await client.server_version()
         pods = await client.select(PODS, "", OPERATORS)
-        found["operator"] = sorted({one["image"] for pod in pods for one in pod["spec"]["containers"]})
+        found["operator"] = sorted({item["image"] for pod in pods for item in pod["spec"]["containers"]})
     except KubeError as error:
         missing.append(f"the versions of Kubernetes and the operator: {error}")
     return found

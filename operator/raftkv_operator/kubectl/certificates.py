@@ -13,7 +13,7 @@ from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, table
 from raftkv_operator.observe.timestamps import format_time, parse_time
 
 SOON: Final = timedelta(days=7)
-_TAKES: Final = {
+_CLIENT_MODES: Final = {
     "Off": "Clients connect without TLS while TLS is being enabled or disabled.",
     "Both": "Clients can connect with or without TLS.",
     "Required": "Clients must connect with TLS.",
@@ -24,7 +24,7 @@ def build_document(cluster: Object) -> Object:
     """Returns the TLS information in the cluster's status, as the document for JSON output."""
     status = cluster.get("status") or {}
     conditions: list[Object] = status.get("conditions") or []
-    condition = next((one for one in conditions if one["type"] == "CertificatesReady"), {})
+    condition = next((entry for entry in conditions if entry["type"] == "CertificatesReady"), {})
     return {
         "name": cluster["metadata"]["name"],
         "namespace": cluster["metadata"]["namespace"],
@@ -34,26 +34,26 @@ def build_document(cluster: Object) -> Object:
     }
 
 
-def show(found: Object, screen: Screen, now: datetime) -> str:
+def show(document: Object, screen: Screen, now: datetime) -> str:
     """Renders the document from `build_document` as human-readable text."""
-    tls: dict[str, Any] | None = found["tls"]
+    tls: dict[str, Any] | None = document["tls"]
     if tls is None:
-        text = found["message"] or "TLS is not enabled. To enable it without downtime:"
-        names = f"-n {found['namespace']} rkv/{found['name']}"
+        text = document["message"] or "TLS is not enabled. To enable it without downtime:"
+        names = f"-n {document['namespace']} rkv/{document['name']}"
         return "\n".join([*screen.wrap(text), f'kubectl patch {names} --type=merge -p \'{{"spec":{{"tls":{{}}}}}}\''])
-    return "\n".join(_lines(found, tls, screen, now))
+    return "\n".join(_lines(document, tls, screen, now))
 
 
-def _lines(found: Object, tls: dict[str, Any], screen: Screen, now: datetime) -> Iterator[str]:
+def _lines(document: Object, tls: dict[str, Any], screen: Screen, now: datetime) -> Iterator[str]:
     listed = tls.get("certificates") or []
-    purposes = _purposes(Names(found["namespace"], found["name"]))
+    purposes = _purposes(Names(document["namespace"], document["name"]))
     columns = [
-        Column("SECRET", 9, [Cell(one["secret"]) for one in listed]),
-        Column("FOR", 5, [Cell(purposes.get(one["secret"], "")) for one in listed]),
-        Column("EXPIRES", 8, [Cell(one["expires"], _colour(one["expires"], now)) for one in listed]),
+        Column("SECRET", 9, [Cell(entry["secret"]) for entry in listed]),
+        Column("FOR", 5, [Cell(purposes.get(entry["secret"], "")) for entry in listed]),
+        Column("EXPIRES", 8, [Cell(entry["expires"], _colour(entry["expires"], now)) for entry in listed]),
     ]
     yield from table(columns, screen) if listed else ()
-    yield from screen.wrap(f"{_TAKES.get(tls.get('clients', ''), '')} {found['message']}")
+    yield from screen.wrap(f"{_CLIENT_MODES.get(tls.get('clients', ''), '')} {document['message']}")
 
 
 def _purposes(names: Names) -> dict[str, str]:
@@ -75,9 +75,9 @@ def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:
     if tls is None:
         raise EditRejectedError("the cluster does not use TLS: spec.tls is not set")
     if "secretName" in tls or "issuerRef" in tls:
-        who = "cert-manager" if "issuerRef" in tls else f"the owner of Secret {tls['secretName']}"
+        manager = "cert-manager" if "issuerRef" in tls else f"the owner of Secret {tls['secretName']}"
         raise EditRejectedError(
-            f"the cluster's certificates are managed by {who}. Renew them there, and the members reload them "
+            f"the cluster's certificates are managed by {manager}. Renew them there, and the members reload them "
             "automatically"
         )
     name = constants.ANNOTATION_ROTATE if authority else constants.ANNOTATION_RENEW

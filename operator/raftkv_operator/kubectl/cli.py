@@ -14,70 +14,70 @@ EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
 
 
-def status(words: Sequence[str]) -> int:
+def status(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv status`` and returns the exit code."""
-    return _run(arguments.status(), words)
+    return _run(arguments.status(), argv)
 
 
-def top(words: Sequence[str]) -> int:
+def top(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv top`` and returns the exit code."""
-    return _run(arguments.top(), words)
+    return _run(arguments.top(), argv)
 
 
-def backup(words: Sequence[str]) -> int:
+def backup(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv backup`` and returns the exit code."""
-    return _run(arguments.backup(), words)
+    return _run(arguments.backup(), argv)
 
 
-def hibernate(words: Sequence[str]) -> int:
+def hibernate(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv hibernate`` and returns the exit code."""
-    return _run(arguments.hibernate(), words)
+    return _run(arguments.hibernate(), argv)
 
 
-def wake(words: Sequence[str]) -> int:
+def wake(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv wake`` and returns the exit code."""
-    return _run(arguments.wake(), words)
+    return _run(arguments.wake(), argv)
 
 
-def restart(words: Sequence[str]) -> int:
+def restart(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv restart`` and returns the exit code."""
-    return _run(arguments.restart(), words)
+    return _run(arguments.restart(), argv)
 
 
-def move_leader(words: Sequence[str]) -> int:
+def move_leader(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv move-leader`` and returns the exit code."""
-    return _run(arguments.move_leader(), words)
+    return _run(arguments.move_leader(), argv)
 
 
-def leave_hosts(words: Sequence[str]) -> int:
+def leave_hosts(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv leave-hosts`` and returns the exit code."""
-    return _run(arguments.leave_hosts(), words)
+    return _run(arguments.leave_hosts(), argv)
 
 
-def replace(words: Sequence[str]) -> int:
+def replace(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv replace`` and returns the exit code."""
-    return _run(arguments.replace(), words)
+    return _run(arguments.replace(), argv)
 
 
-def certificates(words: Sequence[str]) -> int:
+def certificates(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv certificates`` and returns the exit code."""
-    return _run(arguments.certificates(), words)
+    return _run(arguments.certificates(), argv)
 
 
-def logs(words: Sequence[str]) -> int:
+def logs(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv logs`` and returns the exit code."""
-    return _run(arguments.logs(), words)
+    return _run(arguments.logs(), argv)
 
 
-def report(words: Sequence[str]) -> int:
+def report(argv: Sequence[str]) -> int:
     """Runs ``kubectl raftkv report`` and returns the exit code."""
-    return _run(arguments.report(), words)
+    return _run(arguments.report(), argv)
 
 
-def _run(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
+def _run(parser: argparse.ArgumentParser, argv: Sequence[str]) -> int:
     """Parses the arguments, runs the command and returns the exit code. The API client is imported after parsing."""
     try:
-        options = parser.parse_args(words)
+        options = parser.parse_args(argv)
     except SystemExit as end:
         return constants.EXIT_USAGE if end.code else 0
     from raftkv_operator.kubectl import commands

@@ -33,7 +33,7 @@ from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, NODES,
 
 T = TypeVar("T")
 ZONE: Final = "topology.kubernetes.io/zone"
-ASKED_AT_ONCE: Final = 16
+MAX_CONCURRENT_REQUESTS: Final = 16
 
 
 class NotFoundError(Exception):
@@ -48,7 +48,7 @@ FAILURES: Final = (
     *(KubeconfigError, KubeError, NotFoundError, edits.EditRejectedError, bug_report.FileError),
     *(backups.DestinationError, BackupFailedError),
 )
-_BACKUP_LOOK_SECONDS: Final = 1.0
+_BACKUP_POLL_SECONDS: Final = 1.0
 
 
 async def run(options: argparse.Namespace) -> None:
@@ -60,7 +60,7 @@ async def run(options: argparse.Namespace) -> None:
 
 
 async def _status(client: ApiClient, options: argparse.Namespace) -> None:
-    asked = asyncio.Semaphore(ASKED_AT_ONCE)
+    limit = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
     if options.name:
         found = [await _cluster(client, options)]
     else:
@@ -69,7 +69,7 @@ async def _status(client: ApiClient, options: argparse.Namespace) -> None:
     unknown: list[str] = []
     operators = await _operators(client, unknown) if found else []
     if full:
-        documents = [await look(client, one, asked, operators, unknown) for one in found]
+        documents = [await read_document(client, item, limit, operators, unknown) for item in found]
     else:
         documents = await _summaries(client, options, found, operators, unknown)
     if options.output == "json":
@@ -88,7 +88,7 @@ async def _status(client: ApiClient, options: argparse.Namespace) -> None:
 
 
 async def _operators(client: ApiClient, unknown: list[str]) -> list[staleness.Operator]:
-    return await _or_say(staleness.operators(client), "the operator's state", unknown) or []
+    return await _or_record(staleness.operators(client), "the operator's state", unknown) or []
 
 
 async def _summaries(
@@ -101,98 +101,100 @@ async def _summaries(
     """Returns the status documents of several clusters, checked for staleness against one list of all their pods."""
     ours = f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY}"
     listed = client.select(PODS, "" if options.all_namespaces else options.namespace, ours)
-    pods = await _or_say(listed, PODS.plural, unknown)
+    pods = await _or_record(listed, PODS.plural, unknown)
     by_cluster: dict[tuple[str, str], list[Object]] = {}
     for pod in pods or ():
         meta = pod["metadata"]
         by_cluster.setdefault((meta["namespace"], meta["labels"].get(constants.LABEL_CLUSTER, "")), []).append(pod)
     return [
-        staleness.marked(one, operators, None if pods is None else by_cluster.get((one["namespace"], one["name"]), []))
-        for one in map(build_document, clusters)
+        staleness.marked(
+            item, operators, None if pods is None else by_cluster.get((item["namespace"], item["name"]), [])
+        )
+        for item in map(build_document, clusters)
     ]
 
 
-async def look(
-    client: ApiClient, cluster: Object, asked: asyncio.Semaphore, operators: list[staleness.Operator], unread: list[str]
+async def read_document(
+    client: ApiClient, cluster: Object, limit: asyncio.Semaphore, operators: list[staleness.Operator], unread: list[str]
 ) -> Object:
     """Returns a cluster's full status document, built from its objects, its Events and its members' metrics.
 
     A source that cannot be read is listed under ``unknown`` and does not fail the command.
     """
     meta, unknown = cluster["metadata"], list(unread)
-    namespace, selector = meta["namespace"], selects(cluster)
+    namespace, selector = meta["namespace"], label_selector(cluster)
 
-    async def figures_of(pod: Object) -> member_metrics.MemberMetrics:
-        async with asked:
+    async def metrics_of(pod: Object) -> member_metrics.MemberMetrics:
+        async with limit:
             return member_metrics.read(await client.metrics(namespace, pod["metadata"]["name"]))
 
-    listed = await _or_say(client.select(PODS, namespace, selector), PODS.plural, unknown)
+    listed = await _or_record(client.select(PODS, namespace, selector), PODS.plural, unknown)
     pods = listed or []
-    claims = await _or_say(client.select(CLAIMS, namespace, selector), CLAIMS.plural, unknown) or []
-    events = await _or_say(client.events(namespace, meta["uid"]), "Events", unknown) or []
+    claims = await _or_record(client.select(CLAIMS, namespace, selector), CLAIMS.plural, unknown) or []
+    events = await _or_record(client.events(namespace, meta["uid"]), "Events", unknown) or []
     running = [pod for pod in pods if (pod.get("status") or {}).get("phase") == "Running"]
-    silent: list[str] = []
-    answers = await asyncio.gather(*(_or_say(figures_of(pod), pod["metadata"]["name"], silent) for pod in running))
-    said = {pod["metadata"]["name"].removesuffix("-0"): a for pod, a in zip(running, answers, strict=True) if a}
-    if silent:
-        unknown.append(f"metrics (lag and log buffer usage) of {len(silent)} of {len(pods)} members: {silent[0]}")
-    return staleness.marked(build_document(cluster, pods, claims, events, said, unknown), operators, listed)
+    failures: list[str] = []
+    answers = await asyncio.gather(*(_or_record(metrics_of(pod), pod["metadata"]["name"], failures) for pod in running))
+    by_member = {pod["metadata"]["name"].removesuffix("-0"): a for pod, a in zip(running, answers, strict=True) if a}
+    if failures:
+        unknown.append(f"metrics (lag and log buffer usage) of {len(failures)} of {len(pods)} members: {failures[0]}")
+    return staleness.marked(build_document(cluster, pods, claims, events, by_member, unknown), operators, listed)
 
 
 async def _top(client: ApiClient, options: argparse.Namespace) -> None:
     """Runs ``kubectl raftkv top``. The first sample is not printed, because it is only the baseline for the rates."""
-    endless = options.count is None and options.output == "text" and sys.stdout.isatty()
-    left = None if endless else options.count or 1
+    continuous = options.count is None and options.output == "text" and sys.stdout.isatty()
+    remaining = None if continuous else options.count or 1
     before = await _counts(client, await _cluster(client, options))
-    while left is None or left > 0:
+    while remaining is None or remaining > 0:
         await asyncio.sleep(options.interval)
         cluster = await _cluster(client, options)
         after = await _counts(client, cluster)
-        told = {one["name"]: one for one in (cluster.get("status") or {}).get("members") or ()}
+        reported = {item["name"]: item for item in (cluster.get("status") or {}).get("members") or ()}
         members = [
-            {"name": name, "role": told.get(name, {}).get("role", ""), **rates.between(before.get(name, now), now)}
+            {"name": name, "role": reported.get(name, {}).get("role", ""), **rates.between(before.get(name, now), now)}
             for name, now in after.items()
         ]
         if options.output == "json":
             print(json.dumps({"name": options.name, "members": members}), flush=True)
         else:
-            clear = "\x1b[H\x1b[J" if endless else ""
+            clear = "\x1b[H\x1b[J" if continuous else ""
             print(
                 f"{clear}{status_text.headline(build_document(cluster), screen())}\n\n{rates.show(members, screen())}",
                 flush=True,
             )
-        before, left = after, None if left is None else left - 1
+        before, remaining = after, None if remaining is None else remaining - 1
 
 
 async def _counts(client: ApiClient, cluster: Object) -> dict[str, rates.Counts]:
     """Returns the current counters of each member that responds, ordered by member number."""
     namespace = cluster["metadata"]["namespace"]
-    pods = await client.select(PODS, namespace, selects(cluster))
+    pods = await client.select(PODS, namespace, label_selector(cluster))
     names = sorted((pod["metadata"]["name"] for pod in pods), key=lambda name: (len(name), name))
 
     async def ask(pod: str) -> rates.Counts:
         answer = await client.metrics(namespace, pod)
         return rates.read(answer, time.monotonic())
 
-    silent: list[str] = []
-    answers = await asyncio.gather(*(_or_say(ask(pod), pod, silent) for pod in names))
-    found = {name.removesuffix("-0"): one for name, one in zip(names, answers, strict=True) if one is not None}
+    failures: list[str] = []
+    answers = await asyncio.gather(*(_or_record(ask(pod), pod, failures) for pod in names))
+    found = {name.removesuffix("-0"): item for name, item in zip(names, answers, strict=True) if item is not None}
     if not found:
         raise NotFoundError(
-            f"no member of {cluster['metadata']['name']} responds: {'; '.join(silent) or 'it has no pods'}"
+            f"no member of {cluster['metadata']['name']} responds: {'; '.join(failures) or 'it has no pods'}"
         )
     return found
 
 
-async def _or_say(asked: Awaitable[T], what: str, unknown: list[str]) -> T | None:
+async def _or_record(request: Awaitable[T], what: str, unknown: list[str]) -> T | None:
     try:
-        return await asked
+        return await request
     except (KubeError, ValueError, LookupError) as error:
         unknown.append(f"{what}: {error}")
         return None
 
 
-def selects(cluster: Object) -> str:
+def label_selector(cluster: Object) -> str:
     """Returns the label selector that matches a cluster's objects."""
     return (
         f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY},{constants.LABEL_CLUSTER}={cluster['metadata']['name']}"
@@ -220,8 +222,8 @@ async def _edit(client: ApiClient, options: argparse.Namespace) -> None:
             edit = edits.replace(cluster, options.after)
     await client.edit(cluster, edit.patch, dry_run=options.dry_run)
     if options.output == "json":
-        told = {"patch": edit.patch, "outlook": edit.effect, "remark": edits.remark(cluster)}
-        _print_json(options, {"dryRun": options.dry_run, **told, "command": edit.command(cluster)})
+        result = {"patch": edit.patch, "outlook": edit.effect, "remark": edits.remark(cluster)}
+        _print_json(options, {"dryRun": options.dry_run, **result, "command": edit.command(cluster)})
         return
     lines = [*edit.effect.splitlines(), edits.remark(cluster)]
     if options.dry_run:
@@ -248,7 +250,7 @@ async def _certificates(client: ApiClient, options: argparse.Namespace) -> None:
 async def _zones(client: ApiClient, cluster: Object) -> dict[str, str]:
     """Returns each member's zone from its Kubernetes node's labels. The result is empty if nodes cannot be read."""
     members = (cluster.get("status") or {}).get("members") or ()
-    hosts = {one["name"]: one["host"] for one in members if one.get("host")}
+    hosts = {item["name"]: item["host"] for item in members if item.get("host")}
     try:
         nodes = {host: await client.get(NODES, "", host) for host in sorted({*hosts.values()})}
     except KubeError:
@@ -268,7 +270,7 @@ async def _logs(client: ApiClient, options: argparse.Namespace) -> None:
     except ValueError as error:
         raise NotFoundError(str(error)) from error
     if not pods:
-        found = await client.select(PODS, options.namespace, selects(cluster))
+        found = await client.select(PODS, options.namespace, label_selector(cluster))
         pods = sorted((pod["metadata"]["name"] for pod in found), key=lambda name: (len(name), name))
     if not pods:
         raise NotFoundError(f"{options.name} has no pods")
@@ -294,8 +296,10 @@ async def _print_log(
     before = f"{member}: " if named else ""
     try:
         async for line in client.log(options.namespace, pod, query, follow=options.follow):
-            said = line.decode(errors="replace").rstrip()
-            shown = json.dumps({"member": member, "line": said}) if options.output == "json" else f"{before}{said}"
+            content = line.decode(errors="replace").rstrip()
+            shown = (
+                json.dumps({"member": member, "line": content}) if options.output == "json" else f"{before}{content}"
+            )
             sys.stdout.write(f"{shown}\n")
             if options.follow:
                 sys.stdout.flush()
@@ -308,8 +312,12 @@ async def _print_log(
 async def _report(client: ApiClient, options: argparse.Namespace) -> None:
     cluster = await _cluster(client, options)
     unknown: list[str] = []
-    looked = await look(client, cluster, asyncio.Semaphore(ASKED_AT_ONCE), await _operators(client, unknown), unknown)
-    path, missing = await bug_report.write(client, cluster, looked, selects(cluster), options.file, datetime.now(UTC))
+    document = await read_document(
+        client, cluster, asyncio.Semaphore(MAX_CONCURRENT_REQUESTS), await _operators(client, unknown), unknown
+    )
+    path, missing = await bug_report.write(
+        client, cluster, document, label_selector(cluster), options.file, datetime.now(UTC)
+    )
     if options.output == "json":
         _print_json(options, {"file": str(path), "missing": missing})
         return
@@ -317,8 +325,8 @@ async def _report(client: ApiClient, options: argparse.Namespace) -> None:
         f"Wrote {path}. It contains no Secrets and no values of environment variables. Review the logs in it before "
         "you share it."
     )
-    for one in missing:
-        print(f"Not included: {one}", file=sys.stderr)
+    for item in missing:
+        print(f"Not included: {item}", file=sys.stderr)
 
 
 async def _cluster(client: ApiClient, options: argparse.Namespace) -> Object:
@@ -346,7 +354,7 @@ async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
     found = await client.create(BACKUPS, options.namespace, body)
     name = found["metadata"]["name"]
     if options.wait:
-        found = await _ended(client, options, name)
+        found = await _wait_for_backup(client, options, name)
     status = found.get("status") or {}
     if options.output == "json":
         _print_json(options, {"backup": name, "to": to, "status": status})
@@ -359,20 +367,20 @@ async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
         raise BackupFailedError(backups.sentence(found))
 
 
-async def _ended(client: ApiClient, options: argparse.Namespace, name: str) -> Object:
+async def _wait_for_backup(client: ApiClient, options: argparse.Namespace, name: str) -> Object:
     """Polls a backup until it completes or fails, and returns it. Progress is printed if the output is text."""
-    said = ""
+    printed = ""
     while True:
         found = await client.get(BACKUPS, options.namespace, name)
         if found is None:
             raise BackupFailedError(f"RaftKVBackup {name} was deleted before it finished")
-        words, phase = backups.sentence(found), (found.get("status") or {}).get("phase")
-        if words != said and phase != "Failed" and options.output == "text":
-            print(words, flush=True)
-            said = words
+        progress, phase = backups.sentence(found), (found.get("status") or {}).get("phase")
+        if progress != printed and phase != "Failed" and options.output == "text":
+            print(progress, flush=True)
+            printed = progress
         if phase in ("Completed", "Failed"):
             return found
-        await asyncio.sleep(_BACKUP_LOOK_SECONDS)
+        await asyncio.sleep(_BACKUP_POLL_SECONDS)
 
 
 _COMMANDS: Final[dict[str, Callable[[ApiClient, argparse.Namespace], Awaitable[None]]]] = {

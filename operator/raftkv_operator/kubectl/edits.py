@@ -19,7 +19,7 @@ from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterIdentity, Cluste
 from raftkv_operator.kubectl.status_document import pod_of
 
 WRITERS: Final = "Writers"
-_ASKED: Final = re.compile(re.escape(constants.ANNOTATION_RESTART) + r"=(\S+)")
+_APPROVAL: Final = re.compile(re.escape(constants.ANNOTATION_RESTART) + r"=(\S+)")
 
 
 class EditRejectedError(Exception):
@@ -62,12 +62,14 @@ def wake(cluster: Object, replicas: int | None = None) -> Edit:
         if cluster_identity is not None
         else 0
     )
-    wished = replicas or kept
-    if not wished:
+    desired = replicas or kept
+    if not desired:
         raise EditRejectedError("the cluster has never had members. Specify their number with --replicas")
-    after = {-1: f"; then {kept - wished} of them are removed", 0: "", 1: f"; then {wished - kept} more are added"}
+    after = {-1: f"; then {kept - desired} of them are removed", 0: "", 1: f"; then {desired - kept} more are added"}
     first = f"The {kept} existing members start again" if kept else "The cluster is created"
-    return Edit({"spec": {"replicas": wished}}, f"{first}{after[(wished > kept) - (wished < kept)] if kept else ''}.")
+    return Edit(
+        {"spec": {"replicas": desired}}, f"{first}{after[(desired > kept) - (desired < kept)] if kept else ''}."
+    )
 
 
 def restart(cluster: Object, now: datetime) -> Edit:
@@ -77,18 +79,18 @@ def restart(cluster: Object, now: datetime) -> Edit:
     the edit gives that approval instead.
     """
     stalled = _condition(cluster, "Stalled")
-    asked = _ASKED.search(stalled.get("message", "")) if stalled.get("reason") == "RestartBlocked" else None
-    if stalled.get("status") != "True" or asked is None:
+    approval = _APPROVAL.search(stalled.get("message", "")) if stalled.get("reason") == "RestartBlocked" else None
+    if stalled.get("status") != "True" or approval is None:
         return Edit(
             {"spec": {"pod": {"annotations": {constants.ANNOTATION_RESTARTED: now.strftime("%Y-%m-%dT%H:%M:%SZ")}}}},
             "The members restart one at a time, the leader last. Each restart waits until all other members are "
             "healthy. A cluster with more than one member keeps serving clients.",
         )
-    if (cluster["metadata"].get("annotations") or {}).get(constants.ANNOTATION_RESTART) == asked[1]:
+    if (cluster["metadata"].get("annotations") or {}).get(constants.ANNOTATION_RESTART) == approval[1]:
         raise EditRejectedError("the restart is already approved, and the operator will perform it")
-    member = asked[1].rpartition("-")[0]
+    member = approval[1].rpartition("-")[0]
     return Edit(
-        {"metadata": {"annotations": {constants.ANNOTATION_RESTART: asked[1]}}},
+        {"metadata": {"annotations": {constants.ANNOTATION_RESTART: approval[1]}}},
         f"{member} now restarts with the new configuration, and the cluster is briefly unavailable. After that, the "
         "member that it was blocking can be scheduled.",
     )
@@ -99,21 +101,21 @@ def move_leader(cluster: Object, places: Sequence[str], zones: Mapping[str, str]
 
     ``zones`` maps member names to their zones, where known.
     """
-    wished, status = list(places), _status(cluster)
+    desired, status = list(places), _status(cluster)
     names = {member["name"] for member in status.get("members") or ()}
-    if named := next((place for place in wished if place in names), None):
-        if len(wished) > 1:
+    if named := next((place for place in desired if place in names), None):
+        if len(desired) > 1:
             raise EditRejectedError(
                 f"member {named} cannot be combined with other arguments. Specify either one member, or zones "
                 f"optionally followed by {WRITERS}"
             )
-        return _hand_over(cluster, _member(cluster, named))
-    if wished == (cluster["spec"].get("consensus") or {}).get("leaderPreference", []):
+        return _transfer_leadership(cluster, _member(cluster, named))
+    if desired == (cluster["spec"].get("consensus") or {}).get("leaderPreference", []):
         raise EditRejectedError("spec.consensus.leaderPreference already has that value")
-    return Edit({"spec": {"consensus": {"leaderPreference": wished}}}, _leader_outlook(wished, status, zones))
+    return Edit({"spec": {"consensus": {"leaderPreference": desired}}}, _leader_effect(desired, status, zones))
 
 
-def _hand_over(cluster: Object, member: Object) -> Edit:
+def _transfer_leadership(cluster: Object, member: Object) -> Edit:
     name, status, spec = member["name"], _status(cluster), cluster["spec"]
     if not status.get("leader"):
         raise EditRejectedError("leadership cannot be transferred because the cluster has no leader")
@@ -134,64 +136,64 @@ def _hand_over(cluster: Object, member: Object) -> Edit:
     return Edit({"spec": {"consensus": {"moveLeader": {"memberID": member["id"], "term": status["term"]}}}}, effect)
 
 
-def _member(cluster: Object, word: str) -> Object:
+def _member(cluster: Object, reference: str) -> Object:
     """Returns the status entry of a member given by name, pod name or number. The member must have joined."""
     meta, members = cluster["metadata"], _status(cluster).get("members") or ()
     try:
-        name = pod_of(Names(meta["namespace"], meta["name"]), word).removesuffix("-0")
+        name = pod_of(Names(meta["namespace"], meta["name"]), reference).removesuffix("-0")
     except ValueError as error:
         raise EditRejectedError(str(error)) from error
-    found: Object | None = next((one for one in members if one["name"] == name), None)
+    found: Object | None = next((entry for entry in members if entry["name"] == name), None)
     if found is None:
         raise EditRejectedError(
             f"{name} is not a member of the cluster. Its members are: "
-            f"{', '.join(one['name'] for one in members) or 'none'}"
+            f"{', '.join(entry['name'] for entry in members) or 'none'}"
         )
     if not found.get("id"):
         raise EditRejectedError(f"{name} has not joined yet")
     return found
 
 
-def _leader_outlook(wished: Sequence[str], status: Mapping[str, Any], zones: Mapping[str, str]) -> str:
+def _leader_effect(desired: Sequence[str], status: Mapping[str, Any], zones: Mapping[str, str]) -> str:
     leader = status.get("leader") or ""
-    if not wished:
+    if not desired:
         return f"The leader{f', {leader},' if leader else ''} does not move, and no zone is preferred any more."
     known = set(zones.values())
-    for place in wished:
+    for place in desired:
         if place == WRITERS:
             return "Leadership moves to the members that receive the most writes."
         if place in known or not known:
-            there = sorted(name for name, zone in zones.items() if zone == place)
-            if leader in there:
+            present = sorted(name for name, zone in zones.items() if zone == place)
+            if leader in present:
                 return f"The leader, {leader}, is already in {place}, which is now the preferred zone."
-            who = f": {' or '.join(there)}" if there else ""
-            return f"Leadership moves to a healthy, caught-up voter in {place}{who}."
-    return f"No member is known to run in {' or '.join(wished)}. Leadership does not move until a member runs there."
+            affected = f": {' or '.join(present)}" if present else ""
+            return f"Leadership moves to a healthy, caught-up voter in {place}{affected}."
+    return f"No member is known to run in {' or '.join(desired)}. Leadership does not move until a member runs there."
 
 
-def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ()) -> Edit:
-    """Returns the edit that adds `hosts` to ``spec.scheduling.leaveHosts`` or removes the hosts in `back` from it.
+def leave_hosts(cluster: Object, hosts: Sequence[str], allowed: Sequence[str] = ()) -> Edit:
+    """Returns the edit that adds `hosts` to ``spec.scheduling.leaveHosts`` or removes the hosts in `allowed` from it.
 
     Members must leave the listed hosts. If both arguments are empty, the list is cleared.
     """
     before = sorted((cluster["spec"].get("scheduling") or {}).get("leaveHosts") or ())
-    wished = sorted({*before, *hosts} - {*back}) if hosts or back else []
-    if wished == before:
+    desired = sorted({*before, *hosts} - {*allowed}) if hosts or allowed else []
+    if desired == before:
         raise EditRejectedError(f"spec.scheduling.leaveHosts needs no change. It lists: {', '.join(before) or 'none'}")
-    patch = {"spec": {"scheduling": {"leaveHosts": wished}}}
+    patch = {"spec": {"scheduling": {"leaveHosts": desired}}}
     if not hosts:
-        free = f"{' and '.join(sorted({*before} - {*wished}))} again" if wished else "any host again"
+        free = f"{' and '.join(sorted({*before} - {*desired}))} again" if desired else "any host again"
         return Edit(patch, f"Members can be scheduled on {free}. No member is moved now.")
-    there = [one["name"] for one in _status(cluster).get("members") or () if one.get("host") in wished]
+    present = [entry["name"] for entry in _status(cluster).get("members") or () if entry.get("host") in desired]
     effect = (
-        f"{', '.join(there)}: moved to other hosts, one at a time, as hosts become available. A member keeps its "
+        f"{', '.join(present)}: moved to other hosts, one at a time, as hosts become available. A member keeps its "
         "disk, unless the disk is local to the host. In that case a new member replaces it first."
-        if there
-        else f"No member runs on {' or '.join(wished)}, and none will be scheduled there."
+        if present
+        else f"No member runs on {' or '.join(desired)}, and none will be scheduled there."
     )
-    ways = "".join(f" --return={one}" for one in sorted({*hosts}))
-    way_back = f"To allow members there again:\nkubectl raftkv leave-hosts {address(cluster)}{ways}"
-    return Edit(patch, f"{effect} {way_back}")
+    flags = "".join(f" --return={entry}" for entry in sorted({*hosts}))
+    undo = f"To allow members there again:\nkubectl raftkv leave-hosts {address(cluster)}{flags}"
+    return Edit(patch, f"{effect} {undo}")
 
 
 def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str] = ()) -> Edit:
@@ -199,24 +201,24 @@ def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str]
 
     IDs of members that no longer exist are dropped, so that the list does not grow indefinitely.
     """
-    meant = {one["id"]: one["name"] for one in (_member(cluster, word) for word in members or kept)}
-    there = {one.get("id") for one in _status(cluster).get("members") or ()}
-    before = {one for one in cluster["spec"].get("replaceMembers") or () if one in there}
-    wished = before | meant.keys() if members else before - meant.keys()
-    if wished == before:
+    selected = {entry["id"]: entry["name"] for entry in (_member(cluster, reference) for reference in members or kept)}
+    present = {entry.get("id") for entry in _status(cluster).get("members") or ()}
+    before = {entry for entry in cluster["spec"].get("replaceMembers") or () if entry in present}
+    desired = before | selected.keys() if members else before - selected.keys()
+    if desired == before:
         raise EditRejectedError(
             "spec.replaceMembers needs no change. Run kubectl raftkv status to see what the operator is waiting for"
         )
-    patch, names = {"spec": {"replaceMembers": sorted(wished)}}, ", ".join(meant.values())
+    patch, names = {"spec": {"replaceMembers": sorted(desired)}}, ", ".join(selected.values())
     if not members:
         return Edit(patch, f"{names}: the replacement is cancelled, unless the new member has already taken over.")
-    ways = "".join(f" --keep={name}" for name in meant.values())
+    flags = "".join(f" --keep={name}" for name in selected.values())
     return Edit(
         patch,
         f"{names}: a new member joins and catches up, and then the old member is removed. Its disk is deleted or "
         "retained according to storage.retentionPolicy.whenScaled. Members are replaced one at a time, and a "
         "replacement starts only while all other members are healthy. To cancel:\nkubectl raftkv replace "
-        f"{address(cluster)}{ways}",
+        f"{address(cluster)}{flags}",
     )
 
 
@@ -227,28 +229,28 @@ def replace(cluster: Object, after: str | None) -> Edit:
     """
     policy = {"nodeLossPolicy": cluster["spec"].get("nodeLossPolicy") or {}}
     before = ClusterSpec.parse({"replicas": 0, **policy}).replace_after
-    wished = timedelta(milliseconds=_milliseconds(after)) if after else MIN_REPLACE_AFTER
-    missing = [one["name"] for one in _status(cluster).get("members") or () if one.get("missingSince")]
+    desired = timedelta(milliseconds=_milliseconds(after)) if after else MIN_REPLACE_AFTER
+    missing = [entry["name"] for entry in _status(cluster).get("members") or () if entry.get("missingSince")]
     if not missing and after is None:
         raise EditRejectedError(
             "no member has lost its host, disk or log buffer, so none would be replaced. A member whose data is "
             "provably lost or corrupt is replaced immediately, without this command. To change the delay in advance, "
             "use --after"
         )
-    if wished < MIN_REPLACE_AFTER:
+    if desired < MIN_REPLACE_AFTER:
         raise EditRejectedError("--after must be at least one minute")
-    if wished == before:
+    if desired == before:
         raise EditRejectedError(
             f"the replacement delay is already {text(before)}. Run kubectl raftkv status to see what the operator is "
             "waiting for"
         )
-    who = ", ".join(missing) if missing else "a member that loses its host, disk or log buffer"
+    affected = ", ".join(missing) if missing else "a member that loses its host, disk or log buffer"
     return Edit(
-        {"spec": {"nodeLossPolicy": {"replaceAfter": text(wished)}}},
-        f"The operator replaces {who} after {text(wished)} instead of {text(before)}. Members are replaced one at a "
-        "time, and only while the cluster has a quorum. A member that returns earlier is kept. The new delay applies "
-        f"to all members from now on. To restore the previous delay:\nkubectl raftkv replace {address(cluster)} "
-        f"--after={text(before)}",
+        {"spec": {"nodeLossPolicy": {"replaceAfter": text(desired)}}},
+        f"The operator replaces {affected} after {text(desired)} instead of {text(before)}. Members are replaced one "
+        "at a time, and only while the cluster has a quorum. A member that returns earlier is kept. The new delay "
+        "applies to all members from now on. To restore the previous delay:\nkubectl raftkv replace "
+        f"{address(cluster)} --after={text(before)}",
     )
 
 
@@ -285,4 +287,4 @@ def _status(cluster: Object) -> Mapping[str, Any]:
 
 
 def _condition(cluster: Object, kind: str) -> Mapping[str, Any]:
-    return next((one for one in _status(cluster).get("conditions") or () if one["type"] == kind), {})
+    return next((entry for entry in _status(cluster).get("conditions") or () if entry["type"] == kind), {})

@@ -43,7 +43,7 @@ def read(text: str) -> MemberMetrics:
     behind: dict[int, int] = {}
     alarms: set[tuple[str, int]] = set()
     leads = term = 0
-    for sample in (one for family in text_string_to_metric_families(lines) for one in family.samples):
+    for sample in (item for family in text_string_to_metric_families(lines) for item in family.samples):
         if sample.name in _VALUES:
             value = float(sample.value)
             log[_VALUES[sample.name]] = round(value, 3) if sample.name.endswith("seconds") else int(value)

@@ -51,7 +51,7 @@ def read(text: str, seconds: float) -> Counts:
     commits: dict[float, float] = {}
     stages: dict[str, dict[float, float]] = {}
     writes = reads = 0.0
-    for sample in (one for family in text_string_to_metric_families(lines) for one in family.samples):
+    for sample in (item for family in text_string_to_metric_families(lines) for item in family.samples):
         if sample.name in _SINGLE:
             single[_SINGLE[sample.name]] = sample.value
         elif sample.name == _COMMIT:
@@ -68,21 +68,21 @@ def read(text: str, seconds: float) -> Counts:
 def between(before: Counts, after: Counts) -> Object:
     """Returns a member's current gauges and its rates between two samples. Rates are omitted if it has restarted."""
     found = {name: int(value) for name, value in after.single.items() if name != "cpu"}
-    passed = after.seconds - before.seconds
-    worked = after.single.get("cpu", 0) - before.single.get("cpu", 0)
-    if passed <= 0 or worked < 0:
+    elapsed = after.seconds - before.seconds
+    cpu_seconds = after.single.get("cpu", 0) - before.single.get("cpu", 0)
+    if elapsed <= 0 or cpu_seconds < 0:
         return found
-    commits = _less(after.commits, before.commits)
+    commits = _difference(after.commits, before.commits)
     stages = {
         stage: value
         for stage, buckets in after.stages.items()
-        if (value := quantile(_less(buckets, before.stages.get(stage, {})), 0.99)) is not None
+        if (value := quantile(_difference(buckets, before.stages.get(stage, {})), 0.99)) is not None
     }
     return {
         **found,
-        "writesPerSecond": round((after.writes - before.writes) / passed, 1),
-        "readsPerSecond": round((after.reads - before.reads) / passed, 1),
-        "processors": round(worked / passed, 3),
+        "writesPerSecond": round((after.writes - before.writes) / elapsed, 1),
+        "readsPerSecond": round((after.reads - before.reads) / elapsed, 1),
+        "processors": round(cpu_seconds / elapsed, 3),
         **{
             f"commitP{name}Seconds": value
             for name, part in (("50", 0.5), ("99", 0.99))
@@ -92,7 +92,7 @@ def between(before: Counts, after: Counts) -> Object:
     }
 
 
-def _less(after: Mapping[float, float], before: Mapping[float, float]) -> dict[float, float]:
+def _difference(after: Mapping[float, float], before: Mapping[float, float]) -> dict[float, float]:
     return {limit: number - before.get(limit, 0) for limit, number in after.items()}
 
 
@@ -114,34 +114,34 @@ def show(members: Sequence[Object], screen: Screen) -> str:
     """Renders the rates as a table with one row per member."""
 
     def numbers(name: str) -> list[Cell]:
-        return [Cell(f"{one[name]:,.0f}" if name in one else "") for one in members]
+        return [Cell(f"{item[name]:,.0f}" if name in item else "") for item in members]
 
     def times(name: str) -> list[Cell]:
-        return [Cell(_time(one.get(name))) for one in members]
+        return [Cell(_time(item.get(name))) for item in members]
 
     def sizes(name: str) -> list[Cell]:
-        return [Cell(size(one[name]) if one.get(name) else "") for one in members]
+        return [Cell(size(item[name]) if item.get(name) else "") for item in members]
 
     columns = [
-        Column("MEMBER", 9, [Cell(one["name"], "title" if one.get("leads") else "") for one in members]),
-        Column("ROLE", 5, [Cell("Leader" if one.get("leads") else one.get("role", "")) for one in members]),
+        Column("MEMBER", 9, [Cell(item["name"], "title" if item.get("leads") else "") for item in members]),
+        Column("ROLE", 5, [Cell("Leader" if item.get("leads") else item.get("role", "")) for item in members]),
         Column("WRITES/S", 9, numbers("writesPerSecond")),
         Column("READS/S", 8, numbers("readsPerSecond")),
         Column("COMMIT P50", 7, times("commitP50Seconds")),
         Column("P99", 7, times("commitP99Seconds")),
-        Column("SLOWEST STAGE", 7, [Cell(_slowest(one.get("stageP99Seconds"))) for one in members]),
-        Column("CPU", 6, [Cell(f"{one['processors']:.0%}" if "processors" in one else "") for one in members]),
+        Column("SLOWEST STAGE", 7, [Cell(_slowest(item.get("stageP99Seconds"))) for item in members]),
+        Column("CPU", 6, [Cell(f"{item['processors']:.0%}" if "processors" in item else "") for item in members]),
         Column("MEMORY", 4, sizes("memoryBytes")),
         Column("DATABASE", 3, sizes("databaseBytes")),
-        Column("LOG BUFFER", 2, [Cell(_share(one)) for one in members]),
+        Column("LOG BUFFER", 2, [Cell(_share(item)) for item in members]),
         Column("WATCHES", 1, numbers("watches")),
     ]
     return "\n".join(table(columns, screen))
 
 
 def _share(member: Object) -> str:
-    whole = member.get("logBufferBytes", 0)
-    return f"{member.get('logBufferUsedBytes', 0) / whole:.0%}" if whole else ""
+    capacity = member.get("logBufferBytes", 0)
+    return f"{member.get('logBufferUsedBytes', 0) / capacity:.0%}" if capacity else ""
 
 
 def _slowest(stages: Mapping[str, float] | None) -> str:

@@ -37,18 +37,21 @@ _POD: Final = (
 _FOREIGN: Final = ("name", "image", "resources")
 
 
-def clean(thing: Object) -> Object:
+def clean(resource: Object) -> Object:
     """Returns a redacted copy of a custom resource, pod, PersistentVolumeClaim, StatefulSet or Event."""
-    found = {key: _without_values(value, key) for key, value in thing.items() if key not in ("metadata", "spec")}
-    found["metadata"] = _metadata(thing["metadata"])
-    if "spec" in thing:
-        found["spec"] = _spec(thing["spec"])
+    found = {key: _without_values(value, key) for key, value in resource.items() if key not in ("metadata", "spec")}
+    found["metadata"] = _metadata(resource["metadata"])
+    if "spec" in resource:
+        found["spec"] = _spec(resource["spec"])
     return found
 
 
 def _metadata(meta: Mapping[str, Any]) -> Object:
-    notes = {k: v for k, v in (meta.get("annotations") or {}).items() if k.startswith(f"{constants.GROUP}/")}
-    return {**{key: meta[key] for key in _METADATA if key in meta}, **({"annotations": notes} if notes else {})}
+    annotations = {k: v for k, v in (meta.get("annotations") or {}).items() if k.startswith(f"{constants.GROUP}/")}
+    return {
+        **{key: meta[key] for key in _METADATA if key in meta},
+        **({"annotations": annotations} if annotations else {}),
+    }
 
 
 def _spec(spec: Mapping[str, Any]) -> Object:
@@ -63,10 +66,10 @@ def _spec(spec: Mapping[str, Any]) -> Object:
 
 def _pod(spec: Mapping[str, Any]) -> Object:
     found: Object = {key: spec[key] for key in _POD if key in spec}
-    found["volumes"] = [{"name": one["name"], "kind": _kind(one)} for one in spec.get("volumes") or ()]
+    found["volumes"] = [{"name": item["name"], "kind": _kind(item)} for item in spec.get("volumes") or ()]
     for kind in ("initContainers", "containers"):
         if spec.get(kind):
-            found[kind] = [_container(one) for one in spec[kind]]
+            found[kind] = [_container(item) for item in spec[kind]]
     return found
 
 
@@ -83,9 +86,11 @@ def _container(container: Mapping[str, Any]) -> Object:
 def _without_values(value: Any, name: str = "") -> Any:
     """Returns a copy of `value` in which the values of all environment variable lists, at any depth, are redacted."""
     if isinstance(value, Mapping):
-        return {key: _without_values(one, key) for key, one in value.items()}
+        return {key: _without_values(item, key) for key, item in value.items()}
     if isinstance(value, list):
         if name.lower().endswith("env"):
-            return [{"name": one["name"], "value": LEFT_OUT} if isinstance(one, Mapping) else LEFT_OUT for one in value]
-        return [_without_values(one) for one in value]
+            return [
+                {"name": item["name"], "value": LEFT_OUT} if isinstance(item, Mapping) else LEFT_OUT for item in value
+            ]
+        return [_without_values(item) for item in value]
     return value

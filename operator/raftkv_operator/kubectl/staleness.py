@@ -39,12 +39,14 @@ async def operators(kube: Kube) -> list[Operator]:
     found = []
     for deployment in await kube.select(DEPLOYMENTS, "", OPERATORS):
         containers = deployment["spec"]["template"]["spec"]["containers"]
-        words = [word for one in containers for word in one.get("args") or ()]
-        variables = [entry for one in containers for entry in one.get("env") or ()]
+        arguments = [argument for item in containers for argument in item.get("args") or ()]
+        variables = [entry for item in containers for entry in item.get("env") or ()]
         leases = [entry.get("value", "") for entry in variables if entry["name"] == LEASE_VARIABLE]
-        leases += _flag_values(words, "--lease")
+        leases += _flag_values(arguments, "--lease")
         if leases and "/" in leases[-1]:
-            found.append(Operator(tuple(_flag_values(words, "--namespace")), await _lease_problem(kube, leases[-1])))
+            found.append(
+                Operator(tuple(_flag_values(arguments, "--namespace")), await _lease_problem(kube, leases[-1]))
+            )
     return found
 
 
@@ -54,10 +56,10 @@ def marked(document: Object, installed: Sequence[Operator], pods: Sequence[Objec
     ``pods`` is None if the pods could not be read. If the status is stale, the quorum is reported as Unknown, and a
     member counts as ready only if its pod is ready.
     """
-    responsible = [one for one in installed if not one.namespaces or document["namespace"] in one.namespaces]
-    reasons = [one.problem for one in responsible] if all(one.problem for one in responsible) else []
+    responsible = [item for item in installed if not item.namespaces or document["namespace"] in item.namespaces]
+    reasons = [item.problem for item in responsible] if all(item.problem for item in responsible) else []
     ready = {pod["metadata"]["name"].removesuffix("-0") for pod in pods or () if _is_ready(pod)}
-    claimed = [one["name"] for one in document["members"] if one["ready"]]
+    claimed = [item["name"] for item in document["members"] if item["ready"]]
     down = [name for name in claimed if name not in ready] if pods is not None else []
     if down:
         reasons.append(f"it reports members as ready whose pods are not: {', '.join(down)}")
@@ -68,19 +70,19 @@ def marked(document: Object, installed: Sequence[Operator], pods: Sequence[Objec
         "stale": reasons,
         "quorum": "Unknown",
         "readyReplicas": len(claimed) - len(down),
-        "members": [{**one, "ready": False} if one["name"] in down else one for one in document["members"]],
+        "members": [{**item, "ready": False} if item["name"] in down else item for item in document["members"]],
     }
 
 
 def _is_ready(pod: Object) -> bool:
     conditions = (pod.get("status") or {}).get("conditions") or ()
-    return any(one.get("type") == "Ready" and one.get("status") == "True" for one in conditions)
+    return any(item.get("type") == "Ready" and item.get("status") == "True" for item in conditions)
 
 
-def _flag_values(words: Sequence[str], flag: str) -> Iterator[str]:
-    for previous, word in zip(("", *words), words, strict=False):
-        if previous == flag or word.startswith(f"{flag}="):
-            yield word.removeprefix(f"{flag}=")
+def _flag_values(arguments: Sequence[str], flag: str) -> Iterator[str]:
+    for previous, argument in zip(("", *arguments), arguments, strict=False):
+        if previous == flag or argument.startswith(f"{flag}="):
+            yield argument.removeprefix(f"{flag}=")
 
 
 async def _lease_problem(kube: Kube, place: str) -> str:

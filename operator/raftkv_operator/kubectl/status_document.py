@@ -15,7 +15,7 @@ from raftkv_operator.kubectl.member_metrics import MemberMetrics
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
 
 EVENTS_KEPT: Final = 20
-_TAKEN: Final = (
+_COPIED_FIELDS: Final = (
     "phase",
     "message",
     "quorum",
@@ -49,8 +49,8 @@ def build_document(
     the reasons.
     """
     meta, status = cluster["metadata"], cluster.get("status") or {}
-    spec, said = cluster.get("spec") or {}, answers or {}
-    members = _members(meta["name"], status, pods, claims, said)
+    spec, by_member = cluster.get("spec") or {}, answers or {}
+    members = _members(meta["name"], status, pods, claims, by_member)
     return {
         "name": meta["name"],
         "namespace": meta["namespace"],
@@ -58,10 +58,10 @@ def build_document(
         "paused": bool(spec.get("paused", False)),
         "deleted": "deletionTimestamp" in meta,
         "noted": status.get("observedGeneration", 0) >= meta.get("generation", 0) and bool(status),
-        **{name: status[name] for name in _TAKEN if status.get(name) is not None},
+        **{name: status[name] for name in _COPIED_FIELDS if status.get(name) is not None},
         "members": members,
-        "alarms": _alarms(members, said.values()),
-        "events": [_event(one) for one in sorted(events, key=_order)[-EVENTS_KEPT:]],
+        "alarms": _alarms(members, by_member.values()),
+        "events": [_event(item) for item in sorted(events, key=_order)[-EVENTS_KEPT:]],
         "unknown": list(unknown),
     }
 
@@ -75,13 +75,13 @@ def _members(
 ) -> list[Object]:
     running = {pod["metadata"]["name"].removesuffix("-0"): _pod(pod) for pod in pods}
     disks = {claim["metadata"]["name"].removeprefix("data-"): _claim(claim) for claim in claims}
-    told = {one["name"]: one for one in status.get("members") or ()}
+    reported = {item["name"]: item for item in status.get("members") or ()}
     # A deposed leader may still consider itself the leader for a while, so the highest term takes precedence.
-    behind = max(answers.values(), key=lambda one: one.leads_in, default=MemberMetrics()).behind
+    behind = max(answers.values(), key=lambda item: item.leads_in, default=MemberMetrics()).behind
     found = []
     # A pod counts as a member even if the status does not list it yet. A retained volume claim alone does not.
-    for name in sorted(told.keys() | running.keys(), key=lambda one: _number(cluster, one)):
-        member = {"ready": running.get(name, {}).get("ready", False), **told.get(name, {"name": name})}
+    for name in sorted(reported.keys() | running.keys(), key=lambda item: _number(cluster, item)):
+        member = {"ready": running.get(name, {}).get("ready", False), **reported.get(name, {"name": name})}
         if name in running:
             member["pod"] = running[name]
             member.setdefault("host", running[name]["host"])
@@ -103,7 +103,7 @@ def _id(member: Mapping[str, Any]) -> int:
 def _alarms(members: Sequence[Object], answers: Iterable[MemberMetrics]) -> list[Object]:
     """Returns each alarm once, with the name of the affected member, if any. Every member reports all alarms."""
     names = {_id(member): member["name"] for member in members if member.get("id")}
-    found = frozenset[tuple[str, int]]().union(*(one.alarms for one in answers))
+    found = frozenset[tuple[str, int]]().union(*(item.alarms for item in answers))
     return [{"alarm": alarm, "member": names.get(about, "")} for alarm, about in sorted(found)]
 
 

@@ -12,7 +12,7 @@ from raftkv_operator.observe.timestamps import parse_time
 
 EVENTS_SHOWN: Final = 5
 _QUORUM: Final[dict[str, Colour]] = {"Safe": "good", "Critical": "doubt", "Lost": "bad"}
-_WISHED: Final = {
+_HEALTHY: Final = {
     "Available": "True",
     "Stalled": "False",
     "QuorumSafe": "True",
@@ -30,14 +30,14 @@ def show(document: Object, screen: Screen, now: datetime) -> str:
     """Returns the full status report of one cluster."""
     lines = [*_head(document, screen, now), "", *_members(document, screen)]
     for title, part in (
-        ("Problems", [*_troubles(document, now), *_conditions(document, now)]),
+        ("Problems", [*_member_problems(document, now), *_conditions(document, now)]),
         ("Events", _events(document, now)),
         ("Could not read", document["unknown"]),
     ):
         if part:
             lines += ["", screen.paint(title, "title")]
             lines += [line for text in part for line in screen.wrap(text, indent=2)]
-    return "\n".join([*lines, *_way_back(document, screen)])
+    return "\n".join([*lines, *_recovery_advice(document, screen)])
 
 
 def headline(document: Object, screen: Screen) -> str:
@@ -48,14 +48,16 @@ def headline(document: Object, screen: Screen) -> str:
 def overview(documents: Sequence[Object], screen: Screen) -> str:
     """Returns a table with one row per cluster."""
     columns = [
-        Column("NAMESPACE", 8, [Cell(one["namespace"]) for one in documents]),
-        Column("NAME", 9, [Cell(one["name"]) for one in documents]),
-        Column("READY", 7, [Cell(_ready(one)) for one in documents]),
-        Column("QUORUM", 6, [_quorum(one) for one in documents]),
-        Column("PHASE", 5, [_phase(one) for one in documents]),
-        Column("LEADER", 3, [Cell(one.get("leader", "")) for one in documents]),
-        Column("VERSION", 1, [Cell(one.get("version", "")) for one in documents]),
-        Column("MESSAGE", 0, [Cell(plain(_staleness(one) or one.get("message", ""))) for one in documents], least=20),
+        Column("NAMESPACE", 8, [Cell(item["namespace"]) for item in documents]),
+        Column("NAME", 9, [Cell(item["name"]) for item in documents]),
+        Column("READY", 7, [Cell(_ready(item)) for item in documents]),
+        Column("QUORUM", 6, [_quorum(item) for item in documents]),
+        Column("PHASE", 5, [_phase(item) for item in documents]),
+        Column("LEADER", 3, [Cell(item.get("leader", "")) for item in documents]),
+        Column("VERSION", 1, [Cell(item.get("version", "")) for item in documents]),
+        Column(
+            "MESSAGE", 0, [Cell(plain(_staleness(item) or item.get("message", ""))) for item in documents], min_width=20
+        ),
     ]
     return "\n".join(table(columns, screen))
 
@@ -112,8 +114,11 @@ def _message(document: Object) -> str:
 def _head(document: Object, screen: Screen, now: datetime) -> Iterator[str]:
     name = screen.paint(document["name"], "title")
     quorum = _quorum(document)
-    said = f", quorum {screen.paint(quorum.text, quorum.colour)}" if quorum.text else ""
-    yield f"{name} in {document['namespace']}: {_phase(document).text or 'no status'}, {_ready(document)} ready{said}"
+    quorum_text = f", quorum {screen.paint(quorum.text, quorum.colour)}" if quorum.text else ""
+    yield (
+        f"{name} in {document['namespace']}: {_phase(document).text or 'no status'}, {_ready(document)} "
+        f"ready{quorum_text}"
+    )
     if document.get("stale"):
         yield from (screen.paint(line, "bad") for line in screen.wrap(_staleness(document)))
     yield from screen.wrap(_message(document))
@@ -125,8 +130,8 @@ def _operation(document: Object, now: datetime) -> Iterator[str]:
     operation = document.get("currentOperation")
     if operation:
         about = f" {operation['member']}" if operation.get("member") else ""
-        words = operation.get("description", "")
-        more = "" if words.lower() in document.get("message", "").lower() else f": {words}"
+        detail = operation.get("description", "")
+        more = "" if detail.lower() in document.get("message", "").lower() else f": {detail}"
         yield f"In progress for {age(operation.get('startedAt', ''), now) or '?'}: {operation['type']}{about}{more}"
 
 
@@ -151,16 +156,16 @@ def _members(document: Object, screen: Screen) -> list[str]:
         return ["No members"]
     leader = document.get("leader")
     columns = [
-        Column("MEMBER", 9, [Cell(one["name"]) for one in members]),
-        Column("ROLE", 7, [Cell(one.get("role", ""), "title" if one["name"] == leader else "") for one in members]),
-        Column("READY", 8, [_ready_cell(one, document) for one in members]),
-        Column("HOST", 6, [Cell(one.get("host", "")) for one in members], least=16),
-        Column("LAG", 5, [Cell(_lag(one, leader)) for one in members]),
-        Column("LOG BUFFER", 4, [_log_buffer(one) for one in members]),
+        Column("MEMBER", 9, [Cell(item["name"]) for item in members]),
+        Column("ROLE", 7, [Cell(item.get("role", ""), "title" if item["name"] == leader else "") for item in members]),
+        Column("READY", 8, [_ready_cell(item, document) for item in members]),
+        Column("HOST", 6, [Cell(item.get("host", "")) for item in members], min_width=16),
+        Column("LAG", 5, [Cell(_lag(item, leader)) for item in members]),
+        Column("LOG BUFFER", 4, [_log_buffer(item) for item in members]),
         Column("DURABILITY", 3, _differing(members, "durability")),
         Column("VERSION", 2, _differing(members, "version")),
-        Column("DISK", 1, [Cell(one.get("disk", {}).get("size", "")) for one in members]),
-        Column("RESTARTS", 0, [Cell(str(one["pod"]["restarts"]) if "pod" in one else "") for one in members]),
+        Column("DISK", 1, [Cell(item.get("disk", {}).get("size", "")) for item in members]),
+        Column("RESTARTS", 0, [Cell(str(item["pod"]["restarts"]) if "pod" in item else "") for item in members]),
     ]
     return table(columns, screen)
 
@@ -189,23 +194,23 @@ def _lag(member: Mapping[str, Any], leader: str | None) -> str:
 def _log_buffer(member: Mapping[str, Any]) -> Cell:
     """Returns the cell with a member's log buffer usage or, if the size is unknown, its storage medium."""
     log, medium = member.get("log", {}), member.get("medium", "")
-    whole = log.get("logBufferBytes", 0)
-    if not whole:
+    capacity = log.get("logBufferBytes", 0)
+    if not capacity:
         return Cell("none" if medium == "disk" else medium)
-    share = 100 * log.get("logBufferUsedBytes", 0) // whole
-    return Cell(f"{share}% of {size(whole)}", "bad" if share >= 90 else "doubt" if share >= 50 else "")
+    share = 100 * log.get("logBufferUsedBytes", 0) // capacity
+    return Cell(f"{share}% of {size(capacity)}", "bad" if share >= 90 else "doubt" if share >= 50 else "")
 
 
-def _troubles(document: Object, now: datetime) -> Iterator[str]:
+def _member_problems(document: Object, now: datetime) -> Iterator[str]:
     """Yields the alarms and the problems of individual members. Reasons in the status message are not repeated."""
-    for one in document["alarms"]:
-        yield f"{one['member'] or 'the cluster'}: alarm {one['alarm']}"
+    for item in document["alarms"]:
+        yield f"{item['member'] or 'the cluster'}: alarm {item['alarm']}"
     for member in document["members"]:
         name, why = member["name"], member.get("message") or member.get("reason") or ""
         since = age(member.get("notReadySince", ""), now)
         if not member["ready"] and since:
-            words = "" if why and why in document.get("message", "") else why
-            yield f"{name}: not ready for {since}" + (f": {words}" if words else "")
+            detail = "" if why and why in document.get("message", "") else why
+            yield f"{name}: not ready for {since}" + (f": {detail}" if detail else "")
         if member.get("missingSince"):
             yield f"{name}: has been eligible for replacement for {age(member['missingSince'], now)}"
         disk, pod = member.get("disk", {}), member.get("pod", {})
@@ -219,19 +224,19 @@ def _troubles(document: Object, now: datetime) -> Iterator[str]:
 
 def _conditions(document: Object, now: datetime) -> Iterator[str]:
     """Yields a line for each unhealthy condition. Its message is omitted if the status message already contains it."""
-    said = document.get("message", "")
+    text = document.get("message", "")
     hibernated = document.get("wishedReplicas") == 0
-    for one in document.get("conditions", ()):
-        wished = _WISHED.get(one["type"])
-        if wished is None or one["status"] == wished or (hibernated and one["status"] == "Unknown"):
+    for item in document.get("conditions", ()):
+        healthy = _HEALTHY.get(item["type"])
+        if healthy is None or item["status"] == healthy or (hibernated and item["status"] == "Unknown"):
             continue
-        message = one.get("message", "")
-        more = "" if not message or message.lower() in said.lower() else f": {message}"
-        since = age(one.get("lastTransitionTime", ""), now)
-        yield f"{one['type']} is {one['status']} for {since} ({one.get('reason', '')}){more}"
+        message = item.get("message", "")
+        more = "" if not message or message.lower() in text.lower() else f": {message}"
+        since = age(item.get("lastTransitionTime", ""), now)
+        yield f"{item['type']} is {item['status']} for {since} ({item.get('reason', '')}){more}"
 
 
-def _way_back(document: Object, screen: Screen) -> Iterator[str]:
+def _recovery_advice(document: Object, screen: Screen) -> Iterator[str]:
     """Yields the recovery advice while the quorum is lost. The command is not wrapped, so that it can be copied."""
     found = document.get("recovery")
     if found:
@@ -242,4 +247,4 @@ def _way_back(document: Object, screen: Screen) -> Iterator[str]:
 
 def _events(document: Object, now: datetime) -> list[str]:
     shown = document["events"][-EVENTS_SHOWN:]
-    return [f"{age(one['time'], now) or '?'} ago, {one['reason']}: {one['message']}" for one in shown]
+    return [f"{age(item['time'], now) or '?'} ago, {item['reason']}: {item['message']}" for item in shown]

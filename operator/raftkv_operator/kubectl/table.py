@@ -12,7 +12,7 @@ Colour = Literal["", "good", "doubt", "bad", "title"]
 _CODES: Final[dict[Colour, str]] = {"good": "32", "doubt": "33", "bad": "31", "title": "1"}
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]+")
 _GAP: Final = "   "
-_LEAST_COLUMNS: Final = 30
+_MIN_SCREEN_WIDTH: Final = 30
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +28,11 @@ class Screen:
 
     def wrap(self, text: str, indent: int = 0) -> list[str]:
         """Wraps text to the screen width, with a left indent. Words are never split, so that names can be copied."""
-        room = max(self.width, _LEAST_COLUMNS) if self.width else len(text) + indent + 1
+        available = max(self.width, _MIN_SCREEN_WIDTH) if self.width else len(text) + indent + 1
         left = " " * indent
         return textwrap.wrap(
             plain(text),
-            room,
+            available,
             initial_indent=left,
             subsequent_indent=left + "  " if left else "",
             break_on_hyphens=False,
@@ -52,14 +52,14 @@ class Cell:
 class Column:
     """One column of a table.
 
-    In a narrow terminal, columns that have a minimum width (``least``) are truncated first. After that, columns are
-    dropped in order of ascending priority (``stays``).
+    In a narrow terminal, columns that have a minimum width (``min_width``) are truncated first. After that, columns are
+    dropped in order of ascending priority (``priority``).
     """
 
     title: str
-    stays: int
+    priority: int
     cells: Sequence[Cell]
-    least: int = 0
+    min_width: int = 0
 
     @property
     def width(self) -> int:
@@ -67,11 +67,11 @@ class Column:
         return max(len(self.title), *(len(cell.text) for cell in self.cells))
 
     def cut(self, excess: int) -> Column:
-        """Returns the column narrowed by up to `excess` characters. A column without ``least`` is not truncated."""
-        room = max(self.least, len(self.title), self.width - excess)
-        if not self.least or room >= self.width:
+        """Returns the column narrowed by up to `excess` characters. A column without ``min_width`` is not truncated."""
+        available = max(self.min_width, len(self.title), self.width - excess)
+        if not self.min_width or available >= self.width:
             return self
-        cells = [Cell(f"{c.text[: room - 1]}…", c.colour) if len(c.text) > room else c for c in self.cells]
+        cells = [Cell(f"{c.text[: available - 1]}…", c.colour) if len(c.text) > available else c for c in self.cells]
         return replace(self, cells=cells)
 
 
@@ -86,7 +86,7 @@ def table(columns: Sequence[Column], screen: Screen) -> list[str]:
     for index, column in enumerate(shown if screen.width else ()):
         shown[index] = column.cut(max(0, _width(shown) - screen.width))
     while screen.width and len(shown) > 1 and _width(shown) > screen.width:
-        shown.remove(min(shown, key=lambda column: column.stays))
+        shown.remove(min(shown, key=lambda column: column.priority))
     if not shown:
         return []
     lines = [screen.paint(_GAP.join(column.title.ljust(column.width) for column in shown).rstrip(), "title")]

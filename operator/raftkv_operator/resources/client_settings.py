@@ -47,7 +47,8 @@ def client_settings(
     """
     by_tls = accepts_tls(spec, members)
     endpoints = ",".join(
-        f"https://{one}" if by_tls else one for one in _endpoints(names, () if by_service else members, any_member)
+        f"https://{entry}" if by_tls else entry
+        for entry in _endpoints(names, () if by_service else members, any_member)
     )
     arguments, secrets = [f"--endpoints={endpoints}"], dict[str, tuple[str, str]]()
     if admin:
@@ -76,8 +77,8 @@ def accepts_tls(spec: ClusterSpec, members: Sequence[Mapping[str, Any]]) -> bool
     While a running cluster migrates to TLS, this becomes true once all members have restarted. Until then, they accept
     plaintext connections. If no member is ready, the spec decides.
     """
-    ready = [one for one in members if one.get("ready")]
-    return all(one.get("tls") for one in ready) if ready else spec.tls is not None
+    ready = [entry for entry in members if entry.get("ready")]
+    return all(entry.get("tls") for entry in ready) if ready else spec.tls is not None
 
 
 def client_certificate(spec: ClusterSpec, names: Names) -> str:
@@ -95,8 +96,8 @@ def _endpoints(names: Names, members: Sequence[Mapping[str, Any]], any_member: b
     Ready members come first, with the leader last among them. Unready members follow if ``any_member`` is set. The
     Service comes last.
     """
-    ready = [one for one in members if one.get("ready") and one.get("role") in _ORDER]
-    ready.sort(key=lambda one: (_ORDER[one["role"]], one["number"]))
-    others = [one for one in members if any_member and one not in ready and one.get("role") != "Removed"]
-    hosts = [names.host(int(one["number"])) for one in (*ready, *others)]
+    ready = [entry for entry in members if entry.get("ready") and entry.get("role") in _ORDER]
+    ready.sort(key=lambda entry: (_ORDER[entry["role"]], entry["number"]))
+    others = [entry for entry in members if any_member and entry not in ready and entry.get("role") != "Removed"]
+    hosts = [names.host(int(entry["number"])) for entry in (*ready, *others)]
     return [f"{host}:{constants.CLIENT_PORT}" for host in [*hosts, names.service_host]]

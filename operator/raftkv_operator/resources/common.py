@@ -55,14 +55,14 @@ def owner_reference(owner: Owner) -> Object:
     }
 
 
-def covers(actual: Any, wished: Any) -> bool:
-    """Returns whether ``actual`` contains every value in the desired state ``wished``.
+def covers(actual: Any, desired: Any) -> bool:
+    """Returns whether ``actual`` contains every value in the desired state ``desired``.
 
     Extra fields, which the API server or another controller may have added, are ignored. Lists must have equal length.
     """
-    if isinstance(wished, dict):
-        return isinstance(actual, dict) and all(covers(actual.get(key), value) for key, value in wished.items())
-    if isinstance(wished, list):
-        same_length = isinstance(actual, list) and len(actual) == len(wished)
-        return same_length and all(covers(a, w) for a, w in zip(actual, wished, strict=True))
-    return bool(actual == wished)
+    if isinstance(desired, dict):
+        return isinstance(actual, dict) and all(covers(actual.get(key), value) for key, value in desired.items())
+    if isinstance(desired, list):
+        same_length = isinstance(actual, list) and len(actual) == len(desired)
+        return same_length and all(covers(a, w) for a, w in zip(actual, desired, strict=True))
+    return bool(actual == desired)

@@ -43,7 +43,7 @@ def follower(
     """
     names, labels = owner.names, selector(owner.names.cluster)
     user = images.runs_as(spec, member_pods)
-    words, env, secrets = _reach(follow, owner, plan, by_tls)
+    flags, env, secrets = _connection_settings(follow, owner, plan, by_tls)
     arguments = [
         "follow",
         f"--buffer={helper_pods.SCRATCH_DIR}/follow",
@@ -52,7 +52,7 @@ def follower(
         *(["--cutover"] if plan.cutover else []),
         *(["--source-is-closed"] if plan.cutover and follow.source_is_closed else []),
         *(["--promote"] if plan.promote else []),
-        *words,
+        *flags,
     ]
     mounts = [helper_pods.secret_mount(name, path) for name, (_, path) in secrets.items()]
     container = helper_pods.container(CONTAINER, arguments, user, env, mounts)
@@ -63,13 +63,15 @@ def follower(
         **helper_pods.where(spec),
         "containers": [container],
     }
-    notes = {constants.ANNOTATION_FOLLOWER: plan.encode(), ANNOTATION_CREDENTIALS: credentials}
+    annotations = {constants.ANNOTATION_FOLLOWER: plan.encode(), ANNOTATION_CREDENTIALS: credentials}
     body: Object = {
         "replicas": 1,
         # Two pods at once would be safe, but would add load on the source.
         "strategy": {"type": "Recreate"},
         "selector": {"matchLabels": labels},
-        "template": helper_pods.customize({"metadata": {"labels": labels, "annotations": notes}, "spec": pod}, user),
+        "template": helper_pods.customize(
+            {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}, user
+        ),
     }
     return {
         "apiVersion": "apps/v1",
@@ -88,7 +90,7 @@ def follower(
     }
 
 
-def _reach(
+def _connection_settings(
     follow: Follow, owner: common.Owner, plan: FollowerPlan, by_tls: bool
 ) -> tuple[list[str], list[Object], dict[str, tuple[str, str]]]:
     """Returns the settings for connecting to both clusters.
@@ -99,7 +101,7 @@ def _reach(
     # Members are addressed by their own DNS names, because the Service does not route to members that are loading a
     # snapshot.
     hosts = (f"{scheme}://{names.host(number)}:{constants.CLIENT_PORT}" for number in plan.members)
-    words = [
+    flags = [
         f"--source={','.join(follow.endpoints)}",
         f"--endpoints={','.join(hosts)}",
         f"--admin-token-file={constants.TOKEN_DIR}/{constants.TOKEN_KEY}",
@@ -107,24 +109,24 @@ def _reach(
     env: list[Object] = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}]
     secrets = {"admin": (names.admin_secret, constants.TOKEN_DIR)}
     if by_tls:
-        words += _certificate("", constants.CLIENT_TLS_DIR)
+        flags += _certificate("", constants.CLIENT_TLS_DIR)
         secrets["tls"] = (names.client_tls_secret, constants.CLIENT_TLS_DIR)
     if follow.ca_secret:
-        words.append(f"--source-cacert={_SOURCE_DIR}/ca/ca.crt")
+        flags.append(f"--source-cacert={_SOURCE_DIR}/ca/ca.crt")
         secrets["source-ca"] = (follow.ca_secret, f"{_SOURCE_DIR}/ca")
     if follow.client_secret:
-        words += _certificate("source-", f"{_SOURCE_DIR}/client")[1:]
+        flags += _certificate("source-", f"{_SOURCE_DIR}/client")[1:]
         secrets["source-client"] = (follow.client_secret, f"{_SOURCE_DIR}/client")
     if follow.user_secret:
         # The first snapshot copies the source's users, so the same login then applies to the replica cluster.
         for side in ("source-", ""):
-            words += [f"--{side}user=$(SOURCE_USER)", f"--{side}password-file={_SOURCE_DIR}/user/{PASSWORD}"]
+            flags += [f"--{side}user=$(SOURCE_USER)", f"--{side}password-file={_SOURCE_DIR}/user/{PASSWORD}"]
         reference = {"secretKeyRef": {"name": follow.user_secret, "key": "username"}}
         env.append({"name": "SOURCE_USER", "valueFrom": reference})
         secrets["source-user"] = (follow.user_secret, f"{_SOURCE_DIR}/user")
-    return words, env, secrets
+    return flags, env, secrets
 
 
-def _certificate(side: str, folder: str) -> list[str]:
+def _certificate(side: str, directory: str) -> list[str]:
     files = {"cacert": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
-    return [f"--{side}{flag}={folder}/{file}" for flag, file in files.items()]
+    return [f"--{side}{flag}={directory}/{file}" for flag, file in files.items()]

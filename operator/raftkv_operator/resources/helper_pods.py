@@ -25,8 +25,8 @@ def runs_as(spec: ClusterSpec) -> Object:
     """Returns the cluster's settings for helper pods, as plain JSON that a backup can store in its status."""
     # An older image lacks the flags that helper pods use. A helper pod is only a client, so it need not run the
     # members' release.
-    ours = ClusterSpec.version
-    image = f"{spec.image_repository}:{ours}" if older(spec.version, ours) else spec.image
+    operator_version = ClusterSpec.version
+    image = f"{spec.image_repository}:{operator_version}" if older(spec.version, operator_version) else spec.image
     secrets = [{"name": name} for name in spec.pod.pull_secrets]
     settings = {**({"tolerations": list(spec.tolerations)} if spec.tolerations else {}), **spec.helper_pods}
     return {
@@ -51,17 +51,17 @@ def customize(template: Object, user: Object) -> Object:
             metadata[part] = {**settings[part], **metadata.get(part, {})}
     spec.update({key: settings[key] for key in ("serviceAccountName", "tolerations") if key in settings})
     # A ResourceQuota also checks init containers.
-    for one in (*spec.get("initContainers", ()), *spec["containers"]):
-        one["resources"] = one.get("resources") or settings.get("resources", {})
+    for item in (*spec.get("initContainers", ()), *spec["containers"]):
+        item["resources"] = item.get("resources") or settings.get("resources", {})
     return result
 
 
 def phase(raw: Object, container_name: str) -> str:
     """Returns the phase of a run-to-completion pod, ignoring injected sidecars, which keep it Running indefinitely."""
     status = raw.get("status") or {}
-    for one in status.get("containerStatuses") or ():
-        terminated = (one.get("state") or {}).get("terminated")
-        if one.get("name") == container_name and terminated:
+    for item in status.get("containerStatuses") or ():
+        terminated = (item.get("state") or {}).get("terminated")
+        if item.get("name") == container_name and terminated:
             return "Succeeded" if terminated.get("exitCode") == 0 else "Failed"
     return str(status.get("phase", "Pending"))
 
@@ -87,24 +87,24 @@ def where(spec: ClusterSpec) -> Object:
     """Returns the members' node selector and tolerations, as fields of a pod spec."""
     return {
         **({"nodeSelector": dict(spec.node_selector)} if spec.node_selector else {}),
-        **({"tolerations": [dict(one) for one in spec.tolerations]} if spec.tolerations else {}),
+        **({"tolerations": [dict(item) for item in spec.tolerations]} if spec.tolerations else {}),
     }
 
 
 def container(
     name: str,
-    words: Sequence[str],
+    arguments: Sequence[str],
     user: Object,
     env: Iterable[Object],
     mounts: Iterable[Object],
     resources: Object | None = None,
 ) -> Object:
-    """Builds a helper pod's container. ``words`` are the arguments of ``raftkv``, starting with the subcommand."""
+    """Builds a helper pod's container. ``arguments`` are the arguments of ``raftkv``, starting with the subcommand."""
     return {
         "name": name,
         "image": user["image"],
         "imagePullPolicy": user["imagePullPolicy"],
-        "args": list(words),
+        "args": list(arguments),
         "env": [{"name": "TMPDIR", "value": SCRATCH_DIR}, *env],
         "resources": resources or {},
         "securityContext": {

@@ -35,7 +35,7 @@ def runs_as(spec: ClusterSpec, member_pods: Iterable[Object]) -> Object:
     # An upgrade that changes the registry may also replace the pull secrets, which the old image still needs.
     secrets = [*requested.get("imagePullSecrets", ())]
     if found["image"] != spec.image:
-        secrets += [one for one in chosen["spec"].get("imagePullSecrets") or () if one not in secrets]
+        secrets += [secret for secret in chosen["spec"].get("imagePullSecrets") or () if secret not in secrets]
     return at_least({**found, **({"imagePullSecrets": secrets} if secrets else {})}, OLDEST_HELPER_VERSION)
 
 

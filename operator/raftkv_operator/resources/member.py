@@ -69,16 +69,16 @@ def stateful_set(
     """
     names = owner.names
     member_labels = common.labels(owner, number)
-    made_from = template(spec)
+    pod_template = template(spec)
     pod = _pod_template(spec, owner, number, host if pinned else "")
-    pod["metadata"]["annotations"].update(made_from.annotations())
+    pod["metadata"]["annotations"].update(pod_template.annotations())
     if preparation is not None:
         pod = prepared(pod, preparation, spec.pod.env)
-    notes = {constants.ANNOTATION_TEMPLATE: made_from.first}
+    annotations = {constants.ANNOTATION_TEMPLATE: pod_template.first}
     if host:
-        notes[constants.ANNOTATION_HOST] = host
+        annotations[constants.ANNOTATION_HOST] = host
     if halted:
-        notes[constants.ANNOTATION_HALTED] = halted
+        annotations[constants.ANNOTATION_HALTED] = halted
     return {
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
@@ -86,7 +86,7 @@ def stateful_set(
             "name": names.member(number),
             "namespace": names.namespace,
             "labels": member_labels,
-            "annotations": notes,
+            "annotations": annotations,
             "ownerReferences": [common.owner_reference(owner)],
         },
         "spec": {
@@ -294,13 +294,13 @@ def _affinity(spec: ClusterSpec, names: Names, host: str) -> Object:
         "labelSelector": {"matchLabels": common.selector(names.cluster)},
         "topologyKey": "kubernetes.io/hostname",
     }
-    apart: Object = (
+    anti_affinity: Object = (
         {"requiredDuringSchedulingIgnoredDuringExecution": [term]}
         if spec.anti_affinity == "Required"
         else {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]}
     )
     nodes = _node_affinity(spec, host)
-    return {"podAntiAffinity": apart, **({"nodeAffinity": nodes} if nodes else {})}
+    return {"podAntiAffinity": anti_affinity, **({"nodeAffinity": nodes} if nodes else {})}
 
 
 def _node_affinity(spec: ClusterSpec, host: str) -> Object:
@@ -308,9 +308,9 @@ def _node_affinity(spec: ClusterSpec, host: str) -> Object:
     found = dict(spec.pod.node_affinity)
     # A pin overrides leaveHosts, because a member must first return to the host that holds its log buffer. A
     # matchFields expression can name only one host.
-    named = [("In", host)] if host else [("NotIn", one) for one in sorted(spec.leave_hosts)]
+    named = [("In", host)] if host else [("NotIn", name) for name in sorted(spec.leave_hosts)]
     if named:
-        fields = [{"key": "metadata.name", "operator": operator, "values": [one]} for operator, one in named]
+        fields = [{"key": "metadata.name", "operator": operator, "values": [name]} for operator, name in named]
         # Terms are alternatives, so each of them needs the restriction.
         terms = spec.pod.required_node_terms or ({},)
         found[REQUIRED_AFFINITY] = {"nodeSelectorTerms": [{**term, "matchFields": fields} for term in terms]}

@@ -29,7 +29,7 @@ def operator_peer(text: str) -> Object | None:
     if not text:
         return None
     namespace, _, selector = text.partition("/")
-    pairs = [one.split("=") for one in selector.split(",")]
+    pairs = [item.split("=") for item in selector.split(",")]
     if not namespace or "=" in namespace or not all(len(pair) == 2 and pair[0] for pair in pairs):
         raise ValueError(f"{OPERATOR_PODS_VARIABLE} is {text!r}; write it as NAMESPACE/LABEL=VALUE,LABEL=VALUE")
     return {
@@ -74,9 +74,9 @@ def _rule(port: int, sources: Iterable[Object]) -> Object:
 def _as_stored(value: Any) -> Any:
     """Drops the empty fields that the API server drops, so that a stored policy compares equal to the desired one."""
     if isinstance(value, list):
-        return [_as_stored(one) for one in value]
+        return [_as_stored(item) for item in value]
     if isinstance(value, dict):
         return {
-            key: _as_stored(one) for key, one in value.items() if one not in ([], {}) or key not in _OMITTED_IF_EMPTY
+            key: _as_stored(item) for key, item in value.items() if item not in ([], {}) or key not in _OMITTED_IF_EMPTY
         }
     return value

@@ -10,7 +10,7 @@ from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import Object
 
 SCRATCH_DIR: Final = "/tmp"
-_OF_THE_NODE: Final = ("image", "imagePullPolicy", "resources", "securityContext", "terminationMessagePolicy")
+_INHERITED_FIELDS: Final = ("image", "imagePullPolicy", "resources", "securityContext", "terminationMessagePolicy")
 _DATA: Final = ("data", "ring")
 """The member's mounts that hold its data. The init container does not need the others, such as the admin token."""
 
@@ -18,17 +18,17 @@ _DATA: Final = ("data", "ring")
 def prepared(template: Object, preparation: Preparation, extra_env: Sequence[Object] = ()) -> Object:
     """Returns a copy of a pod template with the preparation added. The argument is not modified."""
     pod, meta = template["spec"], template["metadata"]
-    notes = {**meta["annotations"], constants.ANNOTATION_PREPARATION: preparation.title}
+    annotations = {**meta["annotations"], constants.ANNOTATION_PREPARATION: preparation.title}
     if not preparation.arguments:
         spec = {**pod, "volumes": [*pod["volumes"], *preparation.volumes]}
-        return {**template, "metadata": {**meta, "annotations": notes}, "spec": spec}
+        return {**template, "metadata": {**meta, "annotations": annotations}, "spec": spec}
     (node,) = pod["containers"]
     # Downloads are staged in the scratch directory, because the root file system is read-only.
     env = [{"name": "TMPDIR", "value": SCRATCH_DIR}, *preparation.environment]
     reserved = {variable["name"] for variable in env}
     container = {
         "name": constants.PREPARE,
-        **{key: node[key] for key in _OF_THE_NODE if key in node},
+        **{key: node[key] for key in _INHERITED_FIELDS if key in node},
         "args": list(preparation.arguments),
         "env": [*env, *(variable for variable in extra_env if variable["name"] not in reserved)],
         "volumeMounts": [
@@ -40,6 +40,6 @@ def prepared(template: Object, preparation: Preparation, extra_env: Sequence[Obj
     volumes = [*pod["volumes"], {"name": "scratch", "emptyDir": {}}, *preparation.volumes]
     return {
         **template,
-        "metadata": {**meta, "annotations": notes},
+        "metadata": {**meta, "annotations": annotations},
         "spec": {**pod, "initContainers": [container], "volumes": volumes},
     }

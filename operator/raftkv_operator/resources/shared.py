@@ -33,7 +33,7 @@ def shared_objects(owner: common.Owner, token: str, service: ServiceSettings | N
     ``token`` is the admin token for a new Secret. An existing Secret keeps its token. ``service`` holds the user's
     settings for the client Service.
     """
-    wishes = service or ServiceSettings()
+    settings = service or ServiceSettings()
     names = owner.names
 
     def meta(name: str) -> Object:
@@ -73,11 +73,11 @@ def shared_objects(owner: common.Owner, token: str, service: ServiceSettings | N
         "kind": "Service",
         "metadata": {
             **meta(names.client_service),
-            "labels": {**wishes.labels, **common.labels(owner)},
-            "annotations": {**wishes.annotations, **_noted(wishes)},
+            "labels": {**settings.labels, **common.labels(owner)},
+            "annotations": {**settings.annotations, **_keys_annotation(settings)},
         },
         "spec": {
-            "type": wishes.type,
+            "type": settings.type,
             "selector": pods_of_this_id,
             "ports": [_port("client", constants.CLIENT_PORT)],
         },
@@ -96,32 +96,36 @@ def shared_objects(owner: common.Owner, token: str, service: ServiceSettings | N
     )
 
 
-def _noted(wishes: ServiceSettings) -> Object:
+def _keys_annotation(settings: ServiceSettings) -> Object:
     """Returns the annotation that lists the user's label and annotation keys, so that removed keys can be detected."""
-    keys = {part: sorted(one) for part, one in (("labels", wishes.labels), ("annotations", wishes.annotations)) if one}
+    keys = {
+        part: sorted(values)
+        for part, values in (("labels", settings.labels), ("annotations", settings.annotations))
+        if values
+    }
     return {constants.ANNOTATION_SERVICE_KEYS: json.dumps(keys)} if keys else {}
 
 
-def removed_metadata(actual: Object, wished: Shared) -> dict[str, dict[str, None]]:
+def removed_metadata(actual: Object, desired: Shared) -> dict[str, dict[str, None]]:
     """Returns a metadata merge patch that deletes the labels and annotations removed from ``spec.service``."""
-    meta, found = wished.body["metadata"], actual["metadata"]
-    note = (found.get("annotations") or {}).get(constants.ANNOTATION_SERVICE_KEYS)
+    meta, found = desired.body["metadata"], actual["metadata"]
+    annotation = (found.get("annotations") or {}).get(constants.ANNOTATION_SERVICE_KEYS)
     try:
-        keys = {**json.loads(note)} if note else {}
+        keys = {**json.loads(annotation)} if annotation else {}
     except (TypeError, ValueError):
         keys = {}  # The annotation is malformed, from a manual edit.
-    if note:
+    if annotation:
         keys["annotations"] = [*keys.get("annotations", ()), constants.ANNOTATION_SERVICE_KEYS]
-    gone = {
+    removed = {
         part: {
             key: None for key in keys.get(part, ()) if key in (found.get(part) or {}) and key not in meta.get(part, {})
         }
         for part in ("labels", "annotations")
     }
-    return {part: one for part, one in gone.items() if one}
+    return {part: values for part, values in removed.items() if values}
 
 
-def in_place(actual: Object | None, wished: Shared) -> bool:
+def in_place(actual: Object | None, desired: Shared) -> bool:
     """Returns whether an object exists and matches its desired state.
 
     The Secret only needs to contain a token, because the token is generated once. The PodDisruptionBudget may allow
@@ -129,13 +133,13 @@ def in_place(actual: Object | None, wished: Shared) -> bool:
     """
     if actual is None:
         return False
-    if wished.resource is SECRETS:
+    if desired.resource is SECRETS:
         return bool((actual.get("data") or {}).get(constants.TOKEN_KEY))
-    spec = wished.body["spec"]
-    if wished.resource is DISRUPTION_BUDGETS and evictions(actual) is not None:
+    spec = desired.body["spec"]
+    if desired.resource is DISRUPTION_BUDGETS and evictions(actual) is not None:
         spec = {**spec, "maxUnavailable": evictions(actual)}
-    found, meta = actual["metadata"], wished.body["metadata"]
-    if removed_metadata(actual, wished):
+    found, meta = actual["metadata"], desired.body["metadata"]
+    if removed_metadata(actual, desired):
         return False
     return common.covers(actual.get("spec"), spec) and all(
         common.covers(found.get(part) or {}, meta.get(part, {})) for part in ("labels", "annotations")

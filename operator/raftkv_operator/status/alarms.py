@@ -61,14 +61,17 @@ def active_alarm(observed: Observed) -> Alarm | None:
     members = {entry.member_id: f"{observed.name}-{entry.number}" for entry in cluster_identity.members}
     names = members | {0: "the cluster"}
     raised = {
-        one for node in observed.nodes.values() if node.cluster_id == cluster_identity.cluster_id for one in node.alarms
+        item
+        for node in observed.nodes.values()
+        if node.cluster_id == cluster_identity.cluster_id
+        for item in node.alarms
     }
     for alarm, (reason, remedy) in _ALARMS.items():
         ids = {member_id for name, member_id in raised if name == alarm and member_id not in _FENCE_IDS}
         if ids:
-            about = ", ".join(sorted(names.get(one, f"unknown member {one:x}") for one in ids))
+            affected = ", ".join(sorted(names.get(item, f"unknown member {item:x}") for item in ids))
             # Only a member's alarm clears automatically, when its cause is gone or the member is replaced.
             disarm = "" if ids <= members.keys() else ". Then run etcdctl alarm disarm"
             effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
-            return Alarm(reason, f"{effect}: alarm {alarm} is active for {about}. {remedy}{disarm}")
+            return Alarm(reason, f"{effect}: alarm {alarm} is active for {affected}. {remedy}{disarm}")
     return None

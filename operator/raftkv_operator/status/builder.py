@@ -55,11 +55,11 @@ def build_status(
     if alarm is not None and summary.rest:
         summary = replace(summary, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
     recovery = recovery_report(spec, observed, members, old) if not hibernated else None
-    text = _sentence(spec, observed, summary, quorum, members, upgrade.progress(updated.reason, updated.message))
+    text = _status_message(spec, observed, summary, quorum, members, upgrade.progress(updated.reason, updated.message))
     if alarm is not None and alarm.message not in text:
         text = f"{alarm.message}. {text}"
     secrets = secret_list(spec, observed, old)
-    noticed = notices(spec, observed, secrets)
+    current_notices = notices(spec, observed, secrets)
     current_phase = phase(spec, observed, summary, old)
     conditions = [
         *_conditions(spec, observed, summary, quorum, text, _degraded(observed, members, current_phase)),
@@ -67,20 +67,20 @@ def build_status(
         updated,
         upgrade.final(spec, observed, old),
         *tls.condition(observed),
-        *noticed,
+        *current_notices,
     ]
     status: Object = {
         "observedGeneration": observed.generation,
         "phase": current_phase,
         # The recovery command comes last, so that it can be copied.
-        "message": ". ".join(filter(None, (with_notices(text, noticed), advice(spec, observed, recovery)))),
+        "message": ". ".join(filter(None, (with_notices(text, current_notices), advice(spec, observed, recovery)))),
         "secrets": secrets,
         "replicas": len(members),
         "readyReplicas": ready_count,
         "selector": f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY},{constants.LABEL_CLUSTER}={observed.name}",
         "quorum": quorum,
         "members": members,
-        "conditions": [_timed(c, observed, old) for c in conditions],
+        "conditions": [_with_transition_time(c, observed, old) for c in conditions],
     }
     if observed.cluster_identity is not None:
         status["clusterID"] = hex_id(observed.cluster_identity.cluster_id)
@@ -111,16 +111,16 @@ def unobserved_status(observed: Observed, error: str, old: Mapping[str, Any]) ->
     The message and ``Ready`` report the error. All other conditions keep their previous values.
     """
     text = _upper(error)
-    ready = _timed(Condition("Ready", "False", RECONCILE_ERROR, text), observed, old)
+    ready = _with_transition_time(Condition("Ready", "False", RECONCILE_ERROR, text), observed, old)
     return {"message": text, "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")]}
 
 
 def changes(status: Mapping[str, Any], old: Mapping[str, Any]) -> Object:
     """Returns the merge patch from the old status to the new one. It is empty if no write is needed."""
-    return {key: _over(value, old.get(key)) for key, value in status.items() if old.get(key) != value}
+    return {key: _replacing(value, old.get(key)) for key, value in status.items() if old.get(key) != value}
 
 
-def _over(value: Any, old: Any) -> Any:
+def _replacing(value: Any, old: Any) -> Any:
     """Returns the merge patch value that replaces ``old`` with ``value``.
 
     A merge patch keeps the fields of an object that it does not mention, so removed fields are set to None.
@@ -175,14 +175,14 @@ def member_list(observed: Observed, old: Mapping[str, Any], hibernated: bool) ->
         if node is not None and node.durability:
             state["durability"] = node.durability
             state["medium"] = node.medium
-        why = member_problem(observed, entry.number)
-        if pod is None and not why.reason and not hibernated:
+        problem = member_problem(observed, entry.number)
+        if pod is None and not problem.reason and not hibernated:
             # Between two pods no reason is reported. Keep the previous one, because it will block the next pod too.
-            why = MemberProblem(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
-        if (why.reason or entry.replacement_reason) and not ready:
-            state["reason"] = why.reason or entry.replacement_reason
-        if why.message and not ready:
-            state["message"] = why.message
+            problem = MemberProblem(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
+        if (problem.reason or entry.replacement_reason) and not ready:
+            state["reason"] = problem.reason or entry.replacement_reason
+        if problem.message and not ready:
+            state["message"] = problem.message
         if not ready and not hibernated:
             state["notReadySince"] = before.get(name, {}).get("notReadySince") or format_time(observed.now)
         if role == "Removed":
@@ -202,7 +202,7 @@ def _role(conf: Configuration, member_id: int) -> str:
     return {Role.VOTER: "Voter", Role.LEARNER: "Learner", Role.STANDBY: "Standby"}[member.role]
 
 
-def _sentence(
+def _status_message(
     spec: ClusterSpec | None,
     observed: Observed,
     summary: DecisionSummary,
@@ -214,8 +214,8 @@ def _sentence(
     if summary.stalled:
         return f"{_upper(summary.text)}; {errors}" if errors else _upper(summary.text)
     if errors or not summary.rest:
-        said = errors or _because(summary, members)
-        return f"{progress}; {said}" if progress and summary.kind != "Paused" else _upper(said)
+        detail = errors or _with_member_cause(summary, members)
+        return f"{progress}; {detail}" if progress and summary.kind != "Paused" else _upper(detail)
     if observed.deleting_since is not None:
         return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
     if spec is not None and spec.hibernates:
@@ -228,7 +228,7 @@ def _sentence(
     return "; ".join(part for part in parts if part)
 
 
-def _because(summary: DecisionSummary, members: list[Object]) -> str:
+def _with_member_cause(summary: DecisionSummary, members: list[Object]) -> str:
     """Returns the description of the current wait, followed by the message of a blocked member.
 
     The message is that of the member being awaited. Otherwise it is that of the first blocked member, which is often
@@ -237,9 +237,9 @@ def _because(summary: DecisionSummary, members: list[Object]) -> str:
     known = [m for m in members if m.get("message")]
     if not known or any(m["message"] in summary.text for m in known):
         return summary.text
-    mine = next((m for m in known if m["name"] == summary.member), None)
-    if mine is not None:
-        return f"{summary.text}: {mine['message']}"
+    awaited = next((m for m in known if m["name"] == summary.member), None)
+    if awaited is not None:
+        return f"{summary.text}: {awaited['message']}"
     return f"{summary.text}; {known[0]['name']}: {known[0]['message']}"
 
 
@@ -267,12 +267,12 @@ def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
         yield "spec.recovery was declined because the cluster has a leader. Remove it from the spec"
     elif cluster_identity is not None and cluster_identity.awaiting_first_start and spec.recovery is not None:
         yield "spec.recovery is pending until a member has run for 30 seconds without a leader"
-    wish = spec.recovery
+    request = spec.recovery
     if (
         cluster_identity is not None
         and cluster_identity.last_backup
-        and wish is not None
-        and wish.cluster_id == cluster_identity.abandoned
+        and request is not None
+        and request.cluster_id == cluster_identity.abandoned
     ):
         yield (
             "the cluster was restored in place, and the previous data of cluster "
@@ -290,8 +290,8 @@ def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
             )
         return
     if spec.restore.title != cluster_identity.origin:
-        began = f"from {cluster_identity.origin}" if cluster_identity.origin else "without data"
-        yield f"{BOOTSTRAP_IGNORED}: this cluster was already bootstrapped {began}"
+        origin = f"from {cluster_identity.origin}" if cluster_identity.origin else "without data"
+        yield f"{BOOTSTRAP_IGNORED}: this cluster was already bootstrapped {origin}"
 
 
 def _is_unknown(observed: Observed, number: int, claim: ClaimView) -> bool:
@@ -339,8 +339,8 @@ def _conditions(
     else:
         yield _available(observed, quorum)
         yield degraded
-    word = {"Safe": "True", "Unknown": "Unknown"}.get(quorum, "False")
-    yield Condition("QuorumSafe", word, f"Quorum{quorum}", _quorum_text(observed.configuration))
+    quorum_safe = {"Safe": "True", "Unknown": "Unknown"}.get(quorum, "False")
+    yield Condition("QuorumSafe", quorum_safe, f"Quorum{quorum}", _quorum_text(observed.configuration))
     yield _log_buffer(spec, observed)
 
 
@@ -369,14 +369,14 @@ def _degraded(observed: Observed, members: list[Object], current_phase: str) -> 
         return Condition("Degraded", "False", "NotOpened", "")
     if replication.loading(observed):
         return Condition("Degraded", "False", "Loading", "")
-    bad = [f"{m['name']} ({m['message']})" if "message" in m else m["name"] for m in members if not m["ready"]]
+    unready = [f"{m['name']} ({m['message']})" if "message" in m else m["name"] for m in members if not m["ready"]]
     alarm = active_alarm(observed)
     if alarm is not None:
         return Condition("Degraded", "True", alarm.reason, alarm.message)
-    if bad:
+    if unready:
         planned = all(is_planned(observed, current_phase, m) for m in members if not m["ready"])
         reason = REASON_PLANNED if planned else "MembersNotReady"
-        return Condition("Degraded", "True", reason, f"Not ready: {', '.join(bad)}")
+        return Condition("Degraded", "True", reason, f"Not ready: {', '.join(unready)}")
     return Condition("Degraded", "False", "MembersReady", "")
 
 
@@ -408,7 +408,7 @@ def _rank(level: str) -> int:
     return DURABILITY_ORDER.index(level) if level in DURABILITY_ORDER else -1
 
 
-def _timed(condition: Condition, observed: Observed, old: Mapping[str, Any]) -> Object:
+def _with_transition_time(condition: Condition, observed: Observed, old: Mapping[str, Any]) -> Object:
     before: Mapping[str, Any] = next((c for c in old.get("conditions", ()) if c.get("type") == condition.type), {})
     same = before.get("status") == condition.status
     return {

@@ -23,7 +23,7 @@ def secret_list(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, 
     """Returns ``status.secrets``. A Secret is listed once it exists, so a listed Secret that is missing was deleted."""
     if spec is None or observed.deleting_since is not None:
         return old.get("secrets")
-    listed = {one["name"]: one for one in old.get("secrets") or ()}
+    listed = {entry["name"]: entry for entry in old.get("secrets") or ()}
     found: list[Object] = []
     for name in generated(spec, Names(observed.namespace, observed.name)):
         if name in observed.secrets:
@@ -82,4 +82,4 @@ def _missing_text(name: str) -> str:
 
 
 def _message(status: Mapping[str, Any], condition: str) -> str:
-    return next((one["message"] for one in status.get("conditions", ()) if one["type"] == condition), "")
+    return next((entry["message"] for entry in status.get("conditions", ()) if entry["type"] == condition), "")

@@ -41,7 +41,7 @@ BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore has no effect"
 _BOOTSTRAP_IGNORED_TEXTS: Final = (BOOTSTRAP_IGNORED, "spec.bootstrap.restore is without effect")
 """The current text and that of release 0.2.0, so that an operator upgrade does not repeat the Event."""
 
-_TOLD: Final[dict[tuple[str, str], tuple[str, bool]]] = {
+_CONDITION_EVENTS: Final[dict[tuple[str, str], tuple[str, bool]]] = {
     ("Available", "True"): ("Available", False),
     ("Ready", "True"): ("AsWished", False),
     ("Stalled", "True"): ("Stalled", True),
@@ -52,7 +52,7 @@ _TOLD: Final[dict[tuple[str, str], tuple[str, bool]]] = {
 }
 _BY_REASON: Final = ("Stalled", "LogBufferReady", "Degraded")
 """Conditions whose Event has the condition's reason, and is repeated when that reason changes."""
-_MOVE: Final[dict[str, tuple[str, bool]]] = {
+_FOLLOW_EVENTS: Final[dict[str, tuple[str, bool]]] = {
     "Ignored": ("BootstrapIgnored", True),
     "Following": ("SourceFollowed", False),
     "CuttingOver": ("CutoverBegun", False),
@@ -62,7 +62,7 @@ _MOVE: Final[dict[str, tuple[str, bool]]] = {
     "Done": ("CutoverDone", False),
 }
 """Phases of ``status.follow`` that cause an Event when entered, with the Event's reason and whether it is a Warning."""
-_MOVED: Final = "VersionReached"
+_VERSION_REACHED: Final = "VersionReached"
 _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumLost"}
 
 
@@ -72,11 +72,11 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
     buffer: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "LogBufferReady"), {})
     degraded: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Degraded"), {})
     for condition in status.get("conditions", ()):
-        kind, word = condition["type"], condition["status"]
+        kind, value = condition["type"], condition["status"]
         was = before.get(kind, {})
-        told = _TOLD.get((kind, word))
+        reported = _CONDITION_EVENTS.get((kind, value))
         # A changed reason with an unchanged status is also reported if the reason determines the user's response.
-        news = was.get("status") != word or (kind in _BY_REASON and was["reason"] != condition["reason"])
+        changed = was.get("status") != value or (kind in _BY_REASON and was["reason"] != condition["reason"])
         # Planned work needs no Warning, and Degraded has already reported an alarm for which the cluster stalls.
         if condition["reason"] == REASON_PLANNED or (
             kind == "Stalled" and condition["reason"] == degraded.get("reason")
@@ -85,8 +85,8 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
         # A stall needs no second Event if LogBufferReady reports, or has already reported, the same reason.
         if kind == "Stalled" and buffer.get("status") == "False" and buffer.get("reason") == condition["reason"]:
             continue
-        if told is not None and news:
-            reason, warning = told
+        if reported is not None and changed:
+            reason, warning = reported
             specific = condition["reason"] if kind in _BY_REASON else reason
             yield Event(specific, condition["message"], warning)
     yield from _errors(status, before)
@@ -94,16 +94,16 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
     already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
     if BOOTSTRAP_IGNORED in status.get("message", "") and not already_reported:
         yield Event("BootstrapIgnored", status["message"], warning=True)
-    move: Mapping[str, Any] = status.get("follow") or {}
-    word = move.get("phase", "")
-    if word in _MOVE and word != (old.get("follow") or {}).get("phase"):
-        yield Event(_MOVE[word][0], move["message"], _MOVE[word][1])
+    follow: Mapping[str, Any] = status.get("follow") or {}
+    value = follow.get("phase", "")
+    if value in _FOLLOW_EVENTS and value != (old.get("follow") or {}).get("phase"):
+        yield Event(_FOLLOW_EVENTS[value][0], follow["message"], _FOLLOW_EVENTS[value][1])
     yield from (Event(reason, message, warning=True) for reason, message in new_notices(status, old))
     yield from _members(status, old)
-    left: Mapping[str, Any] = status.get("recovery") or {}
-    if left and not old.get("recovery"):
-        command = f": {left['command']}" if "command" in left else ""
-        yield Event("QuorumNeedsPerson", left["message"] + command, warning=True)
+    recovery: Mapping[str, Any] = status.get("recovery") or {}
+    if recovery and not old.get("recovery"):
+        command = f": {recovery['command']}" if "command" in recovery else ""
+        yield Event("QuorumNeedsPerson", recovery["message"] + command, warning=True)
     # A status without a leader omits votingMembers, and the stored one keeps its value.
     at_risk = _quorum_warning({**old, **status})
     recovering = old.get("quorum") not in ("Safe", "Critical", status.get("quorum"))
@@ -130,11 +130,11 @@ def _members(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Even
 
     Reasons that ``LogBufferReady`` or ``Stalled`` report are skipped, because those conditions have their own Events.
     """
-    told = {c["reason"] for c in status.get("conditions", ()) if c["type"] in ("LogBufferReady", "Stalled")}
+    reported = {c["reason"] for c in status.get("conditions", ()) if c["type"] in ("LogBufferReady", "Stalled")}
     before = {m["name"]: m.get("reason") for m in old.get("members", ())}
     for member in status.get("members", ()):
         reason, message = member.get("reason"), member.get("message")
-        if reason and message and reason not in told and before.get(member["name"]) != reason:
+        if reason and message and reason not in reported and before.get(member["name"]) != reason:
             yield Event(reason, f"{member['name']}: {message}", warning=True)
 
 
@@ -143,12 +143,12 @@ def _upgrade(
 ) -> Iterator[Event]:
     """Yields Events when a version change starts, when it completes, and when the upgrade is finalized."""
     found = {c["type"]: c for c in status.get("conditions", ())}
-    moves, moved = found.get(UPDATED, {}), before.get(UPDATED, {})
-    if moves.get("reason") != moved.get("reason"):
-        if moves.get("reason") in MOVING:
-            yield Event(moves["reason"], progress(moves["reason"], moves["message"]))
-        elif moved.get("reason") in MOVING and moves.get("status") == "True":
-            yield Event(_MOVED, moves["message"])
+    current, previous = found.get(UPDATED, {}), before.get(UPDATED, {})
+    if current.get("reason") != previous.get("reason"):
+        if current.get("reason") in MOVING:
+            yield Event(current["reason"], progress(current["reason"], current["message"]))
+        elif previous.get("reason") in MOVING and current.get("status") == "True":
+            yield Event(_VERSION_REACHED, current["message"])
     risen = status.get("featureLevel", 0) > old.get("featureLevel", 0)
     if risen and before.get(FINAL, {}).get("status") == "False":  # a new cluster starts at its final level
         yield Event(FINAL, found[FINAL]["message"])
@@ -159,9 +159,11 @@ def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) 
     ready: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Ready"), {})
     if ready.get("reason") != RECONCILE_ERROR:
         return
-    told = before.get("Ready", {})
+    reported = before.get("Ready", {})
     members = [member["name"] for member in status.get("members", ())]
-    if told.get("reason") != RECONCILE_ERROR or _cause(told["message"], members) != _cause(ready["message"], members):
+    if reported.get("reason") != RECONCILE_ERROR or _cause(reported["message"], members) != _cause(
+        ready["message"], members
+    ):
         yield Event(RECONCILE_ERROR, ready["message"], warning=True)
 
 

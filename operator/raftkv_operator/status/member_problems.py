@@ -35,7 +35,7 @@ REPORT_AFTER: Final = timedelta(seconds=10)
 A starting pod is often blocked briefly, until its volume exists or the scheduler retries.
 """
 
-_WORD: Final = re.compile(r"[A-Z][A-Za-z]{2,40}(?=: |$)")
+_REASON: Final = re.compile(r"[A-Z][A-Za-z]{2,40}(?=: |$)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,19 +54,19 @@ def member_problem(observed: Observed, number: int) -> MemberProblem:
         return MemberProblem(reason, text)
     blocked_reason = observed.blocked_reason(number)
     if blocked_reason and observed.unready_for(number) >= REPORT_AFTER:
-        word = _WORD.match(blocked_reason)
-        waits = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
+        match = _REASON.match(blocked_reason)
+        fallback_reason = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
         where = f" on host {pod.host}" if pod is not None and "hostPath type check" in blocked_reason else ""
-        return MemberProblem(word[0] if word else waits, blocked_reason + where)
+        return MemberProblem(match[0] if match else fallback_reason, blocked_reason + where)
     if pod is not None and pod.oom_killed:
         return MemberProblem(OOM_KILLED, pod.exit_message)
     if pod is not None and pod.exit_code and observed.last_exit(pod) is None:
-        words = (
+        message = (
             f"version {pod.version} is too old to start on this cluster's data, which requires at least version "
             f"{observed.oldest_version}"
         )
         return MemberProblem(
-            constants.REASON_TOO_OLD, f"{words} (exit message: {pod.exit_message})" if pod.exit_message else words
+            constants.REASON_TOO_OLD, f"{message} (exit message: {pod.exit_message})" if pod.exit_message else message
         )
     if pod is not None and pod.exit_code:
         reason, text = EXIT_REASONS.get(

@@ -27,8 +27,8 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[Object] 
         return []
     found = []
     if ignored := list(ignored_requests(spec, observed)):
-        reason = _NOT_APPLICABLE if all(one.expected for one in ignored) else "RequestIgnored"
-        found.append(Condition(SPEC_APPLIED, "False", reason, _SEPARATOR.join(one.message for one in ignored)))
+        reason = _NOT_APPLICABLE if all(item.expected for item in ignored) else "RequestIgnored"
+        found.append(Condition(SPEC_APPLIED, "False", reason, _SEPARATOR.join(item.message for item in ignored)))
     if auth := unmanaged_auth(spec, observed):
         found.append(auth)
     if deleted := list(deleted_secrets(spec, observed, secrets or [])):
@@ -38,7 +38,7 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[Object] 
 
 def with_notices(message: str, found: Iterable[Condition]) -> str:
     """Returns ``status.message`` with the notices appended."""
-    return _SEPARATOR.join([message, *(one.message for one in found)])
+    return _SEPARATOR.join([message, *(item.message for item in found)])
 
 
 def new_notices(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

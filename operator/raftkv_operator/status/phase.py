@@ -31,9 +31,9 @@ def phase(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary
         return "Hibernated" if summary.rest else "Hibernating"
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return "Bootstrapping"
-    move = replication.phase(spec, observed)
-    if move and (summary.rest or summary.kind == "Following"):
-        return move
+    replication_phase = replication.phase(spec, observed)
+    if replication_phase and (summary.rest or summary.kind == "Following"):
+        return replication_phase
     if summary.rest:
         return "Running"
     if observed.cluster_identity.hibernated:
@@ -52,10 +52,10 @@ def phase(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary
         return "Updating"
     if before in _UNFINISHED:
         return before
-    unwell = any(_unwell(observed, entry) for entry in observed.cluster_identity.members)
-    return "Recovering" if unwell or (conf is None and not observed.token_rejected) else "Running"
+    unready = any(_unready(observed, entry) for entry in observed.cluster_identity.members)
+    return "Recovering" if unready or (conf is None and not observed.token_rejected) else "Running"
 
 
-def _unwell(observed: Observed, entry: MemberIdentity) -> bool:
+def _unready(observed: Observed, entry: MemberIdentity) -> bool:
     pod = observed.pods.get(entry.number)
     return pod is None or not pod.ready or pod.deleting

@@ -18,26 +18,26 @@ class PrunedFields:
     """The status fields of one object whose stored values differ from the written ones."""
 
     def __init__(self) -> None:
-        self._told: dict[str, tuple[Any, Any]] = {}
+        self._pruned: dict[str, tuple[Any, Any]] = {}
         """Maps each field name to the value that the server stored and the value that was written."""
 
-    def record_write(self, told: Mapping[str, Any], fields: Iterable[str], kept: Mapping[str, Any]) -> None:
-        """Records which of the written ``fields`` differ between the request (``told``) and the response (``kept``)."""
+    def record_write(self, written: Mapping[str, Any], fields: Iterable[str], stored: Mapping[str, Any]) -> None:
+        """Records which ``fields`` differ between the request (``written``) and the response (``stored``)."""
         for name in fields:
-            self._told.pop(name, None)
-            if kept.get(name) != told[name]:
-                self._told[name] = (kept.get(name), told[name])
+            self._pruned.pop(name, None)
+            if stored.get(name) != written[name]:
+                self._pruned[name] = (stored.get(name), written[name])
 
-    def record_rejection(self, told: Mapping[str, Any], fields: Iterable[str], before: Mapping[str, Any]) -> None:
+    def record_rejection(self, written: Mapping[str, Any], fields: Iterable[str], before: Mapping[str, Any]) -> None:
         """Records that the server rejected a write, so that ``fields`` still have their previous stored values."""
         for name in fields:
-            kept = self._told[name][0] if name in self._told else before.get(name)
-            self._told[name] = (kept, told[name])
+            stored = self._pruned[name][0] if name in self._pruned else before.get(name)
+            self._pruned[name] = (stored, written[name])
 
     def restore(self, cluster: Object) -> Object:
         """Returns the custom resource with the written values in place of the status fields that were not stored."""
         status: Mapping[str, Any] = cluster.get("status") or {}
         if not status:
             return cluster  # the status was lost, so it must be written again
-        lost = {name: told for name, (kept, told) in self._told.items() if status.get(name) == kept}
+        lost = {name: written for name, (stored, written) in self._pruned.items() if status.get(name) == stored}
         return {**cluster, "status": {**status, **lost}} if lost else cluster

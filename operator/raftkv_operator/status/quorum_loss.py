@@ -17,13 +17,13 @@ from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdenti
 from raftkv_operator.observe.state import Observed
 
 REPORT_AFTER: Final = timedelta(minutes=1)
-_HAS: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")
+_LAST_ENTRY: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")
 """Matches the last log index and term in the exit message of a member that refuses to start."""
 _DECLINED: Final = (
     ". An earlier spec.recovery was declined and is still set. The following command removes it, and the recovery "
     "command is shown after that"
 )
-_FIGURES: Final = ("lastTerm", "lastIndex", "revision")
+_POSITION_FIELDS: Final = ("lastTerm", "lastIndex", "revision")
 
 
 def recovery_report(
@@ -43,17 +43,17 @@ def recovery_report(
         return None
     if since is None or observed.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
         return None
-    before = {one["name"]: one for one in (old.get("recovery") or {}).get("members", ())}
-    said = {one["name"]: one.get("message", "") for one in members}
-    left = [_member(observed, entry, said, before) for entry in cluster_identity.members if entry.bound]
-    if not left:
+    before = {member_status["name"]: member_status for member_status in (old.get("recovery") or {}).get("members", ())}
+    messages = {member_status["name"]: member_status.get("message", "") for member_status in members}
+    remaining = [_member(observed, entry, messages, before) for entry in cluster_identity.members if entry.bound]
+    if not remaining:
         return None
-    known = [one for one in left if one["disk"] == "there"]
-    best = max(known, key=lambda one: [one.get(name, 0) for name in _FIGURES], default=None)
+    known = [member_status for member_status in remaining if member_status["disk"] == "there"]
+    best = max(known, key=lambda member_status: [member_status.get(name, 0) for name in _POSITION_FIELDS], default=None)
     return {
         "clusterID": hex_id(cluster_identity.cluster_id),
-        "members": left,
-        "message": _message(left, best) + (_DECLINED if best and cluster_identity.declined else ""),
+        "members": remaining,
+        "message": _message(remaining, best) + (_DECLINED if best and cluster_identity.declined else ""),
         **(
             {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
             if best
@@ -76,16 +76,16 @@ def advice(spec: ClusterSpec | None, observed: Observed, recovery: Object | None
 
 
 def _member(
-    observed: Observed, entry: MemberIdentity, said: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
+    observed: Observed, entry: MemberIdentity, messages: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
 ) -> Object:
     name, node = f"{observed.name}-{entry.number}", observed.nodes.get(entry.number)
     found: Object = {"name": name, "disk": _disk(observed, entry.number)}
     if node is not None and node.member_id == entry.member_id and node.last_index:
         return {**found, "lastTerm": node.last_term, "lastIndex": node.last_index, "revision": node.revision}
-    refused = _HAS.search(said.get(name, ""))
-    if refused is not None:
-        return {**found, "lastTerm": int(refused[2]), "lastIndex": int(refused[1])}
-    return {**found, **{key: before[name][key] for key in _FIGURES if key in before.get(name, {})}}
+    match = _LAST_ENTRY.search(messages.get(name, ""))
+    if match is not None:
+        return {**found, "lastTerm": int(match[2]), "lastIndex": int(match[1])}
+    return {**found, **{key: before[name][key] for key in _POSITION_FIELDS if key in before.get(name, {})}}
 
 
 def _disk(observed: Observed, number: int) -> str:

@@ -20,13 +20,13 @@ def report(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any])
         or (observed.following.state is None and not observed.following.problem)
     ):
         return before if spec is None or spec.follow is not None else None
-    now, state = stage(spec.follow, observed.following), observed.following.state
-    if now is None or (spec.follow is None and now.phase == "Done"):
+    current, state = stage(spec.follow, observed.following), observed.following.state
+    if current is None or (spec.follow is None and current.phase == "Done"):
         return None
-    same = before is not None and before.get("phase") == now.phase
+    same = before is not None and before.get("phase") == current.phase
     found: Object = {
-        "phase": now.phase,
-        "message": now.text[:1].upper() + now.text[1:],
+        "phase": current.phase,
+        "message": current.text[:1].upper() + current.text[1:],
         "since": before["since"] if same and before is not None else format_time(observed.now),
     }
     if state is not None and state.phase in (FollowPhase.LOADING, FollowPhase.FOLLOWING):
@@ -37,16 +37,16 @@ def report(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any])
 
 def remark(spec: ClusterSpec, observed: Observed) -> str:
     """Returns the remark about replication for the status message of a reconciled cluster. Empty if there is none."""
-    now = stage(spec.follow, observed.following)
-    return now.text if now is not None and now.steady and now.phase != "Done" else ""
+    current = stage(spec.follow, observed.following)
+    return current.text if current is not None and current.steady and current.phase != "Done" else ""
 
 
 def phase(spec: ClusterSpec | None, observed: Observed) -> str:
     """Returns the cluster's phase if replication determines it, otherwise an empty string."""
-    now = stage(spec.follow, observed.following) if spec is not None else None
-    if now is None or now.phase in ("Ignored", "Done"):
+    current = stage(spec.follow, observed.following) if spec is not None else None
+    if current is None or current.phase in ("Ignored", "Done"):
         return ""
-    return "TakingOver" if now.phase in ("TakingOver", "Promoting") else "Following"
+    return "TakingOver" if current.phase in ("TakingOver", "Promoting") else "Following"
 
 
 def loading(observed: Observed) -> bool:

@@ -31,7 +31,7 @@ def voters_spread(observed: Observed, old: Mapping[str, Any]) -> Condition:
         return Condition(VOTERS_SPREAD, "True", "SingleVoter", "The cluster has one voter")
     if hosts and all(hosts.values()):
         return Condition(VOTERS_SPREAD, "True", "Spread", "No host runs a majority of the voters")
-    last = next((one for one in old.get("conditions", ()) if one["type"] == VOTERS_SPREAD), None)
+    last = next((condition for condition in old.get("conditions", ()) if condition["type"] == VOTERS_SPREAD), None)
     if last is None:
         return Condition(VOTERS_SPREAD, "Unknown", "NotObserved", "")
     return Condition(VOTERS_SPREAD, last["status"], last["reason"], last.get("message", ""))

@@ -26,16 +26,18 @@ def report(spec: ClusterSpec | None, observed: Observed) -> Object | None:
     found = observed.certificates
     if spec is None or (found is None and not any(stages)):
         return None
-    told: Object = {
-        side: min((getattr(one, side) for one in stages), key=_ORDER.index, default="Off")
+    result: Object = {
+        side: min((getattr(entry, side) for entry in stages), key=_ORDER.index, default="Off")
         for side in ("clients", "peers")
     }
     if found is not None and found.ready:
-        told["clientSecret"] = Names(observed.namespace, observed.name).client_tls_secret
+        result["clientSecret"] = Names(observed.namespace, observed.name).client_tls_secret
     if found is not None and found.expires is not None:
-        told["expires"] = format_time(found.expires)
-        told["certificates"] = [{"secret": one.secret, "expires": format_time(one.until)} for one in found.listed]
-    return told
+        result["expires"] = format_time(found.expires)
+        result["certificates"] = [
+            {"secret": entry.secret, "expires": format_time(entry.until)} for entry in found.listed
+        ]
+    return result
 
 
 def condition(observed: Observed) -> list[Condition]:
@@ -47,11 +49,11 @@ def condition(observed: Observed) -> list[Condition]:
     if found is None:
         return []
     failed = [
-        words for task, words in observed.deferred_actions.items() if task.startswith(("WriteCert", "AskForCert"))
+        error for task, error in observed.deferred_actions.items() if task.startswith(("WriteCert", "AskForCert"))
     ]
-    late = next((one for one in found.listed if one.until <= observed.now), None)
-    if late is not None:
-        text = f"The certificate in Secret {late.secret} has expired, so members and clients reject it"
+    expired = next((entry for entry in found.listed if entry.until <= observed.now), None)
+    if expired is not None:
+        text = f"The certificate in Secret {expired.secret} has expired, so members and clients reject it"
         return [Condition(READY, "False", "Expired", "; ".join([text, *failed, found.problem]).removesuffix("; "))]
     if found.problem or failed:
         reason = "NotRenewed" if found.ready else "NotIssued"

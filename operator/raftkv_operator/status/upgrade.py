@@ -33,18 +33,18 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]
         return Condition(UPDATED, "False", constants.REASON_TOO_OLD, text)
     pods = _pods(observed)
     waiting = [pod.name for _, pod in sorted(observed.pods.items()) if observed.template.outdates(pod.template)]
-    left = f"not restarted yet: {', '.join(waiting)}" if waiting else ""
+    pending = f"not restarted yet: {', '.join(waiting)}" if waiting else ""
     if spec is not None and not spec.hibernates and pods:
-        there = sum(1 for pod in pods if pod is not None and _runs(pod, spec.version))
-        if there == len(pods) and not waiting:
+        updated_count = sum(1 for pod in pods if pod is not None and _runs(pod, spec.version))
+        if updated_count == len(pods) and not waiting:
             return Condition(UPDATED, "True", "UpToDate", f"All members run version {spec.version}")
-        reason = _moving(spec.version, [pod for pod in pods if pod is not None], _before(old, UPDATED))
-        if reason and there < len(pods):
-            text = f"{MOVING[reason]} to {spec.version}: {there} of {len(pods)} members"
-            return Condition(UPDATED, "False", reason, "; ".join(part for part in (text, left) if part))
+        reason = _change_reason(spec.version, [pod for pod in pods if pod is not None], _before(old, UPDATED))
+        if reason and updated_count < len(pods):
+            text = f"{MOVING[reason]} to {spec.version}: {updated_count} of {len(pods)} members"
+            return Condition(UPDATED, "False", reason, "; ".join(part for part in (text, pending) if part))
     return (
-        Condition(UPDATED, "False", "RestartNeeded", left.capitalize())
-        if left
+        Condition(UPDATED, "False", "RestartNeeded", pending.capitalize())
+        if pending
         else Condition(UPDATED, "True", "UpToDate", "")
     )
 
@@ -68,7 +68,7 @@ def _runs(pod: PodView, version: str) -> bool:
     return pod.version == version and pod.ready and not pod.deleting
 
 
-def _moving(version: str, pods: Iterable[PodView], before: Mapping[str, Any]) -> str:
+def _change_reason(version: str, pods: Iterable[PodView], before: Mapping[str, Any]) -> str:
     others = {pod.version for pod in pods if pod.version not in ("", version)}
     if others:
         return "GoingBack" if any(older(version, other) for other in others) else "Upgrading"
@@ -87,10 +87,10 @@ def final(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) 
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return Condition(FINAL, "Unknown", "NotOpened", "")
     if conf is None:
-        told = before.get("status", "Unknown"), before.get("reason", "NotObserved"), before.get("message", "")
-        return Condition(FINAL, *told)
-    able = max((node.highest_feature_level for node in observed.nodes.values()), default=0)
-    if max(able, conf.next_feature_level) <= conf.feature_level:
+        previous = before.get("status", "Unknown"), before.get("reason", "NotObserved"), before.get("message", "")
+        return Condition(FINAL, *previous)
+    supported = max((node.highest_feature_level for node in observed.nodes.values()), default=0)
+    if max(supported, conf.next_feature_level) <= conf.feature_level:
         text = (
             f"The upgrade is finalized. The cluster requires at least version {observed.oldest_version}"
             if observed.oldest_version
@@ -98,17 +98,20 @@ def final(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) 
         )
         return Condition(FINAL, "True", "Final", text)
     held = spec is not None and not spec.finalize_after_seconds
-    why = _named(conf.level_waits_for, conf, observed) or "the leader runs an older release that cannot finalize it"
+    why = (
+        _with_member_names(conf.level_waits_for, conf, observed)
+        or "the leader runs an older release that cannot finalize it"
+    )
     text = f"The upgrade is not finalized, so a rollback is still possible: {why}"
     return Condition(FINAL, "False", "Held" if held else "Waiting", text)
 
 
-def _named(words: str, conf: Configuration, observed: Observed) -> str:
+def _with_member_names(message: str, conf: Configuration, observed: Observed) -> str:
     """Returns the leader's message with member IDs replaced by member names."""
     for member in conf.members:
-        words = words.replace(f"member {member.member_id:x} ", f"{observed.name}-{member.number} ")
-    return words
+        message = message.replace(f"member {member.member_id:x} ", f"{observed.name}-{member.number} ")
+    return message
 
 
 def _before(old: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
-    return next((one for one in old.get("conditions", ()) if one.get("type") == kind), {})
+    return next((condition for condition in old.get("conditions", ()) if condition.get("type") == kind), {})
