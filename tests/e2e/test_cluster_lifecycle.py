@@ -29,7 +29,7 @@ def test_a_cluster_is_made_again_over_the_disks_that_it_left(new_cluster: NewClu
     trial.resource["spec"]["bootstrap"] = {"restore": {"from": place}}
     trial.found()
     assert trial.claims() == disks
-    assert trial.says("without effect", "goes on with the disks that an earlier one of its name has left")
+    assert trial.says("has no effect", "adopted the disks of an earlier cluster with the same name")
     check_writes(member_pods(trial.kubectl, trial.name), history)
     with trial.under_more_writes(prefix="/again/"):
         trial.patch({"storage": {"retentionPolicy": {"whenDeleted": "Delete"}}})

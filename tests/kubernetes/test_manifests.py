@@ -145,8 +145,8 @@ def test_backups_and_schedules_are_taken_or_refused_with_their_sentence(served: 
     spec = {"cluster": "demo", "to": to}
     assert said("RaftKVBackup", spec) == ""
     assert said("RaftKVBackupSchedule", {**spec, "schedule": "*/5 0-4 * * MON", "archive": {}}) == ""
-    assert "name exactly one place" in said("RaftKVBackup", {"cluster": "demo", "to": {}})
+    assert "exactly one of s3 and volume" in said("RaftKVBackup", {"cluster": "demo", "to": {}})
     assert "path must not have '..'" in said(
         "RaftKVBackup", {**spec, "to": {"volume": {"claimName": "a", "path": ".."}}}
     )
-    assert "say what is to be done" in said("RaftKVBackupSchedule", spec)
+    assert "at least one of schedule and archive" in said("RaftKVBackupSchedule", spec)

@@ -119,18 +119,18 @@ def test_settings_for_directories_identity_and_certificates_are_refused_for_ever
 @pytest.mark.parametrize(
     ("given", "version", "words"),
     [
-        (["--no-such-flag=1"], "0.2.0", "--no-such-flag is no flag that can be set here"),
+        (["--no-such-flag=1"], "0.2.0", "--no-such-flag is not a supported flag"),
         (["--no-such-flag=1"], "0.4.0", ""),
-        (["--quota-backend-bytes=1"], "0.2.0", "--quota-backend-bytes is set by options.quotaBackendBytes"),
-        (["--corrupt-check-time=soon"], "0.2.0", "--corrupt-check-time takes a duration such as 1h, not soon"),
-        (["--corrupt-check-time"], "0.2.0", "not nothing"),
-        (["--corrupt-check-time=1h"], "0.1.0", "version 0.1.0 has no --corrupt-check-time"),
+        (["--quota-backend-bytes=1"], "0.2.0", "--quota-backend-bytes is not allowed. Set options.quotaBackendBytes"),
+        (["--corrupt-check-time=soon"], "0.2.0", "--corrupt-check-time must be a duration such as 1h, but is soon"),
+        (["--corrupt-check-time"], "0.2.0", "but is empty"),
+        (["--corrupt-check-time=1h"], "0.1.0", "version 0.1.0 does not support --corrupt-check-time"),
         (["--pre-vote"], "0.1.0", ""),
-        (["--tls-min-version=TLS1.3"], "0.2.0", "version 0.2.0 has no --tls-min-version"),
+        (["--tls-min-version=TLS1.3"], "0.2.0", "version 0.2.0 does not support --tls-min-version"),
         (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "0.3.0", "higher than --tls-max-version"),
-        (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens need key files"),
-        (["--client-tls=url"], "0.2.0", "--client-tls is set by tls.clients"),
-        (["--peer-tls=both"], "0.4.0", "--peer-tls is set by tls"),
+        (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens require key files"),
+        (["--client-tls=url"], "0.2.0", "--client-tls is not allowed. Set tls.clients"),
+        (["--peer-tls=both"], "0.4.0", "--peer-tls is not allowed. Set tls"),
     ],
 )
 def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:

@@ -78,7 +78,7 @@ def test_it_is_tried_again_with_longer_pauses_and_gives_up_in_the_end() -> None:
     world.run(2 * HOUR)
     status = _status(world)
     assert len(tries) == MAX_FAILURES and status["phase"] == "Failed" and not world.of(PODS)
-    assert status["message"] == "raftkv snapshot save: the storage is full: make room (try 6 of 6)"
+    assert status["message"] == "raftkv snapshot save: the storage is full: make room (attempt 6 of 6)"
     pauses = [(later - before).total_seconds() for before, later in pairwise(tries)]
     assert pauses == sorted(pauses) and pauses[0] >= 10 and pauses[-1] >= 160
 
@@ -101,8 +101,8 @@ def test_it_waits_for_its_cluster_no_longer_than_it_may() -> None:
     assert _status(world)["message"] == "demo hibernates" and not world.of(PODS)
     world.backup("other", cluster="none")
     world.run(HOUR)
-    assert _status(world)["message"] == "not done in time: demo hibernates"
-    assert "there is no RaftKVCluster none" in _status(world, "other")["message"]
+    assert _status(world)["message"] == "exceeded its deadline: cluster demo is hibernated"
+    assert "RaftKVCluster none does not exist" in _status(world, "other")["message"]
 
 
 def test_a_pod_that_hangs_ends_with_the_deadline() -> None:
@@ -173,7 +173,7 @@ def test_a_pod_of_somebody_else_is_left_alone() -> None:
     world.put(PODS, "one-backup", {"spec": {}, "status": {"phase": "Succeeded"}})
     world.backup(deadline="1h")
     world.run(60)
-    assert "belongs to something else" in _status(world)["message"]
+    assert "has another owner" in _status(world)["message"]
     world.run(2 * HOUR)
     assert "one-backup" in world.of(PODS) and _status(world)["phase"] == "Failed"
 
@@ -261,7 +261,7 @@ def test_a_schedule_that_is_suspended_or_whose_cluster_sleeps_makes_up_for_it_la
 
 
 @pytest.mark.parametrize(
-    ("spec", "words"), [({"schedule": "99 * * * *"}, "bad minute"), ({"timeZone": "Mars"}, "no time zone Mars")]
+    ("spec", "words"), [({"schedule": "99 * * * *"}, "bad minute"), ({"timeZone": "Mars"}, "unknown time zone Mars")]
 )
 def test_a_schedule_that_cannot_be_read_says_why(spec: dict[str, str], words: str) -> None:
     world = BackupWorld()
@@ -357,7 +357,7 @@ def test_the_last_backup_first_opens_what_is_gone_back_to() -> None:
         "containerStatuses": [{"name": "backup", "state": waits}],
     }
     world.run(5)
-    assert "it does not reach back to 10:00 (try 1 of" in _status(world)["message"]
+    assert "it does not reach back to 10:00 (attempt 1 of" in _status(world)["message"]
 
 
 @pytest.mark.parametrize("goal", ["", "[]", '{"path": "../etc"}'])

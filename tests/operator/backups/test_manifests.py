@@ -74,8 +74,8 @@ def test_an_object_without_defaults_means_what_one_with_them_does() -> None:
 def test_what_makes_no_sense_is_refused_with_a_sentence() -> None:
     spec = {"cluster": "demo", "to": TO}
     assert _said(BACKUPS, spec) == "" == _said(SCHEDULES, {**spec, "schedule": "*/5 0-4 * * MON"})
-    assert "say what is to be done" in _said(SCHEDULES, spec)
-    assert "name exactly one place" in _said(BACKUPS, {**spec, "to": {}})
+    assert "at least one of schedule and archive" in _said(SCHEDULES, spec)
+    assert "exactly one of s3 and volume" in _said(BACKUPS, {**spec, "to": {}})
     assert "to cannot be changed" in _said(BACKUPS, {**spec, "to": {"volume": {"claimName": "other"}}}, spec)
     assert "cluster cannot be changed" in _said(SCHEDULES, {**spec, "cluster": "b", "schedule": "@daily"}, spec)
     assert _said(SCHEDULES, {**spec, "schedule": "every day"})

@@ -131,14 +131,14 @@ def test_given_secrets_are_looked_at_before_a_member_shows_them(tmp_path: Path) 
     loop = world.operator()
     for _ in range(20):
         world.step(loop)
-    assert "there is no Secret mine" in world.condition("CertificatesReady")["message"]
+    assert "Secret mine does not exist" in world.condition("CertificatesReady")["message"]
     assert world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS].count("tls") == 0
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     give(world, "mine", first, ("elsewhere",))
     give(world, "mine-too", first, ())
     for _ in range(20):
         world.step(loop)
-    assert "the certificate must name" in world.condition("CertificatesReady")["message"]
+    assert "the certificate must be valid for" in world.condition("CertificatesReady")["message"]
     give(world, "mine", first, HOSTS)
     loop = world.settle(loop)
     assert part(world, MEMBERS) == part(world, "mine")
@@ -200,7 +200,7 @@ def test_somebody_elses_secret_is_left_alone() -> None:
     loop = world.operator()
     for _ in range(20):
         world.step(loop)
-    assert "belongs to somebody else" in world.condition("CertificatesReady")["message"]
+    assert "already exists and is not owned by this cluster" in world.condition("CertificatesReady")["message"]
     found = world.get(SECRETS, MEMBERS)
     assert found is not None
     assert found["data"] == {"tls.crt": ""}

@@ -29,10 +29,10 @@ def test_places_in_words(text: str, shown: str) -> None:
 @pytest.mark.parametrize(
     ("text", "secret", "told"),
     [
-        ("/var/backups", None, "neither CLAIM:PATH nor"),
+        ("/var/backups", None, "Use CLAIM:PATH without --secret"),
         ("backups:prod", "keys", "--secret"),
-        ("s3://", None, "names no bucket"),
-        ("s3://prod?password=x", None, "has no option password"),
+        ("s3://", None, "has no bucket name"),
+        ("s3://prod?password=x", None, "unknown option password"),
     ],
 )
 def test_what_is_no_place_is_refused(text: str, secret: str | None, told: str) -> None:
@@ -67,19 +67,19 @@ def world(monkeypatch: pytest.MonkeyPatch) -> _Access:
 
 def test_it_goes_to_where_the_schedule_saves(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.backup(["demo"]) == 1
-    assert "name a place with --to" in capsys.readouterr().err
+    assert "Specify one with --to" in capsys.readouterr().err
     world.schedule(to={"volume": {"claimName": "backups"}})
     del world.objects[SCHEDULES.plural, "nightly"]["spec"]["schedule"]
     assert cli.backup(["demo", "--wait"]) == 0
     said = capsys.readouterr().out.splitlines()
-    assert said[0] == "Pending: the operator has not seen it yet"
-    assert said[-1].startswith("backups:demo/demo-") and said[-1].endswith("at revision 51847, 12034 keys, opened once")
+    assert said[0] == "Pending: the operator has not processed the backup yet"
+    assert said[-1].startswith("backups:demo/demo-") and said[-1].endswith("at revision 51847, 12034 keys, verified")
 
 
 def test_one_that_fails_is_told_by_the_exit_code(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
     world.fate = lambda _pod: "the storage is full"
     assert cli.backup(["demo", "--to=backups", "--wait"]) == 1
-    assert "the storage is full (try 6 of 6)" in capsys.readouterr().err
+    assert "the storage is full (attempt 6 of 6)" in capsys.readouterr().err
     assert cli.backup(["nobody", "--to=backups"]) == 1 and len(world.of(BACKUPS)) == 1
 
 

@@ -30,7 +30,7 @@ def test_status_shows_one_cluster_and_all(server: Server, capsys: pytest.Capture
     assert cli.status(["-o", "json"]) == 0
     assert [one["name"] for one in json.loads(capsys.readouterr().out)["clusters"]] == ["demo"]
     assert cli.status(["other"]) == cli.EXIT_FAILED
-    assert "there is no RaftKVCluster other in namespace shop" in capsys.readouterr().err
+    assert "RaftKVCluster other not found in namespace shop" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("forbidden", ["/proxy/", "/pods", "/events", "/persistentvolumeclaims"])
@@ -40,7 +40,7 @@ def test_what_may_not_be_read_is_said_and_the_rest_shown(
     server.forbidden = forbidden
     assert cli.status(["demo"]) == 0
     shown = capsys.readouterr().out
-    assert "demo-3   Voter    no" in shown and "Not known" in shown and "no right to it" in shown
+    assert "demo-3   Voter    no" in shown and "Could not read" in shown and "no right to it" in shown
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_an_edit_is_tried_and_made(
 ) -> None:
     monkeypatch.setattr(commands, "screen", lambda: Screen(40))  # a command is copied, and stays in one line
     assert command(["demo", *arguments, "--dry-run"]) == 0
-    assert "Nothing is changed yet" in (said := capsys.readouterr().out) and json.dumps(patch) in said
+    assert "nothing was changed" in (said := capsys.readouterr().out) and json.dumps(patch) in said
     assert command(["demo", *arguments]) == 0
     (tried, first), (made, second) = server.edits
     assert tried["dryRun"] == ["All"] and "dryRun" not in made
@@ -131,13 +131,13 @@ def test_certificates_are_shown_and_made_anew(server: Server, capsys: pytest.Cap
     assert cli.certificates(["demo"]) == 0
     assert "kubectl patch -n shop rkv/demo" in capsys.readouterr().out, "how to switch TLS on"
     assert cli.certificates(["demo", "--renew"]) == cli.EXIT_FAILED
-    assert "it has no TLS" in capsys.readouterr().err
+    assert "does not use TLS" in capsys.readouterr().err
     cluster["spec"]["tls"] = {}
     listed = [{"secret": "demo-tls", "expires": "2027-03-01T00:00:00Z"}]
     cluster["status"]["tls"] = {"clients": "Both", "peers": "Required", "certificates": listed}
     assert cli.certificates(["demo"]) == 0
     shown = capsys.readouterr().out
-    assert "demo-tls   members   2027-03-01T00:00:00Z" in shown and "with TLS and without" in shown
+    assert "demo-tls   members   2027-03-01T00:00:00Z" in shown and "with or without TLS" in shown
     assert cli.certificates(["demo", "-o", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["tls"]["certificates"] == listed
     for flag, name in (("--renew", constants.ANNOTATION_RENEW), ("--rotate-ca", constants.ANNOTATION_ROTATE)):
@@ -146,7 +146,7 @@ def test_certificates_are_shown_and_made_anew(server: Server, capsys: pytest.Cap
     capsys.readouterr()
     cluster["spec"]["tls"] = {"issuerRef": {"name": "company"}}
     assert cli.certificates(["demo", "--renew"]) == cli.EXIT_FAILED
-    assert "made by cert-manager" in capsys.readouterr().err
+    assert "managed by cert-manager" in capsys.readouterr().err
 
 
 def test_logs_say_whose_they_are(server: Server, capsys: pytest.CaptureFixture[str]) -> None:

@@ -134,7 +134,7 @@ def test_a_cluster_that_nobody_looks_after_says_so() -> None:
     record = recorded()
     new = {"metadata": record["cluster"]["metadata"], "spec": {"replicas": 3}}
     found = shown(build_document(new))
-    assert "0/3 ready" in found and "does it run?" in found and "No members" in found
+    assert "0/3 ready" in found and "Check that it is running" in found and "No members" in found
 
 
 def test_several_clusters_have_a_line_each() -> None:
@@ -192,32 +192,32 @@ def test_the_operators_own_sentence_stands_above_all(make: Callable[[], World]) 
     world = make()
     found = seen(world)
     words = " ".join(shown(found).split())
-    assert " ".join(found.get("message", "does it run?").split()) in words
+    assert " ".join(found.get("message", "Check that it is running").split()) in words
     assert json.loads(json.dumps(found)) == found
 
 
 def test_hibernating_and_waking_do_what_they_say() -> None:
     world = hibernated()
     assert not world.of(PODS)
-    with pytest.raises(edits.EditRejectedError, match="hibernates already"):
+    with pytest.raises(edits.EditRejectedError, match="already hibernated"):
         edits.hibernate(world.cluster)
     edit = edits.wake(world.cluster)
-    assert edit.patch == {"spec": {"replicas": 3}} and "The 3 members" in edit.effect
-    assert "then 2 more join" in edits.wake(world.cluster, 5).effect
-    assert "then 2 of them leave" in edits.wake(world.cluster, 1).effect
+    assert edit.patch == {"spec": {"replicas": 3}} and "The 3 existing members" in edit.effect
+    assert "then 2 more are added" in edits.wake(world.cluster, 5).effect
+    assert "then 2 of them are removed" in edits.wake(world.cluster, 1).effect
     world.scale(3)
     world.settle()
     world.check_settled()
-    with pytest.raises(edits.EditRejectedError, match="does not hibernate"):
+    with pytest.raises(edits.EditRejectedError, match="is not hibernated"):
         edits.wake(world.cluster)
 
 
 def test_the_word_for_a_restart_is_the_one_that_the_operator_waits_for() -> None:
     world = blocked().fork()
     edit = edits.restart(world.cluster, world.now)
-    assert edit.effect.startswith("demo-2 restarts")
+    assert edit.effect.startswith("demo-2 now restarts")
     world.cluster["metadata"].setdefault("annotations", {}).update(edit.patch["metadata"]["annotations"])
-    with pytest.raises(edits.EditRejectedError, match="given already"):
+    with pytest.raises(edits.EditRejectedError, match="already approved"):
         edits.restart(world.cluster, world.now)
     world.touch(world.cluster)
     world.settle()
@@ -253,8 +253,8 @@ def test_the_leader_is_wished_in_a_place() -> None:
     edit = edits.move_leader(cluster, ["b", "Writers"], zones)
     assert edit.patch == {"spec": {"consensus": {"leaderPreference": ["b", "Writers"]}}}
     assert "demo-2 or demo-3" in edit.effect
-    assert "until one does" in edits.move_leader(cluster, ["c"], zones).effect
-    assert "a voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without the right to read hosts"
+    assert "until a member runs there" in edits.move_leader(cluster, ["c"], zones).effect
+    assert "caught-up voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without the right to read hosts"
 
 
 def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
@@ -262,11 +262,11 @@ def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
     host = cluster["status"]["members"][1]["host"]
     edit = edits.leave_hosts(cluster, [host, host])
     assert edit.patch == {"spec": {"scheduling": {"leaveHosts": [host]}}}
-    assert edit.effect.startswith("demo-2: each moves") and edit.effect.endswith(
+    assert edit.effect.startswith("demo-2: moved to other hosts") and edit.effect.endswith(
         f"\nkubectl raftkv leave-hosts demo -n default --return={host}"
     )
-    assert "No member is on n99" in edits.leave_hosts(cluster, ["n99"]).effect
-    with pytest.raises(edits.EditRejectedError, match="says that already"):
+    assert "No member runs on n99" in edits.leave_hosts(cluster, ["n99"]).effect
+    with pytest.raises(edits.EditRejectedError, match="needs no change"):
         edits.leave_hosts(cluster, [])
     cluster["spec"]["scheduling"] = {"leaveHosts": ["n98", host]}
     assert edits.leave_hosts(cluster, []).patch == {"spec": {"scheduling": {"leaveHosts": []}}}
@@ -281,9 +281,9 @@ def test_a_host_that_is_to_be_left_stays_so_when_another_one_is_named() -> None:
     assert edit.effect.endswith(" --return=n99")
     edit = edits.leave_hosts(cluster, [], ["n98"])
     assert edit.patch == {"spec": {"scheduling": {"leaveHosts": ["n97"]}}}
-    assert "Members may be on n98 again" in edit.effect
+    assert "Members can be scheduled on n98 again" in edit.effect
     for hosts, back in ((["n97"], []), ([], ["n99"])):
-        with pytest.raises(edits.EditRejectedError, match="it names n97, n98"):
+        with pytest.raises(edits.EditRejectedError, match="It lists: n97, n98"):
             edits.leave_hosts(cluster, hosts, back)
 
 
@@ -291,7 +291,7 @@ def test_members_are_named_as_people_name_them() -> None:
     names = Names("default", "demo-1")
     assert {pod_of(names, one) for one in ("2", "demo-1-2", "demo-1-2-0")} == {"demo-1-2-0"}
     for wrong in ("", "demo-2", "2-0", "-1", "../2"):
-        with pytest.raises(ValueError, match="is no member"):
+        with pytest.raises(ValueError, match="is not a member"):
             pod_of(names, wrong)
 
 

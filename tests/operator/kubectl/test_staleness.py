@@ -97,7 +97,7 @@ def test_the_pods_are_checked_without_permission_to_read_the_lease(api, capsys):
     _fail_pods(api, 0)
     shown = _status(capsys, "demo")
     assert shown.startswith("demo in shop: Stale, 2/3 ready")
-    assert "Not known whether the operator is running" in shown
+    assert "Could not read the operator's state" in shown
 
 
 def test_unreadable_pods_are_not_taken_for_failed_pods(api, capsys):

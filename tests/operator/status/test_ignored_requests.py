@@ -87,7 +87,7 @@ def test_a_recovery_of_a_hibernating_cluster_is_reported():
     world = settled(1)
     world.apply({**sample(0), "recovery": {"clusterID": world.status["clusterID"], "member": "demo-1"}})
     world.settle()
-    assert "spec.recovery is ignored: the cluster hibernates" in world.status["message"]
+    assert "spec.recovery is ignored: the cluster is hibernated" in world.status["message"]
 
 
 def test_requests_that_were_carried_out_are_not_reported():

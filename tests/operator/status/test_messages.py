@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
-from raftkv_operator.observe.state import ClaimView, Observed, PodView, StatefulSetView
+from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
+from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.warning_events import WarningEvents
 
 from tests.support.operator.hosts import HOSTS
@@ -190,5 +191,5 @@ def test_a_patience_below_a_minute_is_said_to_be_one(patience: str, said: bool) 
     world = settled(3)
     world.apply({**sample(3), "nodeLossPolicy": {"replaceAfter": patience}})
     world.settle()
-    assert ("nodeLossPolicy.replaceAfter is taken as one minute" in world.status["message"]) == said
+    assert ("nodeLossPolicy.replaceAfter is below the minimum" in world.status["message"]) == said
     assert world.condition("Ready")["status"] == "True"

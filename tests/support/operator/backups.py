@@ -59,12 +59,12 @@ class Backups:
                 status.update(phase="Pending", message=self.unscheduled)
             elif "revision" not in status:
                 if raft.leader:
-                    status.update(phase="Running", message="saving and opening it", revision=raft.revision)
+                    status.update(phase="Running", message="saving and verifying the snapshot", revision=raft.revision)
             elif not self.hangs:
                 file = f"{NAME}/{made['metadata']['name']}.db"
                 to = BackupLocation.parse(made["spec"]["to"])
                 self.places.add(to.place(file))
-                status.update(phase="Completed", message="opened once", place=to.shown(file))
+                status.update(phase="Completed", message="verified", place=to.shown(file))
                 status["completedAt"] = format_time(self._world.now)
 
     def prepare(self, pod: Object) -> None:

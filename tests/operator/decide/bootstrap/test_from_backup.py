@@ -126,7 +126,7 @@ def test_it_is_read_once_and_may_stay_or_go() -> None:
     for later in (wish("other.db"), sample(3), wish()):
         world.apply(later)
         world.settle(loop)
-        told = "spec.bootstrap.restore is without effect" in world.status["message"]
+        told = "spec.bootstrap.restore has no effect" in world.status["message"]
         assert told == (later == wish("other.db"))
         check(world)
     assert not [
@@ -141,7 +141,7 @@ def test_an_adopted_cluster_says_nothing_of_what_it_began_with() -> None:
     world.cluster.pop("status")
     world.settle(loop)
     assert "origin" not in world.status["identity"]
-    assert "without effect" not in world.status["message"], "nobody knows any more"
+    assert "restore has no effect" not in world.status["message"], "nobody knows any more"
     assert world.backups.tries == 1
 
 
@@ -155,12 +155,12 @@ def test_a_cluster_made_again_over_old_disks_says_that_it_has_no_backup_in_it() 
     world.apply(wish(replicas=3))
     loop = world.settle()
     message = world.status["message"]
-    assert "without effect: this cluster goes on with the disks that an earlier one of its name has left" in message
+    assert "has no effect: this cluster adopted the disks of an earlier cluster with the same name" in message
     assert "spec.bootstrap.identity: New" in message
     assert [event["reason"] for event in world.events].count("BootstrapIgnored") == 1
     world.apply(sample(3))
     world.settle(loop)
-    assert "without effect" not in world.status["message"]
+    assert "restore has no effect" not in world.status["message"]
 
 
 def test_a_cluster_that_began_without_data_is_not_made_of_a_backup_later() -> None:
@@ -170,7 +170,7 @@ def test_a_cluster_that_began_without_data_is_not_made_of_a_backup_later() -> No
     world.apply(wish(replicas=1))
     world.settle(loop)
     assert not world.backups.tries
-    assert "without effect" in world.status["message"]
+    assert "restore has no effect" in world.status["message"]
 
 
 @pytest.mark.parametrize(
@@ -203,7 +203,7 @@ def test_a_cluster_waits_for_the_backup_that_it_is_to_begin_with() -> None:
     world.objects.pop((BACKUPS.plural, "nightly"))
     world.scale(5)
     world.settle(loop)
-    assert "without effect" not in world.status["message"]
+    assert "restore has no effect" not in world.status["message"]
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -144,8 +144,8 @@ def test_the_edit_keeps_who_was_named_before_and_drops_who_is_gone() -> None:
     for members, kept, why in (
         (["1"], [], "already"),
         ([], ["2"], "already"),
-        (["9"], [], "no member"),
-        (["x"], [], "no member"),
+        (["9"], [], "not a member"),
+        (["x"], [], "not a member"),
     ):
         with pytest.raises(edits.EditRejectedError, match=why):
             edits.replace_members(cluster, members, kept)
@@ -191,17 +191,17 @@ def test_who_cannot_take_the_lead_is_refused_with_the_reason() -> None:
     cluster["status"]["members"].append({"name": f"{NAME}-4", "id": "0123456789abcdef", "role": "Standby"})
     by_role = {one["role"]: one["name"] for one in cluster["status"]["members"]}
     for places, why in (
-        ([by_role["Leader"]], "leads already"),
-        ([by_role["Standby"]], "has no vote"),
-        ([by_role["Voter"], "zone-a"], "a member stands alone"),
+        ([by_role["Leader"]], "already the leader"),
+        ([by_role["Standby"]], "is not a voter"),
+        ([by_role["Voter"], "zone-a"], "cannot be combined"),
     ):
         with pytest.raises(edits.EditRejectedError, match=why):
             edits.move_leader(cluster, places, {})
     cluster["spec"]["consensus"] = {"leaderPreference": ["zone-a"]}
-    assert "may move it on" in edits.move_leader(cluster, [by_role["Voter"]], {}).effect
+    assert "may move leadership again" in edits.move_leader(cluster, [by_role["Voter"]], {}).effect
     cluster["spec"]["replaceMembers"] = [one["id"] for one in cluster["status"]["members"]]
-    with pytest.raises(edits.EditRejectedError, match="is to be replaced"):
+    with pytest.raises(edits.EditRejectedError, match="is listed in spec"):
         edits.move_leader(cluster, [by_role["Voter"]], {})
     cluster["status"]["leader"] = ""
-    with pytest.raises(edits.EditRejectedError, match="no leader answers"):
+    with pytest.raises(edits.EditRejectedError, match="has no leader"):
         edits.move_leader(cluster, [by_role["Voter"]], {})

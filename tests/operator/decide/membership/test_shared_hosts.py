@@ -107,7 +107,7 @@ def test_a_majority_on_one_host_is_reported_once_and_restarts_nobody():
     condition = world.condition("VotersSpread")
     assert (condition["status"], condition["reason"]) == ("False", "MajorityOnOneHost")
     assert "Host n1 runs 3 of 3 voters" in condition["message"]
-    assert world.status["message"] == "All 3 members are ready; the loss of host n1 would cost the quorum"
+    assert world.status["message"] == "All 3 members are ready; a failure of host n1 would lose the quorum"
     assert _reasons(world, "Warning") == ["MajorityOnOneHost"]
     assert "MemberRestarted" not in _reasons(world)
 

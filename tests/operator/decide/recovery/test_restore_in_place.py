@@ -81,7 +81,7 @@ def test_a_healthy_cluster_goes_back_once_all_that_it_has_is_saved() -> None:
     assert told.index("LastBackup") < told.index("WritesStopped") < told.index("ClusterRewinds")
     assert told.index("ClusterRewinds") < told.index("ClusterGivenUp")
     last = world.status["identity"]["lastBackup"]
-    assert f"what cluster {hex_id(old)} had is in the last backup {last}" in world.status["message"]
+    assert f"previous data of cluster {hex_id(old)} is in RaftKVBackup {last}" in world.status["message"]
     assert [one["spec"]["to"] for one in world.of(BACKUPS)] == [{"s3": {"bucket": "backups", "path": "prod"}}] * 2
     before = len(world.writes)
     for _ in range(40):
@@ -89,7 +89,7 @@ def test_a_healthy_cluster_goes_back_once_all_that_it_has_is_saved() -> None:
     assert not [words for words in world.writes[before:] if "latch" in words], "the word stays in Git, and is done"
     without_word(world)
     world.settle(loop)
-    assert "last backup" not in world.status["message"]
+    assert "previous data of cluster" not in world.status["message"]
 
 
 def test_a_crash_at_any_side_effect_makes_one_new_cluster() -> None:

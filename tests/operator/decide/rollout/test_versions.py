@@ -85,7 +85,9 @@ def test_an_upgrade_can_be_taken_back_until_it_is_final() -> None:
     turns(world, loop, 5)
     assert (world.status["featureLevel"], world.status["oldestVersion"]) == (1, "0.2.0")
     assert world.condition("UpgradeFinal")["status"] == "True"
-    assert events(world, "UpgradeFinal") == ["UpgradeFinal: The oldest version that can be started is 0.2.0"]
+    assert events(world, "UpgradeFinal") == [
+        "UpgradeFinal: The upgrade is finalized. The cluster requires at least version 0.2.0"
+    ]
 
 
 def test_an_upgrade_does_not_become_final_while_its_members_wait_to_go_back() -> None:

@@ -304,7 +304,7 @@ def test_disks_of_a_cluster_without_defaults_are_followed_and_it_does_not_stall(
         wish(world, size="1Gi")
     assert new_sizes(world, replicas=5) == ["100Gi"] * 2
     world.check_settled()
-    assert "storage.size is taken as 100Gi" in world.status["message"]
+    assert "the current size 100Gi is used" in world.status["message"]
 
 
 def test_a_cluster_that_goes_back_to_a_backup_gets_disks_as_it_had() -> None:
