@@ -98,10 +98,10 @@ def test_it_waits_for_its_cluster_no_longer_than_it_may() -> None:
     cluster["spec"]["replicas"] = 0
     world.backup(deadline="1h")
     world.run(HOUR / 2)
-    assert _status(world)["message"] == "demo hibernates" and not world.of(PODS)
+    assert _status(world)["message"] == "cluster demo is hibernated" and not world.of(PODS)
     world.backup("other", cluster="none")
     world.run(HOUR)
-    assert _status(world)["message"] == "exceeded its deadline: cluster demo is hibernated"
+    assert _status(world)["message"] == "the backup exceeded its deadline: cluster demo is hibernated"
     assert "RaftKVCluster none does not exist" in _status(world, "other")["message"]
 
 

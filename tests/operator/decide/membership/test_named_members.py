@@ -142,8 +142,8 @@ def test_the_edit_keeps_who_was_named_before_and_drops_who_is_gone() -> None:
     assert made.patch == {"spec": {"replaceMembers": sorted([first, second])}}
     assert made.effect.endswith(f"\nkubectl raftkv replace {NAME} -n default --keep={NAME}-2")
     for members, kept, why in (
-        (["1"], [], "already"),
-        ([], ["2"], "already"),
+        (["1"], [], "needs no change"),
+        ([], ["2"], "needs no change"),
         (["9"], [], "not a member"),
         (["x"], [], "not a member"),
     ):
