@@ -6,6 +6,8 @@ import io
 import json
 import os
 import tarfile
+from collections import deque
+from collections.abc import AsyncIterator
 from datetime import datetime
 from importlib.metadata import version
 from pathlib import Path
@@ -110,12 +112,27 @@ async def _logs(bundle: Bundle, client: ApiClient, pod: Object, missing: list[st
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     restarts = container_status(pod, MEMBER_CONTAINER).get("restartCount")
     for previous in (False, True) if restarts else (False,):
-        query = {"tailLines": str(LOG_LINES), "limitBytes": str(LOG_BYTES), "timestamps": "true"}
+        query = {"tailLines": str(LOG_LINES), "timestamps": "true"}
         lines = client.log(namespace, name, {**query, "previous": "true"} if previous else query)
         try:
-            bundle.add(f"logs/{name}{'.previous' if previous else ''}.log", b"".join([line async for line in lines]))
+            bundle.add(f"logs/{name}{'.previous' if previous else ''}.log", await _newest(lines))
         except KubeError as error:
             missing.append(f"the {'previous ' if previous else ''}log of {name}: {error}")
+
+
+async def _newest(lines: AsyncIterator[bytes]) -> bytes:
+    """Returns the last whole lines that fit in ``LOG_BYTES``.
+
+    The API's ``limitBytes`` cannot be used, because it keeps the oldest lines.
+    """
+    kept: deque[bytes] = deque()
+    size = 0
+    async for line in lines:
+        kept.append(line)
+        size += len(line)
+        while size > LOG_BYTES:
+            size -= len(kept.popleft())
+    return b"".join(kept)
 
 
 async def _versions(client: ApiClient, document: Object, missing: list[str]) -> Object:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.kubectl import cli, commands
+from raftkv_operator.kubectl import bug_report, cli, commands
 from raftkv_operator.kubectl.table import Screen
 
 from tests.support.operator.kubectl_server import Server, server
@@ -184,6 +184,14 @@ def test_a_report_is_whole_and_its_writers_own(server: Server, capsys: pytest.Ca
     assert "the log of demo-3-0" in capsys.readouterr().err
     assert cli.report(["demo", "bug.tar.gz"]) == cli.EXIT_FAILED, "what is there belongs to somebody"
     assert cli.report(["demo", "no/such/folder.tar.gz"]) == cli.EXIT_FAILED
+
+
+def test_a_report_keeps_the_newest_lines_of_a_large_log(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bug_report, "LOG_BYTES", 20)
+    assert cli.report(["demo", "bug.tar.gz"]) == 0
+    with tarfile.open("bug.tar.gz") as found:
+        log = found.extractfile("bug/logs/demo-1-0.log")
+        assert log is not None and log.read() == b"and serves\n"
 
 
 def test_each_command_is_an_entry_point() -> None:

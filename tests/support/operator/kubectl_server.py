@@ -61,6 +61,8 @@ class Handler(BaseHTTPRequestHandler):
             self._say(403, {"reason": "Forbidden", "message": "no right to it"})
         else:
             found = self.server.answer(path)
+            if isinstance(found, str) and (limit := parse_qs(urlsplit(self.path).query).get("limitBytes")):
+                found = found[: int(limit[0])]  # as the kubelet does
             self._say(200 if found is not None else 404, found or {"reason": "NotFound", "message": path})
 
     def do_PATCH(self) -> None:
