@@ -130,6 +130,12 @@ def test_the_operator_tells_what_the_rules_ask_of_it() -> None:
     assert asked <= told
 
 
+def test_the_durability_alert_names_every_cause_for_which_it_fires() -> None:
+    (rule,) = (rule for rule in _rules() if rule["alert"] == "RaftKVDurabilityTooWeak")
+    for cause in ("less durable", "missing", "lost", "corrupt", "another disk", "LogBufferReady"):
+        assert cause in rule["annotations"]["summary"]
+
+
 def test_each_alert_has_its_section_in_the_manual() -> None:
     titles = re.findall(r"^## (\w+)$", (ROOT / "docs" / "alerts.md").read_text(), flags=re.MULTILINE)
     assert titles == [rule["alert"] for rule in _rules()]

@@ -53,14 +53,16 @@ groups:
           runbook: docs/alerts.md#raftkvmemberdown
 
       - alert: RaftKVDurabilityTooWeak
+        # Covers every reason of the condition. The metric has no label for the reason, and each reason stops a member.
         expr: raftkv_operator_cluster_condition{type="LogBufferReady", status="False"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: >-
-            A host of
+            A member of
             {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
-            gives less durability than was asked for.
+            refuses to start. Its storage is less durable than required, or its log buffer is missing, lost, corrupt or
+            from another disk. The condition LogBufferReady has the cause.
           runbook: docs/alerts.md#raftkvdurabilitytooweak
 
       - alert: RaftKVDrainStalled
