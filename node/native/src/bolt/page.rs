@@ -10,7 +10,10 @@ pub const FREELIST: u16 = 16;
 /// Flag on a leaf element whose value is a bucket's [`Root`].
 pub const BUCKET: u32 = 1;
 pub const MAX_KEY_BYTES: usize = 32768;
-pub const MAX_VALUE_BYTES: usize = (1 << 31) - 2;
+/// Maximum size of a page including its overflow pages. The reader treats a larger page as damaged.
+pub const MAX_PAGE_BYTES: u64 = 1 << 30;
+/// Maximum size of a value. The margin covers the rest of its page: the header, its key and earlier small items.
+pub const MAX_VALUE_BYTES: usize = MAX_PAGE_BYTES as usize - (1 << 20);
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;

@@ -6,13 +6,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use super::page::{
-    element, Element, Found, Header, Meta, Root, BRANCH, HEADER_BYTES, LEAF, ROOT_BYTES,
+    element, Element, Found, Header, Meta, Root, BRANCH, HEADER_BYTES, LEAF, MAX_PAGE_BYTES,
+    ROOT_BYTES,
 };
 
 /// Maximum tree depth. No valid file that fits on a disk has a deeper tree.
 const MAX_DEPTH: usize = 32;
-/// Maximum size of a page including its overflow pages. This is far more than a stored value may have.
-const MAX_PAGE_BYTES: u64 = 1 << 30;
 const MIN_PAGE_SIZE_BYTES: u64 = 1024;
 const MAX_PAGE_SIZE_BYTES: u64 = 1 << 20;
 const META_END: usize = 80;
