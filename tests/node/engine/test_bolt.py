@@ -78,6 +78,13 @@ def test_only_new_files_and_items_in_order(tmp_path: Path) -> None:
         writer.finish()
 
 
+def test_a_value_whose_page_the_reader_would_reject_is_not_written(tmp_path: Path) -> None:
+    writer = BoltWriter(tmp_path / "file")
+    writer.begin(b"one")
+    with pytest.raises(ValueError, match="too long"):
+        writer.add([(b"a", bytes(1 << 30))])  # never read, so the zeros take no memory
+
+
 def test_a_damaged_file_is_an_error_and_no_more(tmp_path: Path) -> None:
     path, rng = tmp_path / "file", random.Random(1)
     size = write(path, {b"a": [(b"%04d" % n, bytes(50)) for n in range(2000)], b"b": [(b"k", bytes(9000))]})
