@@ -113,7 +113,7 @@ def test_l1_l2_l4_the_level_rises_after_the_last_upgrade_and_keeps_the_old_relea
 
     third.restart(old=True)
     wait_until("a refusal", lambda: "peer rejected this member" in third.log_text())
-    assert f"start release {FIRST_RELEASE[FEATURE_LEVEL]} or later there" in third.log_text()
+    assert f"upgrade that member to release {FIRST_RELEASE[FEATURE_LEVEL]} or later" in third.log_text()
     assert third.get("/health")[0] != 200 and leader.healthy()
 
     third.restart(old=False)

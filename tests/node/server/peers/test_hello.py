@@ -51,7 +51,7 @@ def test_arbitrary_bytes_are_refused_or_read(data: bytes) -> None:
 def test_another_version_is_refused() -> None:
     data = bytearray(HELLO.encode())
     data[4] += 1
-    with pytest.raises(HelloError, match="version 3 is not known"):
+    with pytest.raises(HelloError, match="unsupported peer handshake version 3"):
         Hello.decode(bytes(data))
 
 
@@ -142,8 +142,8 @@ def test_l4_who_cannot_do_the_clusters_level_is_not_heard_and_told_what_can() ->
     judge = replace(JUDGE, level=1)
     reason = judge.refusal(HELLO)
     assert (
-        reason
-        == "member 2 runs release 0.1.0, and this cluster is at feature level 1: start release 0.2.0 or later there"
+        reason == "member 2 runs release 0.1.0, and this cluster is at feature level 1: "
+        "upgrade that member to release 0.2.0 or later"
     )
     assert not any(words in reason for words in (OLDER_DISK, RUNS_TWICE, BOOTSTRAPPED, REMOVED))
     assert judge.refusal(replace(HELLO, url=with_fragment(HELLO.url, ReleaseInfo("0.2.0", 1)))) is None

@@ -241,7 +241,7 @@ def test_what_a_newer_release_wrote_is_left_to_it(node: NodeProcess, what: str) 
     path = CASES[what](node)
     before = contents(node)
     named = "the identity file" if what == "identity" else str(path)
-    start = f"start release {WRITER} or newer" if what in SAYS_WHO else "start that one or newer"
+    start = f"start release {WRITER} or newer" if what in SAYS_WHO else "start that release or newer"
     refused(node, EXIT_NEWER, named, start, "nothing was changed")
     assert contents(node) == before
 
