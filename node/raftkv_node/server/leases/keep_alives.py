@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from struct import pack, unpack
-from typing import Final, Protocol, final
+from typing import Final, final
 
 from google.protobuf.message import DecodeError
 
@@ -22,6 +22,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.store.auth.checks import permissions_of, require_lease_write, user_of
 from raftkv_node.store.encoding import varint
 from raftkv_node.store.errors import MALFORMED_REQUEST, REPLICA_READ_ONLY, TOO_MANY_REQUESTS, EtcdError
@@ -42,21 +43,13 @@ AskLeader = Callable[[int, bytes, float, OnResponse], bool]
 """Forwards a method and a message to the leader, with a deadline. Returns False if no leader is reachable."""
 
 
-class StreamTransport(Protocol):
-    """The part of the engine that these streams need."""
-
-    def stream_send(self, messages: Sequence[tuple[int, bytes]]) -> list[int]: ...
-    def stream_close(self, call_id: int, code: int, message: str) -> None: ...
-
-
 @final
 class _Stream:
     """The state of one client's keep-alive stream."""
 
-    __slots__ = ("finished", "needs_leader", "token", "waiting")
+    __slots__ = ("finished", "token", "waiting")
 
-    def __init__(self, needs_leader: bool, token: bytes) -> None:
-        self.needs_leader = needs_leader
+    def __init__(self, token: bytes) -> None:
         self.token = token
         """Hash of the auth token with which the stream was opened. Empty if there was none."""
         self.waiting = 0
@@ -83,7 +76,7 @@ class _Round:
         self.sent_at = now
 
 
-class KeepAlives:
+class KeepAlives(ClientStreams[_Stream]):
     """The open keep-alive streams, by call ID, and the rounds that are in flight."""
 
     def __init__(
@@ -95,13 +88,13 @@ class KeepAlives:
         metrics: Metrics,
         timeout_seconds: float,
     ) -> None:
+        super().__init__()
         self._store = store
         self._lessor = lessor
         self._ask_leader = ask_leader
         self._transport = transport
         self._metrics = metrics
         self._timeout_seconds = timeout_seconds
-        self._streams: dict[int, _Stream] = {}
         self._calls: list[int] = []
         self._ids: list[bytes] = []
         self._leases: list[int] = []
@@ -110,16 +103,11 @@ class KeepAlives:
         self._tails: dict[int, bytes] = {0: b""}
         """Cache of the response's encoded TTL field, by TTL in seconds."""
 
-    @property
-    def count(self) -> int:
-        """Number of open streams."""
-        return len(self._streams)
-
     # -- streams ------------------------------------------------------------------------------------------------------
 
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
         """Registers a stream that a client has opened."""
-        self._streams[call_id] = _Stream(needs_leader, token)
+        self._register(call_id, _Stream(token), needs_leader)
 
     def receive(self, call_id: int, message: bytes) -> bool:
         """Queues a client's keep-alive request. Returns False if `call_id` is not a keep-alive stream."""
@@ -166,26 +154,8 @@ class KeepAlives:
             if not stream.waiting:
                 self.end(call_id)
 
-    def end(self, call_id: int, error: EtcdError | None = None) -> None:
-        """Closes a stream from the server side, with `error` or with status OK."""
-        if self.closed(call_id):
-            code, text = (error.grpc_code, error.message) if error is not None else (0, "")
-            self._metrics.handled(Method.LEASE_KEEP_ALIVE, code)
-            self._transport.stream_close(call_id, code, text)
-
-    def closed(self, call_id: int) -> bool:
-        """Forgets a stream that has ended. Returns True if it was a keep-alive stream."""
-        return self._streams.pop(call_id, None) is not None
-
-    def cancel_without_leader(self, error: EtcdError) -> None:
-        """Closes the streams whose clients require a leader."""
-        for call_id in [one for one, stream in self._streams.items() if stream.needs_leader]:
-            self.end(call_id, error)
-
-    def abandon(self, error: EtcdError) -> None:
-        """Closes all streams with `error`."""
-        for call_id in list(self._streams):
-            self.end(call_id, error)
+    def _ended_by_server(self, call_id: int, stream: _Stream, error: EtcdError | None) -> None:
+        send_status(self._transport, self._metrics, Method.LEASE_KEEP_ALIVE, call_id, error)
 
     # -- rounds -------------------------------------------------------------------------------------------------------
 

@@ -21,7 +21,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.kv import KVService
-from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, Steps
+from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, Steps, no_cleanup
 from raftkv_node.store.errors import (
     CANCELLED,
     INTERNAL,
@@ -244,10 +244,6 @@ def _wait(
     except EtcdError:
         yield from withdraw(keys, name, position)
         raise
-    if position.before is None:
+    if position.existing is None:
         raise lost.fresh()
     return None
-
-
-def no_cleanup() -> None:
-    """Does nothing. This is the cancel callback of read steps, which can be cancelled at any time."""

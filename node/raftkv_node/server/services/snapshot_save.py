@@ -28,7 +28,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, ServerStream, Steps
+from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, ServerStream, Steps, no_cleanup
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
@@ -225,10 +225,6 @@ class SnapshotService:
         return max(stream.send_all(messages), 0).to_bytes(8, "big")
 
 
-def no_cleanup() -> None:
-    """Does nothing. This is the cancel callback of a step that needs no cleanup."""
-
-
 class _Builder:
     """The subprocess that builds a snapshot file. All methods except `poll_exit` run on worker threads."""
 
@@ -237,7 +233,6 @@ class _Builder:
         self.path = path
         self.size = 0
         self._process: subprocess.Popen[bytes] | None = None
-        self._stopped = False
 
     def start(self, needed_bytes: int) -> bytes:
         self.path.parent.mkdir(mode=0o700, exist_ok=True)

@@ -18,10 +18,11 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.client_streams import StreamTransport
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.range_streams import TOTAL_CHUNK_BYTES, RangeStreams, Stream
-from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES, StreamTransport
+from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES
 from raftkv_node.store.auth.checks import authorize_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.reads.range_stream import RangeCursor
@@ -38,7 +39,7 @@ MAX_WAITING = 10_000
 TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the response exceeds the maximum gRPC message size; set a limit")
 
 
-class ResponseTransport(StreamTransport, Protocol):
+class ChunkTransport(StreamTransport, Protocol):
     """The part of the engine that sending a response in parts needs."""
 
     def answers_queued_bytes(self) -> int: ...
@@ -52,7 +53,7 @@ class ChunkedRanges(RangeStreams):
     def __init__(
         self,
         store: Store,
-        transport: ResponseTransport,
+        transport: ChunkTransport,
         workers: Workers,
         max_request_bytes: int,
         clock: Callable[[], float] = monotonic,
@@ -93,7 +94,7 @@ class ChunkedRanges(RangeStreams):
             self._measure(call_id, *self._queue.pop(call_id))
 
     def closed(self, call_id: int) -> bool:
-        """Forgets a call that has ended. Returns True if it was queued or in progress here."""
+        """Handles a call that its client has cancelled. Returns True if it was queued or in progress here."""
         return self._queue.pop(call_id, None) is not None or super().closed(call_id)
 
     def abandon(self, error: EtcdError) -> None:
@@ -115,7 +116,8 @@ class ChunkedRanges(RangeStreams):
         except EtcdError as failure:
             self._reject(call_id, failure)
             return
-        stream = self._streams[call_id] = Stream(False, self._clock())
+        stream = Stream(self._clock())
+        self._register(call_id, stream, needs_leader=False)
         mvcc, release = store.mvcc, store.pin(cursor.revision)
 
         def job() -> None:

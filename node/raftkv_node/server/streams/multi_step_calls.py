@@ -15,9 +15,10 @@ from functools import partial
 from typing import Final, Protocol, TypeAlias, TypeVar
 
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, StreamTransport
+from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOURCE_EXHAUSTED, EtcdError
 
 MAX_WAITING_CALLS: Final = 10_000
@@ -97,26 +98,21 @@ class ServerStream:
 
     def ok(self, _message: bytes) -> None:
         """Closes the stream with status OK."""
-        self._close(0, "")
+        send_status(self._transport, self._metrics, self.method, self.call_id, None)
 
     def error(self, error: EtcdError) -> None:
         """Closes the stream with `error`."""
-        self._close(error.grpc_code, error.message)
-
-    def _close(self, code: int, text: str) -> None:
-        self._metrics.handled(self.method, code)
-        self._transport.stream_close(self.call_id, code, text)
+        send_status(self._transport, self._metrics, self.method, self.call_id, error)
 
 
 class _RunningCall:
-    """The progress of one stepped call."""
+    """The progress of one multi-step call."""
 
-    __slots__ = ("call", "cancel_step", "disconnected", "needs_leader", "step", "steps")
+    __slots__ = ("call", "cancel_step", "disconnected", "step", "steps")
 
-    def __init__(self, call: Call, steps: Steps[bytes], needs_leader: bool) -> None:
+    def __init__(self, call: Call, steps: Steps[bytes]) -> None:
         self.call = call
         self.steps = steps
-        self.needs_leader = needs_leader
         self.step = 0
         """Number of the current step. The result of an earlier step is ignored."""
         self.cancel_step: Cancel | None = None
@@ -124,27 +120,23 @@ class _RunningCall:
         """Whether the client has disconnected and the generator has not been notified yet."""
 
 
-class MultiStepCalls:
-    """The stepped calls in progress, by call ID. Runs on the event loop thread."""
+class MultiStepCalls(ClientStreams[_RunningCall]):
+    """The multi-step calls in progress, by call ID. Runs on the event loop thread."""
 
     def __init__(self, workers: Workers) -> None:
+        super().__init__()
         self._workers = workers
-        self._running: dict[int, _RunningCall] = {}
-
-    @property
-    def count(self) -> int:
-        """Number of calls in progress."""
-        return len(self._running)
 
     def begin(self, call: Call, steps: Steps[bytes], *, may_wait: bool, needs_leader: bool = False) -> None:
         """Starts a client's call.
 
         The limit applies only if `may_wait` is set, because other calls, such as Unlock, release waiting ones.
         """
-        if may_wait and len(self._running) >= MAX_WAITING_CALLS:
+        if may_wait and len(self._streams) >= MAX_WAITING_CALLS:
             call.error(TOO_MANY_WAITING)
             return
-        running = self._running[call.call_id] = _RunningCall(call, steps, needs_leader)
+        running = _RunningCall(call, steps)
+        self._register(call.call_id, running, needs_leader)
         self._resume(running, None)
 
     def _resume(self, running: _RunningCall, result: bytes | EtcdError | None) -> None:
@@ -174,8 +166,8 @@ class MultiStepCalls:
 
     def _finish(self, running: _RunningCall, result: bytes | EtcdError) -> None:
         running.step += 1
-        if self._running.get(running.call.call_id) is running:
-            del self._running[running.call.call_id]
+        if self._streams.get(running.call.call_id) is running:
+            self._unregister(running.call.call_id)
         if isinstance(result, EtcdError):
             running.call.error(result)
         else:
@@ -188,14 +180,16 @@ class MultiStepCalls:
             running.cancel_step()
             self._resume(running, REQUEST_CANCELED)
 
-    def closed(self, call_id: int) -> bool:
-        """Cancels the call of a client that has disconnected. Returns True if it was a stepped call."""
-        running = self._running.pop(call_id, None)
-        if running is None:
-            return False
-        running.disconnected = True
-        self._cancel(running)
-        return True
+    def _closed_by_client(self, stream: _RunningCall) -> None:
+        stream.disconnected = True
+        self._cancel(stream)
+
+    def _ended_by_server(self, call_id: int, stream: _RunningCall, error: EtcdError | None) -> None:
+        """Stops the call. Its writes are not undone, so a client that retries elsewhere finds them."""
+        if stream.cancel_step is not None:
+            stream.cancel_step()
+        stream.steps.close()
+        self._finish(stream, b"" if error is None else error)
 
     def receive(self, call_id: int, message: bytes) -> None:
         """Delivers a client's message to its stream."""
@@ -206,31 +200,15 @@ class MultiStepCalls:
         self._deliver(call_id, MALFORMED_REQUEST)
 
     def _deliver(self, call_id: int, message: bytes | EtcdError) -> None:
-        running = self._running.get(call_id)
+        running = self._streams.get(call_id)
         if running is not None and isinstance(running.call, ServerStream):
             running.call.receive(message)
 
     def drained(self, call_id: int) -> None:
         """Notifies a stream that the engine has sent most of its queue."""
-        running = self._running.get(call_id)
+        running = self._streams.get(call_id)
         if running is not None and isinstance(running.call, ServerStream):
             running.call.drained()
-
-    def cancel_without_leader(self, error: EtcdError) -> None:
-        """Closes the streams whose clients require a leader."""
-        for running in [candidate for candidate in self._running.values() if candidate.needs_leader]:
-            self._abandon(running, error)
-
-    def abandon(self, error: EtcdError) -> None:
-        """Fails all calls with `error`. Their writes are not undone, so a client that retries elsewhere finds them."""
-        for running in list(self._running.values()):
-            self._abandon(running, error)
-
-    def _abandon(self, running: _RunningCall, error: EtcdError) -> None:
-        if running.cancel_step is not None:
-            running.cancel_step()
-        running.steps.close()
-        self._finish(running, error)
 
 
 def no_cleanup() -> None:

@@ -21,9 +21,10 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, StreamTransport
+from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.auth.checks import authorize_read, user_for_key_access
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.reads.range_stream import RangeCursor
@@ -45,23 +46,13 @@ CALL_ENDED = -1
 class Stream:
     """The state of one streaming range call."""
 
-    __slots__ = (
-        "announced_bytes",
-        "cursor",
-        "drained",
-        "has_request",
-        "needs_leader",
-        "progressed_at",
-        "reading",
-        "token",
-    )
+    __slots__ = ("announced_bytes", "cursor", "drained", "has_request", "progressed_at", "reading", "token")
 
-    def __init__(self, needs_leader: bool, now: float, token: bytes = b"") -> None:
+    def __init__(self, now: float, token: bytes = b"") -> None:
         self.token = token
         """Hash of the auth token with which the stream was opened. Empty if there was none."""
         self.announced_bytes = 0
         """If all chunks form one message, its length. It is reset to 0 when the first chunk is sent."""
-        self.needs_leader = needs_leader
         self.progressed_at = now
         """Time at which the stream was opened, or at which the client had last read enough to get another chunk."""
         self.has_request = False
@@ -73,7 +64,7 @@ class Stream:
         result."""
 
 
-class RangeStreams:
+class RangeStreams(ClientStreams[Stream]):
     """The open RangeStream calls, by call ID."""
 
     def __init__(
@@ -86,6 +77,7 @@ class RangeStreams:
         max_request_bytes: int,
         clock: Callable[[], float] = monotonic,
     ) -> None:
+        super().__init__()
         self._clock = clock
         self._store = store
         self._reads = reads
@@ -93,12 +85,6 @@ class RangeStreams:
         self._workers = workers
         self._metrics = metrics
         self._max_request_bytes = max_request_bytes
-        self._streams: dict[int, Stream] = {}
-
-    @property
-    def count(self) -> int:
-        """Number of open streams."""
-        return len(self._streams)
 
     @property
     def active(self) -> bool:
@@ -109,7 +95,7 @@ class RangeStreams:
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
         """Registers a stream that a client has opened, or rejects it if no slot is free. The request arrives later."""
         has_slot = self._free_slot(MAX_RANGE_STREAMS)
-        self._streams[call_id] = Stream(needs_leader, self._clock(), token)
+        self._register(call_id, Stream(self._clock(), token), needs_leader)
         if not has_slot:
             self.end(call_id, TOO_MANY_REQUESTS)
 
@@ -153,26 +139,8 @@ class RangeStreams:
         elif stream.cursor is not None:
             self._read_next_chunk(call_id, stream, stream.cursor)
 
-    def end(self, call_id: int, error: EtcdError | None = None) -> None:
-        """Closes a stream from the server side, with `error` or, after the last chunk, with status OK."""
-        if self.closed(call_id):
-            code, text = (error.grpc_code, error.message) if error is not None else (0, "")
-            self._metrics.handled(Method.RANGE_STREAM, code)
-            self._transport.stream_close(call_id, code, text)
-
-    def closed(self, call_id: int) -> bool:
-        """Forgets a stream that has ended. Returns True if it was one of these streams."""
-        return self._streams.pop(call_id, None) is not None
-
-    def cancel_without_leader(self, error: EtcdError) -> None:
-        """Closes the streams whose clients require a leader."""
-        for call_id in [other_id for other_id, stream in self._streams.items() if stream.needs_leader]:
-            self.end(call_id, error)
-
-    def abandon(self, error: EtcdError) -> None:
-        """Closes all streams with `error`."""
-        for call_id in list(self._streams):
-            self.end(call_id, error)
+    def _ended_by_server(self, call_id: int, stream: Stream, error: EtcdError | None) -> None:
+        send_status(self._transport, self._metrics, Method.RANGE_STREAM, call_id, error)
 
     def _start(self, call_id: int, stream: Stream, request: rpc_pb2.RangeRequest, error: EtcdError | None) -> None:
         """Authorizes the request and starts to read the applied state, or fails the stream if `error` is set."""

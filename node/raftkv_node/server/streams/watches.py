@@ -11,13 +11,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 from queue import Full
-from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
+from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.auth.checks import permissions_of, require_read, user_for_key_access
@@ -59,16 +59,7 @@ def cancel_reason(error: EtcdError) -> str:
     return f"rpc error: code = {GRPC_CODES[error.grpc_code]} desc = {error.message}"
 
 
-class StreamTransport(Protocol):
-    """The part of the engine that streams need."""
-
-    def stream_send(self, messages: Sequence[tuple[int, bytes]]) -> list[int]: ...
-    def stream_send_part(self, call_id: int, message_bytes: int, part: bytes) -> int: ...
-    def streams_queued_bytes(self) -> int: ...
-    def stream_close(self, call_id: int, code: int, message: str) -> None: ...
-
-
-class Watches:
+class Watches(ClientStreams[WatchStream]):
     """The open Watch streams, by call ID, and the hub that produces their responses."""
 
     def __init__(
@@ -80,6 +71,7 @@ class Watches:
         max_request_bytes: int,
         progress_seconds: float = DEFAULT_PROGRESS_SECONDS,
     ) -> None:
+        super().__init__()
         self.hub = WatchHub(
             store, progress_seconds=progress_seconds, response_bytes=max_request_bytes + FRAGMENT_OVERHEAD_BYTES
         )
@@ -88,9 +80,7 @@ class Watches:
         self._transport = transport
         self._workers = workers
         self._metrics = metrics
-        self._streams: dict[int, WatchStream] = {}
         self._calls: dict[WatchStream, int] = {}
-        self._needing_leader: set[int] = set()
         self._listeners: dict[WatchStream, Listener] = {}
         """Internal streams that this member opens for blocking calls, with their callbacks."""
         self._listener_responses: list[tuple[WatchStream, bytes]] = []
@@ -121,12 +111,10 @@ class Watches:
     def open(self, call_id: int, needs_leader: bool, now: float, token: bytes = b"") -> None:
         """Registers a stream that a client has opened."""
         stream = self.hub.open_stream(now)
-        self._streams[call_id] = stream
+        self._register(call_id, stream, needs_leader)
         self._calls[stream] = call_id
         if token:
             self._tokens[stream] = token
-        if needs_leader:
-            self._needing_leader.add(call_id)
 
     def receive(self, call_id: int, message: bytes) -> None:
         """Decodes and authorizes a client's WatchRequest, and passes it to the stream."""
@@ -187,34 +175,18 @@ class Watches:
             stream.drained = True
             stream.set_queued(0)
 
-    def end(self, call_id: int, error: EtcdError | None = None) -> None:
-        """Closes a stream from the server side, with `error` or with status OK."""
-        if self.closed(call_id):
-            code, text = (error.grpc_code, error.message) if error is not None else (0, "")
-            self._metrics.handled(Method.WATCH, code)
-            self._transport.stream_close(call_id, code, text)
+    def _ended_by_server(self, call_id: int, stream: WatchStream, error: EtcdError | None) -> None:
+        self._release(stream)
+        send_status(self._transport, self._metrics, Method.WATCH, call_id, error)
 
-    def closed(self, call_id: int) -> bool:
-        """Forgets a stream that has ended. Returns True if it was a Watch stream."""
-        stream = self._streams.pop(call_id, None)
-        if stream is None:
-            return False
+    def _closed_by_client(self, stream: WatchStream) -> None:
+        self._release(stream)
+
+    def _release(self, stream: WatchStream) -> None:
         del self._calls[stream]
         self._tokens.pop(stream, None)
         self._users.pop(stream, None)
-        self._needing_leader.discard(call_id)
         self.hub.close_stream(stream)
-        return True
-
-    def cancel_without_leader(self, error: EtcdError) -> None:
-        """Closes the streams whose clients require a leader."""
-        for call_id in list(self._needing_leader):
-            self.end(call_id, error)
-
-    def abandon(self, error: EtcdError) -> None:
-        """Closes all client streams with `error`."""
-        for call_id in list(self._streams):
-            self.end(call_id, error)
 
     def tick(self, now: float) -> None:
         """Sends the progress notifications that are due."""
