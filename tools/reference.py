@@ -6,7 +6,7 @@ python -m tools.reference          writes them into the pages, between `<!-- tab
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,8 @@ import yaml
 from raftkv_node.api.methods import Method
 from raftkv_node.config import flags_markdown
 from raftkv_node.pb import election_pb2, lock_pb2, rpc_pb2
+from raftkv_node.server.metrics.table import SECTIONS
+from raftkv_operator.metrics import REGISTRY
 
 from tools import suites
 
@@ -100,10 +102,36 @@ def values() -> str:
     return "\n".join(rows)
 
 
+def _metrics(metrics: Iterable[tuple[str, Sequence[str], str, str]]) -> str:
+    """Formats (name, labels, type, help) tuples as a table."""
+    rows = ["| Metric | Type | Meaning |", "| --- | --- | --- |"]
+    for name, labels, kind, meaning in metrics:
+        selector = f"{{{','.join(labels)}}}" if labels else ""
+        rows.append(f"| `{name}{selector}` | {kind} | {meaning} |")
+    return "\n".join(rows)
+
+
+def member_metrics(section: str) -> str:
+    """One section of a member's metrics."""
+    return _metrics((metric.name, metric.labels, metric.kind, metric.markdown) for metric in SECTIONS[section])
+
+
+def operator_metrics() -> str:
+    """The metrics in the operator's registry. prometheus_client has no public accessor for label names."""
+    collectors: list[Any] = list(REGISTRY._collector_to_names)
+    return _metrics(
+        (family.name + "_total" * (family.type == "counter"), collector._labelnames, family.type, family.documentation)
+        for collector in collectors
+        for family in collector.describe()
+    )
+
+
 TABLES: dict[str, Callable[[], str]] = {
     "backup": partial(spec, "RaftKVBackup"),
     "calls": calls,
     "flags": flags_markdown,
+    **{f"metrics-{section}": partial(member_metrics, section) for section in SECTIONS},
+    "metrics-operator": operator_metrics,
     "schedule": partial(spec, "RaftKVBackupSchedule"),
     "spec": spec,
     "status": status,

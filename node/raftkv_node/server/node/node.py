@@ -27,7 +27,8 @@ from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import WAS_REMOVED, Member
-from raftkv_node.server.metrics.counters import Collector, Metrics
+from raftkv_node.server.metrics.collector import Collector
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.events import EventDispatcher
 from raftkv_node.server.node.health import HealthService
 from raftkv_node.server.node.unary_calls import UnaryDispatcher
@@ -53,7 +54,7 @@ from raftkv_node.server.services.kv import KVService
 from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.server.services.locks import LockService
 from raftkv_node.server.services.maintenance import MaintenanceService
-from raftkv_node.server.services.metric_values import gauges
+from raftkv_node.server.services.metric_values import metric_values
 from raftkv_node.server.services.probes import Probes
 from raftkv_node.server.services.snapshot_save import SnapshotService
 from raftkv_node.server.transport.certificates import Certificates
@@ -117,7 +118,7 @@ class Node:
         self.workers = Workers(WORKER_THREADS, engine.wake)
         self.admin = AdminService(self)
         self.registry = CollectorRegistry(auto_describe=False)
-        self.registry.register(Collector(self.metrics, lambda: gauges(self)))
+        self.registry.register(Collector(lambda: metric_values(self)))
         self.probes = Probes(self)
         self._client_limit = ConnectionLimitLog(engine, logger)
         self._initial_configuration = initial_configuration

@@ -1,10 +1,15 @@
-"""Collects the node's metric values at scrape time. Runs on a worker thread, and only reads the node's state."""
+"""Reads the values of the metrics that `metrics/table.py` defines.
+
+This runs on a worker thread at scrape time, and only reads the node's state.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from time import monotonic
 
 from raftkv_node.adr import ALARM_STALLED
+from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.consensus.alarms import alarm_name
@@ -12,7 +17,8 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import role_settings
 from raftkv_node.server.membership.preference import TransferCause
 from raftkv_node.server.membership.roles import Cause, desired_voter_count
-from raftkv_node.server.metrics.counters import ETCD_BUCKETS, Gauges, Histogram
+from raftkv_node.server.metrics.collector import Series, Values
+from raftkv_node.server.metrics.counters import ETCD_BUCKETS, GRPC_CODES, Histogram, Metrics, SnapshotMetrics
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext
@@ -21,13 +27,13 @@ from raftkv_node.util.key_text import key_text
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
 _LEVELS = ("power", "kernel", "process")
-_COUNTED_BY_THE_MEMBER = (
-    "etcd_mvcc_put",
-    "etcd_mvcc_delete",
-    "etcd_mvcc_txn",
-    "etcd_mvcc_range",
-    "etcd_server_slow_read_indexes",
-    "etcd_server_read_indexes_failed",
+_START_AT_ZERO = (
+    "etcd_mvcc_put_total",
+    "etcd_mvcc_delete_total",
+    "etcd_mvcc_txn_total",
+    "etcd_mvcc_range_total",
+    "etcd_server_slow_read_indexes_total",
+    "etcd_server_read_indexes_failed_total",
 )
 """Counters that are reported as 0 while the node waits for its identity, because rates need a starting value."""
 
@@ -42,9 +48,9 @@ class Durations:
 
     def drain(self, member: Member) -> None:
         """Moves the durations recorded since the last scrape into the histograms."""
-        taken = member.store.backend.commit_seconds
-        for _ in range(len(taken)):
-            self.commits.add(taken.pop())
+        recorded = member.store.backend.commit_seconds
+        for _ in range(len(recorded)):
+            self.commits.add(recorded.pop())
         for duration in member.log.take_durations_seconds():
             self.drains.add(duration)
         for duration in member.log.take_sync_durations_seconds():
@@ -54,37 +60,103 @@ class Durations:
 _DURATIONS = Durations()
 
 
-def gauges(node: NodeContext) -> Gauges:
+def metric_values(node: NodeContext) -> Values:
     """Returns the current values of the node's metrics."""
-    result = Gauges()
+    values = _event_loop(node.metrics) | _snapshots(node.metrics.snapshots) | _grpc(node.metrics)
     stats = node.engine.stats()
-    result.values["etcd_server_quota_backend_bytes"] = 0.0
-    result.labelled["etcd_server_version"] = (("server_version",), {(versions.ETCD_VERSION,): 1.0})
+    values["etcd_server_quota_backend_bytes"] = 0.0
+    values["etcd_server_version"] = {(versions.ETCD_VERSION,): 1.0}
     build = (versions.RAFTKV_VERSION, str(versions.COMPILED).lower())
-    result.labelled["raftkv_build_info"] = (("version", "compiled"), {build: 1.0})
-    result.values["raftkv_highest_feature_level"] = float(FEATURE_LEVEL)
-    result.values["raftkv_connections"] = float(stats.get("connections", 0))
-    result.values["raftkv_streams_queued_bytes"] = float(stats.get("streams_queued_bytes", 0))
-    result.counters["raftkv_connections_turned_away"] = float(stats.get("connections_rejected", 0))
-    result.counters["raftkv_log_dropped_lines"] = float(node.logger.dropped_lines)
-    result.counters["etcd_network_client_grpc_sent_bytes"] = float(stats.get("http2_bytes_out", 0))
-    result.counters["etcd_network_client_grpc_received_bytes"] = float(stats.get("http2_bytes_in", 0))
-    result.counters.update(dict.fromkeys(_COUNTED_BY_THE_MEMBER, 0.0))
+    values["raftkv_build_info"] = {build: 1.0}
+    values["raftkv_highest_feature_level"] = float(FEATURE_LEVEL)
+    values["raftkv_connections"] = float(stats.get("connections", 0))
+    values["raftkv_streams_queued_bytes"] = float(stats.get("streams_queued_bytes", 0))
+    values["raftkv_connections_turned_away_total"] = float(stats.get("connections_rejected", 0))
+    values["raftkv_log_dropped_lines_total"] = float(node.logger.dropped_lines)
+    values["etcd_network_client_grpc_sent_bytes_total"] = float(stats.get("http2_bytes_out", 0))
+    values["etcd_network_client_grpc_received_bytes_total"] = float(stats.get("http2_bytes_in", 0))
+    values.update(dict.fromkeys(_START_AT_ZERO, 0.0))
     member = node.member
     if member is not None:
-        _consensus(result, member)
-        _roles(result, member)
-        _log(result, member)
-        _store(result, member)
-        _network(result, member, stats)
-    return result
+        _consensus(values, member)
+        _roles(values, member)
+        _log(values, member)
+        _store(values, member)
+        _network(values, member, stats)
+    return values
 
 
-def _consensus(result: Gauges, member: Member) -> None:
+def _by_member(values: Mapping[int, float | Histogram]) -> Series:
+    """Labels each value with its member ID. Copies the items first, because the event loop may add some."""
+    return {(f"{member_id:x}",): value for member_id, value in list(values.items())}
+
+
+def _event_loop(metrics: Metrics) -> Values:
+    return {
+        "raftkv_commit_duration_seconds": {(stage,): histogram for stage, histogram in metrics.stages.items()},
+        "adr_log_commit_duration_seconds": metrics.commit,
+        "adr_log_append_duration_seconds": metrics.append,
+        "raftkv_quorum_completed_total": _by_member(metrics.quorum_completed),
+        "raftkv_turns_total": metrics.turns,
+        "raftkv_turn_duration_seconds": metrics.turn,
+        "raftkv_batch_requests": metrics.batch_requests,
+        "raft_read_index_duration_seconds": metrics.read_index,
+        "etcd_server_apply_duration_seconds": metrics.apply_duration,
+        "etcd_server_proposals_failed_total": metrics.proposals_failed,
+        "etcd_server_leader_changes_seen_total": metrics.leader_changes,
+        "etcd_server_heartbeat_send_failures_total": metrics.heartbeat_send_failures,
+        "etcd_server_learner_promote_successes_total": metrics.learner_promote_successes,
+        "etcd_server_health_success_total": metrics.health_success,
+        "etcd_server_health_failures_total": metrics.health_failures,
+        "etcd_network_peer_round_trip_time_seconds": _by_member(metrics.round_trips),
+        "etcd_network_peer_sent_failures_total": _by_member(metrics.peer_sent_failures),
+        "etcd_network_disconnected_peers_total": _by_member(metrics.peer_disconnections),
+        "raftkv_huge_page_bytes": metrics.huge_page_bytes,
+        "raftkv_huge_page_collapse_seconds_total": metrics.collapse_seconds,
+        "raftkv_certificate_expiration_timestamp_seconds": dict(list(metrics.certificates.items())),
+    }
+
+
+def _snapshots(snapshots: SnapshotMetrics) -> Values:
+    return {
+        "etcd_network_snapshot_send_inflights_total": _by_member(snapshots.sending),
+        "etcd_network_snapshot_send_success": _by_member(snapshots.sent),
+        "etcd_network_snapshot_send_failures": _by_member(snapshots.send_failures),
+        "etcd_network_snapshot_send_total_duration_seconds": _by_member(snapshots.send_seconds),
+        "etcd_network_snapshot_receive_inflights_total": _by_member(snapshots.receiving),
+        "etcd_network_snapshot_receive_success": _by_member(snapshots.received),
+        "etcd_network_snapshot_receive_failures": _by_member(snapshots.receive_failures),
+        "etcd_network_snapshot_receive_total_duration_seconds": _by_member(snapshots.receive_seconds),
+        "etcd_server_snapshot_apply_in_progress_total": snapshots.installing,
+        "etcd_snap_db_save_total_duration_seconds": snapshots.install_seconds,
+        "etcd_snap_db_fsync_duration_seconds": snapshots.sync_seconds,
+        "raftkv_snapshot_sent_bytes_total": snapshots.sent_bytes,
+        "raftkv_snapshot_received_bytes_total": snapshots.received_bytes,
+    }
+
+
+def _grpc(metrics: Metrics) -> Values:
+    by_method = {}
+    for number, counters in list(metrics.methods.items()):
+        method = BY_NUMBER[number]
+        by_method[method.kind, method.service, method.rpc] = counters
+    return {
+        "grpc_server_started_total": {labels: counters.started for labels, counters in by_method.items()},
+        "grpc_server_msg_received_total": {labels: counters.received for labels, counters in by_method.items()},
+        "grpc_server_msg_sent_total": {labels: counters.sent for labels, counters in by_method.items()},
+        "grpc_server_handled_total": {
+            (*labels, GRPC_CODES[code]): calls
+            for labels, counters in by_method.items()
+            for code, calls in list(counters.handled.items())
+        },
+    }
+
+
+def _consensus(values: Values, member: Member) -> None:
     raft, store = member.raft, member.store
     own = f"{member.identity.member_id:x}"
-    result.labelled["etcd_server_id"] = (("server_id",), {(own,): 1.0})
-    result.values.update(
+    values["etcd_server_id"] = {(own,): 1.0}
+    values.update(
         {
             "etcd_server_has_leader": float(bool(member.leader_id)),
             "etcd_server_is_leader": float(raft.is_leader),
@@ -98,50 +170,40 @@ def _consensus(result: Gauges, member: Member) -> None:
             "raftkv_feature_level": float(member.feature_level),
         }
     )
-    result.counters["etcd_server_slow_read_indexes"] = float(member.reads.slow)
-    result.counters["etcd_server_read_indexes_failed"] = float(member.reads.failures)
+    values["etcd_server_slow_read_indexes_total"] = float(member.reads.slow)
+    values["etcd_server_read_indexes_failed_total"] = float(member.reads.failures)
     behind: dict[tuple[str, ...], float] = {
-        (f"{one:x}",): float(max(0, state.entries_behind))
-        for one, state in raft.status().members.items()
-        if one != raft.id
+        (f"{member_id:x}",): float(max(0, state.entries_behind))
+        for member_id, state in raft.status().members.items()
+        if member_id != raft.id
     }
-    result.labelled["raft_replication_lag_entries"] = (("peer",), behind)
+    values["raft_replication_lag_entries"] = behind
 
 
-def _roles(result: Gauges, member: Member) -> None:
+def _roles(values: Values, member: Member) -> None:
     """Adds the metrics for member roles, and for the role changes and leadership transfers that this member made."""
     configuration = member.configuration
-    wanted = role_settings(configuration.settings)
+    settings = role_settings(configuration.settings)
     own = own_role(member)
-    result.labelled["raftkv_role"] = (
-        ("role",),
-        {(name,): float(own == role) for name, role in _ROLES.items()},
-    )
-    result.values["raftkv_voters"] = float(len(configuration.voters))
-    result.values["raftkv_voters_wished"] = float(desired_voter_count(wanted, configuration.ids))
-    result.values["raftkv_standbys"] = float(len(configuration.standbys))
+    values["raftkv_role"] = {(name,): float(own == role) for name, role in _ROLES.items()}
+    values["raftkv_voters"] = float(len(configuration.voters))
+    values["raftkv_voters_wished"] = float(desired_voter_count(settings, configuration.ids))
+    values["raftkv_standbys"] = float(len(configuration.standbys))
     promotions, transfers = member.changes.promotions, member.transfers
-    result.labelled_counters["raftkv_role_changes"] = (
-        ("cause",),
-        {(str(cause),): float(promotions.get(cause, 0)) for cause in Cause},
-    )
-    result.labelled_counters["raftkv_leader_moves"] = (
-        ("cause",),
-        {(str(cause),): float(transfers.moved.get(cause, 0)) for cause in TransferCause},
-    )
-    result.counters["raftkv_leader_moves_failed"] = float(transfers.failed)
+    values["raftkv_role_changes_total"] = {(str(cause),): float(promotions.get(cause, 0)) for cause in Cause}
+    values["raftkv_leader_moves_total"] = {
+        (str(cause),): float(transfers.moved.get(cause, 0)) for cause in TransferCause
+    }
+    values["raftkv_leader_moves_failed_total"] = float(transfers.failed)
 
 
-def _log(result: Gauges, member: Member) -> None:
+def _log(values: Values, member: Member) -> None:
     log = member.log
     stats, alarms = log.stats(), log.alarms()
     size, used = log_buffer_bytes(log, member.config)
     _DURATIONS.drain(member)
-    result.labelled["adr_durability_level"] = (
-        ("level",),
-        {(level,): float(level == str(log.level)) for level in _LEVELS},
-    )
-    result.values.update(
+    values["adr_durability_level"] = {(level,): float(level == str(log.level)) for level in _LEVELS}
+    values.update(
         {
             "adr_ring_size_bytes": float(size),
             "adr_ring_used_bytes": float(used),
@@ -161,31 +223,28 @@ def _log(result: Gauges, member: Member) -> None:
             "adr_recovery_torn_tail_bytes": float(member.recovered.torn_tail_bytes),
         }
     )
-    result.counters.update(
+    values.update(
         {
-            "adr_log_batches": float(stats["appended_batches"]),
-            "adr_log_bytes": float(stats["appended_bytes"]),
-            "adr_drain_bytes": float(stats["drained_bytes"]),
-            "adr_drain_segments_rebuilt": float(stats["segment_rebuilds"]),
-            "adr_ring_full": float(stats["ring_full"]),
-            "adr_ring_backpressure_seconds": stats["backpressure_milliseconds"] / 1000,
-            "adr_ring_wraps": float(stats.get("ring_wraps", 0)),
-            "adr_log_fence": float(stats.get("fences", 0)),
+            "adr_log_batches_total": float(stats["appended_batches"]),
+            "adr_log_bytes_total": float(stats["appended_bytes"]),
+            "adr_drain_bytes_total": float(stats["drained_bytes"]),
+            "adr_drain_segments_rebuilt_total": float(stats["segment_rebuilds"]),
+            "adr_ring_full_total": float(stats["ring_full"]),
+            "adr_ring_backpressure_seconds_total": stats["backpressure_milliseconds"] / 1000,
+            "adr_ring_wraps_total": float(stats.get("ring_wraps", 0)),
+            "adr_log_fence_total": float(stats.get("fences", 0)),
         }
     )
-    result.labelled_counters["adr_drain_errors"] = (
-        ("op",),
-        {(op,): float(stats[f"drain_errors_{op}"]) for op in ("space", "io", "sync")},
-    )
-    result.histograms["adr_drain_duration_seconds"] = _DURATIONS.drains
-    result.histograms["adr_drain_fsync_duration_seconds"] = _DURATIONS.syncs
-    result.histograms["etcd_disk_wal_fsync_duration_seconds"] = _DURATIONS.syncs
-    result.histograms["etcd_disk_backend_commit_duration_seconds"] = _DURATIONS.commits
+    values["adr_drain_errors_total"] = {(op,): float(stats[f"drain_errors_{op}"]) for op in ("space", "io", "sync")}
+    values["adr_drain_duration_seconds"] = _DURATIONS.drains
+    values["adr_drain_fsync_duration_seconds"] = _DURATIONS.syncs
+    values["etcd_disk_wal_fsync_duration_seconds"] = _DURATIONS.syncs
+    values["etcd_disk_backend_commit_duration_seconds"] = _DURATIONS.commits
 
 
-def _store(result: Gauges, member: Member) -> None:
+def _store(values: Values, member: Member) -> None:
     store, hub = member.store, member.watches.hub
-    result.values.update(
+    values.update(
         {
             "etcd_server_quota_backend_bytes": float(store.quota_bytes),
             "etcd_mvcc_db_total_size_in_bytes": float(store.db_size_bytes),
@@ -201,67 +260,51 @@ def _store(result: Gauges, member: Member) -> None:
             "raftkv_backend_no_space": float(member.quota.exceeded),
         }
     )
-    result.counters.update(
+    values.update(
         {
-            "etcd_mvcc_put": float(store.puts_total),
-            "etcd_mvcc_delete": float(store.delete_ranges_total),
-            "etcd_mvcc_txn": float(store.txns_total),
-            "etcd_mvcc_range": float(store.ranges_total),
+            "etcd_mvcc_put_total": float(store.puts_total),
+            "etcd_mvcc_delete_total": float(store.delete_ranges_total),
+            "etcd_mvcc_txn_total": float(store.txns_total),
+            "etcd_mvcc_range_total": float(store.ranges_total),
         }
     )
     if store.listed is not None:
-        _prefixes(result, store.listed.stats(store.mvcc))
-    result.values["raftkv_follows"] = float(store.follows)
+        _prefixes(values, store.listed.stats(store.mvcc))
+    values["raftkv_follows"] = float(store.follows)
     behind = max(0, store.following.source_revision - store.revision) if store.follows else 0
-    result.values["raftkv_follows_revisions_behind"] = float(behind)
-    result.values["raftkv_follows_silent_seconds"] = (
-        monotonic() - store.following.last_step_at if store.follows else 0.0
-    )
-    result.labelled["raftkv_alarm"] = (
-        ("Alarm", "Member"),
-        {(alarm_name(alarm), f"{one:x}"): 1.0 for alarm, one in member.alarms.active},
-    )
-    result.counters["raftkv_corruption_checks"] = float(member.metrics.corruption_checks)
-    result.values["raftkv_leases"] = float(len(store.leases))
-    result.counters["etcd_debugging_lease_granted"] = float(store.leases.granted_total)
-    result.counters["etcd_debugging_lease_revoked"] = float(store.leases.deleted_total)
-    result.counters["etcd_debugging_lease_renewed"] = float(member.lessor.renewed_total)
-    result.counters["etcd_debugging_server_lease_expired"] = float(member.lessor.expired_total)
-    result.counters["etcd_debugging_mvcc_events"] = float(hub.events_total)
-    result.counters["raftkv_apply_cache_misses"] = float(store.cache_misses_total)
-    result.counters["raftkv_apply_fetched_records"] = float(member.prefetcher.fetched_total)
+    values["raftkv_follows_revisions_behind"] = float(behind)
+    values["raftkv_follows_silent_seconds"] = monotonic() - store.following.last_step_at if store.follows else 0.0
+    values["raftkv_alarm"] = {(alarm_name(alarm), f"{member_id:x}"): 1.0 for alarm, member_id in member.alarms.active}
+    values["raftkv_corruption_checks_total"] = float(member.metrics.corruption_checks)
+    values["raftkv_leases"] = float(len(store.leases))
+    values["etcd_debugging_lease_granted_total"] = float(store.leases.granted_total)
+    values["etcd_debugging_lease_revoked_total"] = float(store.leases.deleted_total)
+    values["etcd_debugging_lease_renewed_total"] = float(member.lessor.renewed_total)
+    values["etcd_debugging_server_lease_expired_total"] = float(member.lessor.expired_total)
+    values["etcd_debugging_mvcc_events_total"] = float(hub.events_total)
+    values["raftkv_apply_cache_misses_total"] = float(store.cache_misses_total)
+    values["raftkv_apply_fetched_records_total"] = float(member.prefetcher.fetched_total)
 
 
-def _prefixes(result: Gauges, stats: dict[bytes, PrefixStats]) -> None:
-    for families, figure in (
-        (result.labelled, "keys"),
-        (result.labelled, "bytes"),
-        (result.labelled, "watches"),
-        (result.labelled_counters, "writes"),
-        (result.labelled_counters, "written_bytes"),
-    ):
-        values: dict[tuple[str, ...], float] = {
-            (key_text(prefix),): float(getattr(one, figure)) for prefix, one in stats.items()
-        }
-        families[f"raftkv_prefix_{figure}"] = (("prefix",), values)
+def _prefixes(values: Values, stats: dict[bytes, PrefixStats]) -> None:
+    by_prefix = {(key_text(prefix),): totals for prefix, totals in stats.items()}
+    values["raftkv_prefix_keys"] = {labels: totals.keys for labels, totals in by_prefix.items()}
+    values["raftkv_prefix_bytes"] = {labels: totals.bytes for labels, totals in by_prefix.items()}
+    values["raftkv_prefix_watches"] = {labels: totals.watches for labels, totals in by_prefix.items()}
+    values["raftkv_prefix_writes_total"] = {labels: totals.writes for labels, totals in by_prefix.items()}
+    values["raftkv_prefix_written_bytes_total"] = {labels: totals.written_bytes for labels, totals in by_prefix.items()}
 
 
-def _network(result: Gauges, member: Member, stats: dict[str, int]) -> None:
+def _network(values: Values, member: Member, stats: dict[str, int]) -> None:
     links = member.peers.link_ids()
-    for name, key, label in (
-        ("etcd_network_peer_sent_bytes", "bytes_out", "To"),
-        ("etcd_network_peer_received_bytes", "bytes_in", "From"),
+    for name, key in (
+        ("etcd_network_peer_sent_bytes_total", "bytes_out"),
+        ("etcd_network_peer_received_bytes_total", "bytes_in"),
+        ("raftkv_peer_queued_bytes", "queued_bytes"),
     ):
-        values: dict[tuple[str, ...], float] = {}
-        for one, link in links.items():
-            values[(f"{one:x}",)] = float(stats.get(f"link.{link}.{key}", 0))
-        result.labelled_counters[name] = ((label,), values)
-    result.labelled["raftkv_peer_queued_bytes"] = (
-        ("To",),
-        {(f"{one:x}",): float(stats.get(f"link.{link}.queued_bytes", 0)) for one, link in links.items()},
-    )
+        values[name] = _by_member({peer: stats.get(f"link.{link}.{key}", 0) for peer, link in links.items()})
     own = f"{member.identity.member_id:x}"
     active: dict[tuple[str, ...], float] = {}
-    for one in member.peers.known:
-        active[(own, f"{one:x}")] = float(one in member.peers.connected)
-    result.labelled["etcd_network_active_peers"] = (("Local", "Remote"), active)
+    for member_id in member.peers.known:
+        active[(own, f"{member_id:x}")] = float(member_id in member.peers.connected)
+    values["etcd_network_active_peers"] = active

@@ -14,7 +14,7 @@ from raftkv_node.adr import ALARM_FULL, ALARM_STALLED, PRESSURE_FULL, PRESSURE_S
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.member import environment, storage
 from raftkv_node.server.peers.hello import Hello, HelloKind
-from raftkv_node.server.services import metric_values as gauges_module
+from raftkv_node.server.services.metric_values import metric_values
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import until
@@ -87,9 +87,9 @@ def test_d6_writes_wait_at_high_water_while_reads_go_on_and_everything_recovers(
         lone.turn()
     assert {engine.errors[one] for one in [*waiting, *late]} == {"etcdserver: request timed out"}
 
-    figures = gauges_module.gauges(lone)  # type: ignore[arg-type]
-    assert figures.counters["adr_ring_backpressure_seconds"] > 0
-    assert (figures.values["adr_drain_stalled"], figures.values["adr_degraded"]) == (1.0, 1.0)
+    figures = metric_values(lone)  # type: ignore[arg-type]
+    assert figures["adr_ring_backpressure_seconds_total"] > 0
+    assert (figures["adr_drain_stalled"], figures["adr_degraded"]) == (1.0, 1.0)
 
     disk.flowing.set()
     until(lambda: lone.turn(0.0) or not log.alarms())
@@ -97,19 +97,19 @@ def test_d6_writes_wait_at_high_water_while_reads_go_on_and_everything_recovers(
     assert lone.describe().alarms == []
     assert lone.health() == {"health": "true", "reason": ""}
     assert "the log has recovered" in lines.getvalue()
-    figures = gauges_module.gauges(lone)  # type: ignore[arg-type]
-    assert (figures.values["adr_drain_stalled"], figures.values["adr_degraded"]) == (0.0, 0.0)
+    figures = metric_values(lone)  # type: ignore[arg-type]
+    assert (figures["adr_drain_stalled"], figures["adr_degraded"]) == (0.0, 0.0)
 
 
 def test_the_figures_of_the_drain_are_there(lone: Lone) -> None:
     lone.put(3)
     until(lambda: lone.member.log.lag_seconds() == 0)
-    figures = gauges_module.gauges(lone)  # type: ignore[arg-type]
-    assert figures.values["adr_drain_last_success_timestamp_seconds"] > 1e9
-    assert figures.histograms["adr_drain_duration_seconds"].count > 0
-    assert figures.histograms["adr_drain_fsync_duration_seconds"].count > 0
-    assert figures.counters["adr_log_fence"] > 0
-    assert set(figures.labelled_counters["adr_drain_errors"][1]) == {("space",), ("io",), ("sync",)}
+    figures = metric_values(lone)  # type: ignore[arg-type]
+    assert figures["adr_drain_last_success_timestamp_seconds"] > 1e9
+    assert figures["adr_drain_duration_seconds"].count > 0
+    assert figures["adr_drain_fsync_duration_seconds"].count > 0
+    assert figures["adr_log_fence_total"] > 0
+    assert set(figures["adr_drain_errors_total"]) == {("space",), ("io",), ("sync",)}
 
 
 def test_m6_a_disk_that_cannot_be_noted_is_refused_and_ends_nobody(

@@ -8,7 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.metrics.table import DEFINITIONS
 
 from tests.support.server.processes import Cluster, channel, cluster, wait_until
 
@@ -81,3 +83,18 @@ def test_heartbeats_that_a_leader_sends_too_late_are_counted(tmp_path: Path) -> 
         time.sleep(0.5)
         one.signal(signal.SIGCONT)
         wait_until("it noticed", lambda: one.metric("etcd_server_heartbeat_send_failures_total") > before)
+
+
+def test_a_member_exports_the_metrics_of_the_table_with_their_help_and_labels(busy: Cluster) -> None:
+    exported = {
+        family.name + "_total" * (family.type == "counter"): family
+        for family in text_string_to_metric_families(busy.members[0].get("/metrics")[1])
+        if not family.name.startswith("process_")
+    }
+    defined = {definition.name: definition for definition in DEFINITIONS}
+    assert len(defined) == len(DEFINITIONS)
+    assert exported.keys() == {name for name in defined if not name.startswith("raftkv_prefix_")}
+    for name, family in exported.items():
+        assert (family.type, family.documentation) == (defined[name].kind, defined[name].help)
+        for sample in family.samples:
+            assert sample.labels.keys() - {"le"} == set(defined[name].labels), name

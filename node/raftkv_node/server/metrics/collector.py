@@ -1,0 +1,49 @@
+"""Converts the values of the metrics in `table.py` into Prometheus metric families. Runs on a worker thread."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+
+from prometheus_client import ProcessCollector
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector as PrometheusCollector
+
+from raftkv_node.server.metrics.counters import Histogram
+from raftkv_node.server.metrics.table import DEFINITIONS, Definition
+
+Series = Mapping[tuple[str, ...], float | Histogram]
+"""The values of a metric with labels, keyed by label values."""
+Values = dict[str, float | Histogram | Series]
+"""The current values, by metric name. A metric without an entry is not exported."""
+
+_PROCESS = ProcessCollector(registry=None)
+
+
+class Collector(PrometheusCollector):
+    """The Prometheus collector of a member. It calls `read_values` once per scrape."""
+
+    def __init__(self, read_values: Callable[[], Values]) -> None:
+        self._read_values = read_values
+
+    def collect(self) -> Iterator[Metric]:
+        values = self._read_values()
+        for definition in DEFINITIONS:
+            value = values.get(definition.name)
+            if value is not None:
+                yield _family(definition, value if isinstance(value, Mapping) else {(): value})
+        yield from _PROCESS.collect()
+
+
+def _family(definition: Definition, series: Series) -> Metric:
+    if definition.kind == "histogram":
+        histograms = HistogramMetricFamily(definition.name, definition.help, labels=definition.labels)
+        for labels, value in series.items():
+            assert isinstance(value, Histogram), definition.name
+            histograms.add_metric(labels, value.buckets(), value.total)
+        return histograms
+    family_type = CounterMetricFamily if definition.kind == "counter" else GaugeMetricFamily
+    family = family_type(definition.name, definition.help, labels=definition.labels)
+    for labels, value in series.items():
+        assert not isinstance(value, Histogram), definition.name
+        family.add_metric(labels, value)
+    return family
