@@ -126,7 +126,7 @@ def test_m6_a_disk_that_cannot_be_noted_is_refused_and_ends_nobody(
     with monkeypatch.context() as patched:
         patched.setattr(identities, "save", full)
         reason = lone.member.admission.refusal(hello)
-    assert reason is not None and "cannot note that disk now (No space left on device)" in reason
+    assert reason is not None and "cannot record the peer's disk UUID (No space left on device)" in reason
     assert "failed to record a peer's disk UUID" in lines.getvalue()
     other = replace(hello, disk_uuid=b"m" * 16, nonce=8)
     assert lone.member.admission.refusal(other) is None, "nothing of the refused hello was kept"
