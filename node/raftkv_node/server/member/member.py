@@ -557,12 +557,12 @@ class Member:
         for rejected in ready.rejected_proposals:
             self._proposer.rejected(rejected.context, rejected.reason)
         for peer in ready.snapshot_requests:
-            self.snapshot_sender.wanted(peer, now)
+            self.snapshot_sender.start(peer, now)
         for message in ready.snapshot_messages:
             if message.type == MessageType.SNAPSHOT:
                 self.snapshot_receiver.receive(message, now)
             else:
-                self.snapshot_sender.answered(message, now)
+                self.snapshot_sender.handle_response(message, now)
         committed = self.raft.committed_configuration[1]
         if committed is not self._committed:
             self._committed = committed

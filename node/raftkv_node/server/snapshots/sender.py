@@ -131,7 +131,7 @@ class SnapshotSender:
 
     # -- starting and stopping transfers -------------------------------------------------------------------------------
 
-    def wanted(self, peer: int, now: float) -> None:
+    def start(self, peer: int, now: float) -> None:
         """Starts a transfer to `peer` at the Raft core's request. Reports a failure during backoff or at the limit."""
         self._now = now
         if peer in self._opening:
@@ -258,7 +258,7 @@ class SnapshotSender:
             transfer.last = chunk
         self._pump(transfer)
 
-    def answered(self, message: Message, now: float) -> None:
+    def handle_response(self, message: Message, now: float) -> None:
         """Handles a SNAPSHOT_RESPONSE, which acknowledges an offset or rejects the transfer."""
         transfer = self._running.get(message.sender)
         if transfer is None or transfer.number != message.sequence or len(message.context) != ACK_CONTEXT.size:

@@ -120,7 +120,7 @@ class Scene:
             if message.type == MessageType.SNAPSHOT:
                 self.receiving.receive(message, self.now)
             else:
-                self.sending.answered(message, self.now)
+                self.sending.handle_response(message, self.now)
         return bool(messages)
 
     def run(self, keep: Callable[[Message], bool] = lambda message: True) -> None:
@@ -165,7 +165,7 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
     monkeypatch.setattr(receiving_module, "CHUNK_BYTES", CHUNK)
     monkeypatch.setattr(sending_module, "WINDOW_BYTES", 4 * CHUNK)
     made = Scene(tmp_path)
-    made.sending.wanted(RECEIVER, 0.0)
+    made.sending.start(RECEIVER, 0.0)
     return made
 
 
@@ -250,11 +250,11 @@ def test_a_receiver_that_was_restarted_refuses_the_rest_and_a_new_transfer_begin
     scene.tick(1.0)
     scene.run()
     assert scene.core.failed == [RECEIVER]
-    scene.sending.wanted(RECEIVER, scene.now)
+    scene.sending.start(RECEIVER, scene.now)
     scene.run()
     assert scene.core.failed == [RECEIVER, RECEIVER], "the next one has to wait a moment"
     scene.now += 2.0
-    scene.sending.wanted(RECEIVER, scene.now)
+    scene.sending.start(RECEIVER, scene.now)
     scene.run()
     assert scene.arrived and len(scene.sources) == 2
 
@@ -266,7 +266,7 @@ def test_a_newer_snapshot_supersedes_and_an_older_one_does_not(scene: Scene) -> 
     scene.deliver()
     scene.workers.work()
     scene.network.clear()
-    scene.sending.wanted(RECEIVER, scene.now)
+    scene.sending.start(RECEIVER, scene.now)
     scene.run(lambda message: not (message.type == MessageType.SNAPSHOT and message.sequence == 1))
     assert scene.arrived
     assert scene.sources[0].done, "the old view was given up"
@@ -282,7 +282,7 @@ def test_pieces_of_an_older_transfer_do_not_end_the_newer_one(scene: Scene) -> N
     old = [message for message in scene.network if message.type == MessageType.SNAPSHOT]
     assert old
     scene.network.clear()
-    scene.sending.wanted(RECEIVER, scene.now)
+    scene.sending.start(RECEIVER, scene.now)
     rounds = 0
     while not scene.arrived:
         rounds += 1
@@ -325,7 +325,7 @@ def test_a_transfer_that_gets_nowhere_or_takes_too_long_lets_the_backend_go(scen
     assert scene.core.failed == [RECEIVER] and scene.sending.running == 0
     assert scene.sources[0].done
     scene.now += sending_module.RETRY_MAXIMUM_SECONDS
-    scene.sending.wanted(RECEIVER, scene.now)
+    scene.sending.start(RECEIVER, scene.now)
     scene.workers.work()
     scene.workers.work()
     for _ in range(int(sending_module.BASE_TIMEOUT_SECONDS / 10) + 2):
@@ -358,7 +358,7 @@ def test_at_most_so_many_snapshots_are_sent_at_a_time(scene: Scene) -> None:
     peers = range(10, 10 + sending_module.MAX_TRANSFERS + 3)
     scene.core.wanted |= set(peers)
     for peer in peers:
-        scene.sending.wanted(peer, 0.0)
+        scene.sending.start(peer, 0.0)
     assert scene.sending.running == sending_module.MAX_TRANSFERS
     assert len(scene.core.failed) == 4
 
@@ -382,7 +382,7 @@ def test_a_disk_without_room_refuses_and_the_member_goes_on(scene: Scene) -> Non
     assert scene.core.failed == [RECEIVER] and not scene.receiving.in_progress
     del scene.places.open_sink  # type: ignore[misc]
     scene.now += 2.0
-    scene.sending.wanted(RECEIVER, scene.now)
+    scene.sending.start(RECEIVER, scene.now)
     scene.run()
     assert scene.arrived
 
@@ -446,7 +446,7 @@ def test_the_retry_delay_starts_when_a_slow_backend_fails(
     scene.workers.work()
     assert scene.core.failed == [RECEIVER]
 
-    scene.sending.wanted(RECEIVER, scene.now + sending_module.RETRY_SECONDS / 2)
+    scene.sending.start(RECEIVER, scene.now + sending_module.RETRY_SECONDS / 2)
     assert scene.sending.running == 0
-    scene.sending.wanted(RECEIVER, scene.now + sending_module.RETRY_SECONDS)
+    scene.sending.start(RECEIVER, scene.now + sending_module.RETRY_SECONDS)
     assert scene.sending.running == 1
