@@ -246,7 +246,7 @@ class CorruptionChecks:
                 remedy="replace this member",
             )
         self.may_serve = True
-        self._logger.info("the initial corruption check has passed", members=comparison.compared)
+        self._logger.info("finished the initial corruption check", members=comparison.compared)
 
     # -- serving hash requests -----------------------------------------------------------------------------------------
 
