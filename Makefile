@@ -100,7 +100,7 @@ lint: venv
 	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml --check || exit 1; done
 	cargo clippy --quiet --locked --manifest-path node/native/Cargo.toml --all-targets -- -D warnings
 
-## Regenerate the chart's CRDs, alerts and dashboards, and the operator's CRD defaults, from deploy/.
+## Regenerate the chart's CRDs and the operator's defaults from deploy/crd*.yaml.
 generate: venv
 	$(BIN)/python -m tools.generate
 

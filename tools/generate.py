@@ -1,16 +1,7 @@
-"""Generates the files that are derived from the manifests in ``deploy/``. Run it with ``make generate``.
+"""Generates the files that are derived from the CRDs in ``deploy/``. Run it with ``make generate``.
 
-========================================  ==============================================
-source                                    generated
-========================================  ==============================================
-``deploy/crd*.yaml``                      the chart's CRD templates
-``deploy/crd*.yaml``                      the operator's module ``api/crd_defaults.py``
-``deploy/prometheus/alerts.yaml``         the chart's ``files/alerts.yaml``
-``deploy/grafana/*.json``                 the chart's ``files/dashboards/``
-========================================  ==============================================
-
-The chart needs copies because Helm reads no file outside a chart. ``tests/chart/test_generated.py`` fails if a
-generated file is out of date.
+These are the chart's CRD templates and the operator's module ``api/crd_defaults.py``. ``tests/chart/test_generated.py``
+fails if one of them is out of date. Alerts and dashboards need no copy, because ``deploy/`` links to the chart's.
 """
 
 from __future__ import annotations
@@ -26,7 +17,6 @@ import yaml
 ROOT = Path(__file__).parents[1]
 DEPLOY = ROOT / "deploy"
 CHART = ROOT / "charts" / "raftkv-operator"
-CHART_DASHBOARDS = CHART / "files" / "dashboards"
 DEFAULTS_MODULE = ROOT / "operator" / "raftkv_operator" / "api" / "crd_defaults.py"
 CRDS = (DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml")
 
@@ -83,21 +73,15 @@ def generated() -> dict[Path, str]:
     return {
         **{CHART / "templates" / file.name: chart_template(file) for file in CRDS},
         DEFAULTS_MODULE: defaults_module(),
-        CHART / "files" / "alerts.yaml": (DEPLOY / "prometheus" / "alerts.yaml").read_text(),
-        **{CHART_DASHBOARDS / file.name: file.read_text() for file in sorted((DEPLOY / "grafana").glob("*.json"))},
     }
 
 
 def main() -> None:
-    """Writes the generated files that are out of date, and deletes the chart's dashboards that have no source."""
-    files = generated()
-    for path, content in files.items():
+    """Writes the generated files that are out of date."""
+    for path, content in generated().items():
         if not path.exists() or path.read_text() != content:
             path.write_text(content)
             print(f"wrote {path.relative_to(ROOT)}")
-    for path in sorted(set(CHART_DASHBOARDS.iterdir()) - files.keys()):
-        path.unlink()
-        print(f"deleted {path.relative_to(ROOT)}")
 
 
 if __name__ == "__main__":

@@ -9,4 +9,3 @@ def test_generated_files_match_their_sources() -> None:
     files = generate.generated()
     stale = [str(path.relative_to(generate.ROOT)) for path, content in files.items() if path.read_text() != content]
     assert not stale, "edit the source in deploy/, and run `make generate`"
-    assert set(generate.CHART_DASHBOARDS.iterdir()) <= files.keys(), "a dashboard of the chart has no source"
