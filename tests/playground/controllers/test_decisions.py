@@ -10,7 +10,7 @@ from raftkv_playground.client import PODS
 from raftkv_playground.controllers import deployment, replicaset
 from raftkv_playground.controllers.actions import Create, Delete, Patch
 from raftkv_playground.controllers.disruption import budget_status
-from raftkv_playground.controllers.garbage import Graph, OwnerState, on_result
+from raftkv_playground.controllers.garbage import Graph, OwnerState, decide
 from raftkv_playground.controllers.runtime import WorkQueue
 from raftkv_playground.controllers.services import build_slices, build_subsets, endpoints_of
 from raftkv_playground.controllers.storage import class_of, find_volume
@@ -34,14 +34,14 @@ def owned(*uids: str, **metadata: Any) -> Object:
     ],
 )
 def test_garbage(states: dict[str, OwnerState], delete: str, kept: list[str] | None) -> None:
-    verdict = on_result(owned(*states), lambda reference: states[reference["uid"]])
+    verdict = decide(owned(*states), lambda reference: states[reference["uid"]])
     assert verdict.delete == delete
     assert (None if verdict.keep is None else [r["uid"] for r in verdict.keep]) == kept
 
 
 def test_garbage_leaves_alone_what_is_going_or_has_no_owner() -> None:
-    assert on_result(owned(), lambda _: "absent").delete == ""
-    assert on_result(owned("a", deletionTimestamp="t"), lambda _: "absent").delete == ""
+    assert decide(owned(), lambda _: "absent").delete == ""
+    assert decide(owned("a", deletionTimestamp="t"), lambda _: "absent").delete == ""
 
 
 def test_graph_follows_changed_owners() -> None:
