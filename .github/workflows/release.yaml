@@ -1,0 +1,57 @@
+# Publishes a tag such as v0.3.0 after CI passes: images and chart to GHCR, wheels to a GitHub release.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag matches the version in pyproject.toml
+        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
+
+  ci:
+    needs: version
+    uses: ./.github/workflows/ci.yaml
+
+  images-and-chart:
+    needs: ci
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+      - name: Log in to GHCR
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          echo "REGISTRY=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_ENV"
+      - run: make image PUSH="$REGISTRY"
+      - name: Push the chart, with the pushed image as its default
+        run: |
+          sed -i "s|^  repository: raftkv\$|  repository: $REGISTRY/raftkv|" charts/raftkv-operator/values.yaml
+          helm package charts/raftkv-operator --destination dist
+          helm push dist/raftkv-operator-*.tgz "oci://$REGISTRY/charts"
+
+  wheels:
+    needs: ci
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - run: make wheel
+      - run: .venv/bin/python -m pip wheel --no-deps --wheel-dir dist ./client
+      - name: Create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$GITHUB_REF_NAME" dist/*.whl --verify-tag --notes "See CHANGELOG.md."

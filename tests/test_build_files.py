@@ -1,0 +1,50 @@
+"""The Makefile and the GitHub workflows are valid, and refer only to files and targets that exist."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tools.conda import PackageUnavailable, installed
+
+ROOT = Path(__file__).parents[1]
+WORKFLOWS = sorted((ROOT / ".github" / "workflows").glob("*.yaml"))
+TARGETS = re.findall(r"^([a-z][\w-]*):", (ROOT / "Makefile").read_text(), flags=re.MULTILINE)
+INTERNAL_TARGETS = {"test-compiled-node", "test-compiled-core"}
+
+
+def make(*arguments: str) -> str:
+    # MAKEFLAGS would pass on the options and variables of a calling make.
+    command = ["env", "--unset=MAKEFLAGS", "make", "--no-print-directory", *arguments]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+
+
+def test_make_without_arguments_describes_every_target() -> None:
+    described = re.findall(r"^  ([a-z][\w-]*) +[A-Z]", make(), flags=re.MULTILINE)
+    assert described == [target for target in TARGETS if target not in INTERNAL_TARGETS]
+
+
+def test_every_test_path_and_module_in_the_makefile_exists() -> None:
+    # The test levels only call other targets. A dry run can execute such recursive calls, so leave them out.
+    targets = [target for target in TARGETS if target not in ("check", "test", "test-all")]
+    commands = make("--dry-run", "RECORDING=unused", *targets)
+    paths = set(re.findall(r"(?<![\w/.-])tests/[\w/.-]+", commands))
+    modules = set(re.findall(r"-m ((?:tests|tools|benchmarks)\.[\w.]+)", commands))
+    assert paths and modules
+    paths |= {f"{module.replace('.', '/')}.py" for module in modules}
+    assert [path for path in sorted(paths) if not (ROOT / path).exists()] == []
+
+
+def test_the_workflows_call_only_existing_targets() -> None:
+    called = {target for path in WORKFLOWS for target in re.findall(r"run: make ([\w-]+)", path.read_text())}
+    assert called and called <= set(TARGETS)
+
+
+def test_actionlint_accepts_the_workflows() -> None:
+    try:
+        actionlint = installed("actionlint") / "actionlint"
+    except PackageUnavailable as error:
+        pytest.skip(f"actionlint is not available: {error}")
+    result = subprocess.run([actionlint, *WORKFLOWS], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
