@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from raftkv_node._engine import Histogram
 from raftkv_node.bench import workloads
 from raftkv_node.bench.runner import Size, grant
 from raftkv_node.bench.templates import Shape
@@ -360,7 +361,7 @@ def watch_events(cluster: Cluster, wanted: Wanted) -> Figures:
     return {"watch-events": _all_events(result).count / snapshot.events_elapsed_seconds}
 
 
-def _all_events(result: Result) -> workloads.Histogram:
+def _all_events(result: Result) -> Histogram:
     snapshot = result.outcome.snapshot
     if snapshot.events.count != snapshot.events_expected:
         raise RuntimeError(f"{snapshot.events.count} of {snapshot.events_expected} events came")
