@@ -29,9 +29,15 @@ REFUSALS = (65, 67, 73)
 TURNED_AWAY = "peer refuses this member"
 
 
+def level_of(version: str) -> int:
+    """Returns the highest feature level that a release supports."""
+    order = [*RELEASES, PRESENT]
+    return max(level for level, first in FIRST_RELEASE.items() if order.index(first) <= order.index(version))
+
+
 def is_outgrown(version: str) -> bool:
     """Whether a finalized cluster has a feature level that this release does not support."""
-    return list(RELEASES).index(version) < [*RELEASES, PRESENT].index(FIRST_RELEASE[FEATURE_LEVEL])
+    return level_of(version) < FEATURE_LEVEL
 
 
 @dataclass

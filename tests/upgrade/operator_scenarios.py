@@ -12,7 +12,7 @@ from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from tests.e2e.kube import ScenarioError, playground
 from tests.e2e.released_operator import released_operator
 from tests.e2e.trials import Trial
-from tests.upgrade.members import PRESENT, TESTED_RELEASES, is_outgrown
+from tests.upgrade.members import PRESENT, TESTED_RELEASES, is_outgrown, level_of
 from tools.releases import program
 
 UNTOUCHED_SECONDS = 20.0
@@ -31,7 +31,7 @@ def test_a_cluster_changes_its_version_by_edits_of_its_resource(tmp_path: Path, 
                 trial.wait(f"version {version}", lambda v=version: trial.as_wished() and _versions(trial) == {v})
                 trial.check_nobody_given_up()
             if is_outgrown(released):
-                assert trial.status()["featureLevel"] == 0
+                assert trial.status()["featureLevel"] == level_of(released)
                 trial.patch({"upgrade": {"finalizeAfter": "1s"}})
                 trial.wait("end of the upgrade", lambda: trial.status()["featureLevel"] == FEATURE_LEVEL)
                 _is_refused(trial, released)

@@ -37,6 +37,8 @@ WRITES: Final = True
 
 SINCE_0_2: Final = 1
 """The feature level of RPCs added in release 0.2.0."""
+SINCE_0_3: Final = 2
+"""The feature level of RPCs added in release 0.3.0."""
 
 
 class Method(IntEnum):

@@ -74,7 +74,7 @@ class Life:
             self.world.touch(self.world.cluster)
 
     def _edit(self, patch: int) -> None:
-        self.world.apply({**self.world.cluster["spec"], "version": f"0.2.{patch}"})
+        self.world.apply({**self.world.cluster["spec"], "version": f"0.3.{patch}"})
 
     def _go_back(self, _: int) -> None:
         """To the release before, which cannot be started any more where the cluster's upgrade is final."""

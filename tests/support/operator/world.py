@@ -37,7 +37,7 @@ from tests.support.operator.move import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
 
 NAMESPACE = "default"
-FIRST_OF_LEVEL = ("0.1.0", "0.2.0")
+FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0")
 """The release that brought each feature level."""
 SIDECAR = "istio-proxy"
 _RUNNER = asyncio.Runner()
@@ -405,14 +405,15 @@ class World(Machines):
         """L2, L3: when every member could do more for so long as the settings say, or the cluster is new."""
         pods = {disk.identity.member_id: (self.pod_of(n), disk) for n, disk in self.running().items() if disk.identity}
         found = [pods[member] for member in raft.members if member in pods]
-        if raft.feature_level or len(found) < len(raft.members) or not all(highest_level(pod) for pod, _ in found):
+        level = min((highest_level(pod) for pod, _ in found), default=0)
+        if level <= raft.feature_level or len(found) < len(raft.members):
             raft.able_since = None
             return
         raft.able_since = raft.able_since or self.now
         new = not raft.removed and all(disk.made_by == pod["metadata"]["uid"] for pod, disk in found)
         patience = raft.settings.finalize_after_seconds
         if new or (patience and (self.now - raft.able_since).total_seconds() >= patience):
-            raft.feature_level, raft.index, raft.busy = 1, raft.index + 1, 1
+            raft.feature_level, raft.index, raft.busy = level, raft.index + 1, 1
 
     def pod_of(self, number: int) -> Object:
         """A member's pod."""

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, Message, MessageType
-from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, ReleaseInfo
 from raftkv_node.server.membership.feature_levels import (
     CHANGING,
     HELD,
@@ -28,6 +28,7 @@ from tests.support.server.fake_leader import ELECTION_TICKS, TICK_SECONDS, Leade
 
 DAY = 86400.0
 OLD, PRESENT, LATER = ReleaseInfo(), ReleaseInfo("0.2.0", 1), ReleaseInfo("0.3.0", 2)
+NEWEST = ReleaseInfo(FIRST_RELEASE[FEATURE_LEVEL], FEATURE_LEVEL)
 
 
 def configuration(voters: int = 3, level: int = 0, standbys: tuple[int, ...] = (9,), removed: int = 0) -> Configuration:
@@ -145,7 +146,7 @@ class Upgraded(Leader):
 
     def __init__(self) -> None:
         super().__init__()
-        self.runs = dict.fromkeys((1, 2, 3), PRESENT)
+        self.runs = dict.fromkeys((1, 2, 3), NEWEST)
         self.finalize_after: float | None = 20 * TICK_SECONDS
         self.tickets = Tickets(self.raft, self.changes, dict)
         self.levels = FeatureLevels(
@@ -175,7 +176,7 @@ class Upgraded(Leader):
 def test_l2_the_leader_raises_it_after_the_time_by_its_ticks() -> None:
     leader = Upgraded()
     assert not leader.rises(20)
-    assert leader.levels.level_status(leader.now) == LevelStatus(1, ROLLBACK_PERIOD, 1)
+    assert leader.levels.level_status(leader.now) == LevelStatus(FEATURE_LEVEL, ROLLBACK_PERIOD, 1)
     leader.now += 3600.0  # it was stopped, and has seen nothing
     assert leader.rises(1)
     assert leader.levels.level_status(leader.now) == LevelStatus()
@@ -190,7 +191,7 @@ def test_l2_silence_and_an_older_release_begin_the_time_anew() -> None:
     assert not leader.rises(19)
     leader.runs[2] = OLD
     assert not leader.rises(50)
-    leader.runs[2] = PRESENT
+    leader.runs[2] = NEWEST
     assert not leader.rises(20)
     assert leader.rises(1)
 
@@ -211,7 +212,7 @@ def test_l2_a_restart_ticket_goes_first_and_does_not_begin_the_time_anew() -> No
     leader.tickets.grant(2, leader.raft.configuration_index, leader.now, leader.done)
     leader.deliver()
     assert not leader.rises(20)
-    assert leader.levels.level_status(leader.now) == LevelStatus(1, RESTARTING)
+    assert leader.levels.level_status(leader.now) == LevelStatus(FEATURE_LEVEL, RESTARTING)
     leader.now += HOLD_SECONDS
     assert leader.rises(1)
 
@@ -223,7 +224,7 @@ def test_l4_settings_never_change_the_level() -> None:
         kept = desired_settings(wanted, leader.raft.configuration.settings)
         leader.propose(ConfigurationChange(settings=encode_settings(kept)))
         leader.deliver()
-        assert leader.level == 1
+        assert leader.level == FEATURE_LEVEL
     assert desired_settings(admin_pb2.Settings(feature_level=7), b"").feature_level == 0
 
 
@@ -231,7 +232,7 @@ def test_l5_a_call_that_comes_too_early_is_told_who_runs_what() -> None:
     runs = {1: LATER, 2: PRESENT, 3: LATER, 9: LATER}
     error = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), runs)
     assert error.message == (
-        "raftkv: Lease/LeaseGrant needs feature level 2 (a release of feature level 2), and this cluster is at 1: "
+        "raftkv: Lease/LeaseGrant needs feature level 2 (release 0.3.0 or later), and this cluster is at 1: "
         "member 2 runs release 0.2.0"
     )
     waiting = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), dict.fromkeys(runs, LATER))

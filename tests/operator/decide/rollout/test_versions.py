@@ -90,6 +90,25 @@ def test_an_upgrade_can_be_taken_back_until_it_is_final() -> None:
     ]
 
 
+def test_a_cluster_at_level_1_can_roll_back_from_0_3_0_until_it_reaches_level_2() -> None:
+    previous = {**sample(3), "version": "0.2.0"}
+    world = World(previous)
+    loop = world.settle()
+    for spec in (sample(3), previous, sample(3)):
+        world.apply(spec)
+        world.settle(loop)
+        assert set(pods(world).values()) == {world.spec.version}
+        assert (world.status["featureLevel"], world.status["oldestVersion"]) == (1, "0.2.0")
+    assert world.condition("UpgradeFinal")["status"] == "False"
+    world.now += timedelta(hours=25)
+    turns(world, loop)
+    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (2, "0.3.0")
+    world.apply(previous)
+    turns(world, loop)
+    assert set(pods(world).values()) == {"0.3.0"}
+    assert_refused(world)
+
+
 def test_an_upgrade_does_not_become_final_while_its_members_wait_to_go_back() -> None:
     world, loop = first_cluster()
     world.apply({**FIRST, "version": "0.2.0"})
@@ -133,19 +152,19 @@ def test_how_long_an_upgrade_can_be_taken_back(upgrade: Object, seconds: int) ->
 # --- too far back ---
 
 
-def assert_refused(world: World) -> None:
+def assert_refused(world: World, oldest: str = "0.3.0") -> None:
     stalled = world.condition("Stalled")
     assert (stalled["status"], stalled["reason"]) == ("True", "VersionTooOld")
-    assert "this cluster requires 0.2.0 or later" in stalled["message"]
+    assert f"this cluster requires {oldest} or later" in stalled["message"]
     assert world.condition("MembersUpdated")["reason"] == "VersionTooOld"
     assert len([told for told in events(world, "VersionTooOld") if "(spec.version)" in told]) == 1
 
 
 def test_a_version_that_is_too_old_is_refused_before_anything_follows_from_it() -> None:
     world = settled(3)
-    assert (level(world), world.status["oldestVersion"]) == (1, "0.2.0")
+    assert (level(world), world.status["oldestVersion"]) == (2, "0.3.0")
     loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
-    world.apply({**sample(3), "version": "0.1.9"})
+    world.apply({**sample(3), "version": "0.2.9"})
     turns(world, loop)
     assert (pods(world), str(world.of(STATEFUL_SETS))) == (before, workloads)
     assert_refused(world)
@@ -181,7 +200,7 @@ def test_a_version_is_refused_for_the_disks_that_a_deleted_cluster_has_left() ->
     world.objects.pop(("raftkvclusters", NAME))
     world.apply({**sample(3), "version": "0.1.0"})
     turns(world, world.operator(), 60)
-    assert set(pods(world).values()) == {"0.2.0"}
+    assert set(pods(world).values()) == {"0.3.0"}
     assert world.status["readyReplicas"] == 3
     assert_refused(world)
 
@@ -210,7 +229,7 @@ def test_a_pre_release_that_the_members_have_is_not_refused_nor_a_later_one() ->
     world.apply({**spec, "version": "0.2.0-alpha"})
     turns(world, loop)
     assert set(pods(world).values()) == {"0.2.0-ours.2"}
-    assert_refused(world)
+    assert_refused(world, "0.2.0")
 
 
 # --- what a release says of files that it cannot read ---
@@ -219,12 +238,12 @@ def test_a_pre_release_that_the_members_have_is_not_refused_nor_a_later_one() ->
 def test_files_of_a_newer_release_stop_the_rollout_and_cost_nobody_its_place() -> None:
     world = settled(3)
     loop = world.operator()
-    world.apply({**sample(3), "version": "0.2.1"})
-    while version_of(world.pod_of(3)) != "0.2.1":
+    world.apply({**sample(3), "version": "0.3.1"})
+    while version_of(world.pod_of(3)) != "0.3.1":
         world.step(loop)
     claim = world.get(CLAIMS, f"data-{NAME}-3")
     assert claim is not None
-    words = "raftkv: manifest was written by release 0.3.0: start that one or newer"
+    words = "raftkv: manifest was written by release 0.4.0: start that one or newer"
     world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_NEWER, words)
     for _ in range(60):
         world.step(loop)
@@ -250,7 +269,7 @@ def test_an_operator_of_release_0_1_0_that_went_too_far_back_is_put_right_by_tod
         world.step(first)
     turns(world, world.operator(), 60)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
-    assert sorted(pods(world).values()) == ["0.2.0", "0.3.0", "0.3.0"], "the oldest startable version replaces it"
+    assert sorted(pods(world).values()) == ["0.3.0"] * 3, "the oldest startable version replaces it"
     assert world.status["readyReplicas"] == 3
     assert_refused(world)
 
