@@ -2,7 +2,7 @@
 
 An append is durable as soon as it is in the log buffer, whose on-media data structure is a ring. A background thread
 drains the buffer to segment files on disk. If no directory is configured for the buffer, the log consists of the
-segments alone (disk mode).
+segments alone (disk mode). The buffer can also be in volatile memory, or on a local disk that a second thread syncs.
 
 `Log.open` returns a recovered log. If the log buffer and the disk cannot be shown to belong together, it raises an
 error with a one-sentence message and an exit code. The log handles records, terms and indexes, and does not interpret

@@ -14,7 +14,7 @@ from typing import Any
 
 from raftkv_node._engine import LogCorrupt, log_scan
 from raftkv_node.adr import os_errors
-from raftkv_node.adr.environment import Environment
+from raftkv_node.adr.environment import Environment, Medium
 from raftkv_node.adr.errors import (
     EXIT_CORRUPT,
     EXIT_PROVEN_LOST,
@@ -325,6 +325,7 @@ def _options(
         data_dir=data_dir,
         identity=identity,
         adr_path=ring if needs_ring else None,
+        adr_medium=Medium.LOCAL_DISK if manifest.local_disk else None,
         drain_dir=drain_dir,
         minimum_durability=Level.PROCESS,
         environment=environment if environment is not None else Environment(),

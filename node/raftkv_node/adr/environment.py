@@ -3,8 +3,10 @@
 - `power` survives power loss. It applies to a MAP_SYNC mapping of memory whose region reports a persistence domain. It
   also applies to fdatasync on a disk, unless a layer beneath is weaker (see `disk_durability`).
 - `kernel` survives a kernel crash or a warm reboot. It applies to emulated persistent memory, where MAP_SYNC is granted
-  but the region reports no persistence domain. It also applies to a disk mounted without barriers.
-- `process` survives only the exit of the process. It applies to tmpfs, and to a log buffer in any ordinary file.
+  but the region reports no persistence domain. It also applies to a disk mounted without barriers, and to a log
+  buffer on a local disk that is not declared to survive a power loss.
+- `process` survives only the exit of the process. It applies to tmpfs, and to a log buffer in an ordinary file that
+  is mapped and never synced.
 
 A log has the weaker of the levels of its log buffer and its disk, because drained records are dropped from the buffer.
 """
@@ -41,6 +43,10 @@ class Medium(StrEnum):
     PMEM = "pmem"
     #: The log buffer is an ordinary memory-mapped file.
     FILE = "file"
+    #: The log buffer is a file on a local disk, and is synced.
+    LOCAL_DISK = "local-disk"
+    #: The log buffer is in volatile memory by choice. It is written like `FILE`.
+    MEMORY = "memory"
     #: There is no log buffer. The log consists of segments only.
     DISK = "disk"
 
@@ -162,6 +168,25 @@ class Environment:
         identity, kind = file_system_identity(folder, self.boot_id(), self.disks)
         durability = self.disks.durability(folder)
         return Probe(durability.level, Medium.DISK, kind, identity, because=durability.because)
+
+    def probe_local_disk(self, folder: Path, survives_power_loss: bool) -> Probe:
+        """Returns the durability properties of a log buffer in `folder` that is synced with fdatasync.
+
+        A cloud's instance disk is erased when its host stops, and software cannot tell it from other disks. The level
+        is therefore at most `kernel`, unless the user declares that the disk keeps its data.
+        """
+        disk, found = self.probe_disk(folder), self.whereabouts(folder)
+        level, because = disk.level, disk.because
+        if level == Level.POWER and not survives_power_loss:
+            level, because = Level.KERNEL, "a local disk that is not declared with --adr-survives-power-loss"
+        return Probe(
+            level,
+            Medium.LOCAL_DISK,
+            found.kind,
+            found.file_system,
+            unsafe_shutdowns=found.unsafe_shutdowns,
+            because=because,
+        )
 
 
 def file_system_identity(folder: Path, boot_id: str, disks: Disks) -> tuple[str, str]:

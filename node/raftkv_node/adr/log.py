@@ -1,9 +1,9 @@
 """The log's interface, and the code that ring mode and disk mode share.
 
-A `Log` is opened once per process with `Log.open`. One thread appends to it, and any thread may read it. In ring mode
-(with a log buffer), a batch is durable when `append` returns. In disk mode, a batch is durable once `durable_lsn` has
-reached the LSN (log sequence number, a byte position) that `append` returned. The flush thread reports that through
-`on_durable`. Records, segments, recovery and errors are the same in both modes.
+A `Log` is opened once per process with `Log.open`. One thread appends to it, and any thread may read it. With a log
+buffer in memory, a batch is durable when `append` returns. With a buffer on a local disk, and in disk mode, a batch is
+durable once `durable_lsn` has reached the LSN (log sequence number, a byte position) that `append` returned. A
+background thread reports that through `on_durable`. Records, segments, recovery and errors are always the same.
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ def preamble(index: LogIndex) -> list[Record]:
 
 
 class Log(ABC):
-    """A member's write-ahead log, and the base class of `RingLog` and `DiskLog`.
+    """A member's write-ahead log, and the base class of `RingLog`, `LocalDiskLog` and `DiskLog`.
 
     One thread appends, and any thread may read.
     """
 
     opener: ClassVar[Callable[[LogOptions], tuple[Log, Recovered]]]
-    """The function `open_log`. The package assigns it to avoid an import cycle through the two subclasses."""
+    """The function `open_log`. The package assigns it to avoid an import cycle through the subclasses."""
 
     def __init__(self, opened: OpenState) -> None:
         options = opened.options
@@ -83,13 +83,13 @@ class Log(ABC):
         self._closing = False
         self._wake = threading.Event()
         self._stopped = threading.Event()
-        self._thread: threading.Thread | None = None
+        self._threads: list[threading.Thread] = []
         self._bad_sectors = opened.bad_sectors
         self.level: Level = opened.level
         self.medium: Medium = opened.medium
         self.failed: Exception | None = None
-        #: Called from the flush thread with the new durable LSN. Disk mode only: in ring mode, a batch is durable when
-        #: `append` returns.
+        #: Called from the thread that syncs, with the new durable LSN. It is never called with a log buffer in memory,
+        #: where a batch is durable when `append` returns.
         self.on_durable: Callable[[int], None] | None = None
         #: Called once when the log fails permanently, from the thread that encountered the error.
         self.on_failed: Callable[[Exception], None] | None = None
@@ -250,6 +250,9 @@ class Log(ABC):
             self._release_below = below_index
             self._wake.set()
 
+    def drain_eagerly(self, eager: bool) -> None:  # noqa: B027  # disk mode has nothing to drain
+        """Sets whether each batch is drained immediately, instead of after the drain interval or size."""
+
     def _release_segments(self) -> None:
         if self._release_below:
             self._counts["released_segments"] += self._segments.release(self._release_below, self._index)
@@ -292,16 +295,22 @@ class Log(ABC):
                 self.on_failed(error)
 
     def _start_thread(self, name: str, target: Callable[[], None]) -> None:
-        self._thread = daemon(name, target)
-        self._thread.start()
+        thread = daemon(name, target)
+        thread.start()
+        self._threads.append(thread)
+
+    def _wake_threads(self) -> None:
+        self._wake.set()
 
     def _stop_thread(self) -> None:
+        """Stops all background threads."""
         self._closing = True
         self._stopped.set()
-        self._wake.set()
-        if self._thread is not None and self._thread is not threading.current_thread():
-            self._thread.join()
-        self._thread = None
+        self._wake_threads()
+        threads, self._threads = self._threads, []
+        for thread in threads:
+            if thread is not threading.current_thread():
+                thread.join()
 
     def left_places(self, places: tuple[RingDirectory, ...]) -> None:
         """Records the former log buffer directories that could not be cleaned up, for the next manifest write."""
@@ -437,11 +446,15 @@ class Log(ABC):
 
     def take_durations_seconds(self) -> list[float]:
         """Returns the durations of the drains (ring mode) or flushes (disk mode) since the last call."""
-        return _take(self._durations)
+        return take_all(self._durations)
 
     def take_sync_durations_seconds(self) -> list[float]:
         """Returns the durations of the segment syncs since the last call."""
-        return _take(self._segments.sync_seconds)
+        return take_all(self._segments.sync_seconds)
+
+    def take_buffer_sync_durations_seconds(self) -> list[float]:
+        """Returns the durations of the log buffer's syncs since the last call. Only a local disk is synced."""
+        return []
 
     @property
     def nonce(self) -> bytes:
@@ -453,7 +466,8 @@ class Log(ABC):
         return self._generation.number
 
 
-def _take(durations: deque[float]) -> list[float]:
+def take_all(durations: deque[float]) -> list[float]:
+    """Removes and returns all durations. Another thread may be adding more."""
     taken = []
     with contextlib.suppress(IndexError):
         while True:

@@ -8,12 +8,16 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
+from raftkv_node import __version__
 from raftkv_node._engine import crc32c
 from raftkv_node.adr.files import Files, check_format, read_document, write_document
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, GENERATION_LIMIT, LSN_LIMIT, SIZE_LIMIT_BYTES
 
 MANIFEST_FILE = "manifest.json"
 MANIFEST_FORMAT = 1
+#: The format of a manifest whose log buffer is in use on a local disk. Releases that lack this medium refuse it.
+LOCAL_DISK_FORMAT = 2
+LOCAL_DISK_RELEASE = "0.3.0"
 _LSN_ALIGN_BYTES = 64
 _WORD_LIMIT = 1 << 64
 
@@ -64,10 +68,12 @@ class Manifest:
     nonce: str
     namespace: str
     cluster_name: str
-    #: Directory on persistent memory that holds the log buffer. Empty in disk mode.
+    #: Directory that holds the log buffer. Empty in disk mode.
     adr_path: str
     #: Directories that may still hold log buffers of older generations, each with the identity of its file system.
     old_places: tuple[tuple[str, str], ...] = ()
+    #: Whether the log buffer is on a local disk. It is stored only in the state `dirty`.
+    local_disk: bool = False
 
     @property
     def seed(self) -> int:
@@ -83,8 +89,16 @@ def seed_of(secret: bytes) -> int:
 
 
 def write_manifest(files: Files, directory: Path, manifest: Manifest) -> None:
-    """Replaces the manifest, atomically and durably."""
-    write_document(files, directory / MANIFEST_FILE, {"format": MANIFEST_FORMAT, **dataclasses.asdict(manifest)})
+    """Replaces the manifest, atomically and durably.
+
+    Unless a buffer on a local disk is in use, the manifest has exactly the fields that every earlier release reads.
+    """
+    document = {"format": MANIFEST_FORMAT, **dataclasses.asdict(manifest)}
+    if manifest.local_disk and manifest.state == State.DIRTY:
+        document.update(format=LOCAL_DISK_FORMAT, release=__version__, oldest_release=LOCAL_DISK_RELEASE)
+    else:
+        del document["local_disk"]
+    write_document(files, directory / MANIFEST_FILE, document)
 
 
 def read_manifest(directory: Path) -> Manifest | None:
@@ -97,7 +111,7 @@ def read_manifest(directory: Path) -> Manifest | None:
         document = read_document(path)
         if document is None:
             return None
-        check_format(path, document, MANIFEST_FORMAT)
+        check_format(path, document, LOCAL_DISK_FORMAT)
         document["old_places"] = tuple((str(path), str(system)) for path, system in document.get("old_places", ()))
         manifest = Manifest(**{name: document[name] for name in Manifest.__slots__ if name in document})
         manifest = manifest.replace(state=State(manifest.state), mode=Mode(manifest.mode))
@@ -116,6 +130,8 @@ def _check(manifest: Manifest) -> None:
     for name in ("level", "host", "boot_id", "file_system", "namespace", "cluster_name", "adr_path", "ring_file"):
         if not isinstance(getattr(manifest, name), str):
             raise TypeError(f"{name} is not a string")
+    if not isinstance(manifest.local_disk, bool):
+        raise TypeError("local_disk is not a boolean")
     _within("generation", manifest.generation, 0, GENERATION_LIMIT)
     _within("number", manifest.number, 0, _WORD_LIMIT)
     _within("drained_lsn", manifest.drained_lsn, 0, LSN_LIMIT)

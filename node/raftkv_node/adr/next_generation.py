@@ -18,6 +18,9 @@ from raftkv_node.adr.errors import (
 )
 from raftkv_node.adr.files import create_zeroed, make_directory, may_retry
 from raftkv_node.adr.level import Level
+from raftkv_node.adr.local_disk_log import LocalDiskLog
+from raftkv_node.adr.local_disk_ring import LocalDiskRing
+from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import (
     Manifest,
     Mode,
@@ -33,7 +36,7 @@ from raftkv_node.adr.ring_file import (
     RingHeader,
     ring_files,
 )
-from raftkv_node.adr.ring_log import RingLog
+from raftkv_node.adr.ring_log import RingLog, ring_size_bytes
 from raftkv_node.adr.scan import (
     SHARED_PATH_REMEDY,
     generation_of,
@@ -58,7 +61,7 @@ def _next_manifest(state: OpenState, scan: ScanResult, mode: Mode) -> Manifest:
         generation=(scan.previous.generation if scan.previous is not None else 0) + 1,
         ring_uuid=uuid.hex(),
         ring_file=uuid.hex() + RING_SUFFIX if mode == Mode.RING else "",
-        ring_size_bytes=options.adr_size_bytes // 64 * 64 if mode == Mode.RING else 0,
+        ring_size_bytes=ring_size_bytes(options) if mode == Mode.RING else 0,
         secret=secrets.token_bytes(SECRET_BYTES).hex(),
         drained_lsn=scan.end_lsn,
         level=state.level,
@@ -75,6 +78,7 @@ def _next_manifest(state: OpenState, scan: ScanResult, mode: Mode) -> Manifest:
         cluster_name=identity.cluster_name,
         adr_path=str(options.adr_path.absolute()) if options.adr_path is not None else "",
         old_places=former_directories(scan.previous, options.adr_path),
+        local_disk=options.on_local_disk,
     )
 
 
@@ -95,7 +99,7 @@ def start_disk_log(state: OpenState, scan: ScanResult) -> DiskLog:
     return log
 
 
-def start_ring_log(state: OpenState, scan: ScanResult) -> RingLog:
+def start_ring_log(state: OpenState, scan: ScanResult) -> RingLog | LocalDiskLog:
     options = state.options
     files = options.files
     directory = own_ring_directory(options)
@@ -107,22 +111,30 @@ def start_ring_log(state: OpenState, scan: ScanResult) -> RingLog:
         if ring_files(directory):  # the directory did not exist during the read-only phase
             raise Owned(f"another member has just created its log buffer in {directory}: {SHARED_PATH_REMEDY}")
     path = _prepare(state, scan, directory)
-    ring = map_ring(state, scan, path, state.manifest.ring_size_bytes)
-    header = _header(state)
-    ring.store_header(0, header.encode())
-    header = _header(state, sequence=1)
-    ring.store_header(1, header.encode())
-    # The unsafe shutdown count and the in-use header must reach the persistent media before the first record.
-    options.environment.deep_flush(directory)
-    state.manifest = state.manifest.replace(state=State.DIRTY)
-    write_manifest(files, options.data_dir, state.manifest)
-    log = RingLog(state, ring, header, path)
-    log.begin()
-    _remove_older_rings(state, log, path)
+    ring = open_ring(state, scan, path, state.manifest.ring_size_bytes)
+    try:
+        header = _header(state)
+        ring.store_header(0, header.encode())
+        header = _header(state, sequence=1)
+        ring.store_header(1, header.encode())
+        # The unsafe shutdown count and the in-use header must reach the persistent media before the first record.
+        options.environment.deep_flush(directory)
+        state.manifest = state.manifest.replace(state=State.DIRTY)
+        write_manifest(files, options.data_dir, state.manifest)
+        log: RingLog | LocalDiskLog
+        if isinstance(ring, LocalDiskRing):
+            log = LocalDiskLog(state, ring, header, path)
+        else:
+            log = RingLog(state, ring, header, path)
+        log.begin()
+        _remove_older_rings(state, log, path)
+    except BaseException:
+        ring.close()
+        raise
     return log
 
 
-def _remove_older_rings(state: OpenState, log: RingLog | DiskLog, current: Path | None) -> None:
+def _remove_older_rings(state: OpenState, log: Log, current: Path | None) -> None:
     """Deletes the log buffers of older generations, once the new generation is in use (D8).
 
     Directories that cannot be reached stay listed in the manifest.
@@ -215,8 +227,11 @@ def _no_space_message(directory: Path, size_bytes: int) -> str:
     )
 
 
-def map_ring(state: OpenState, scan: ScanResult, path: Path, size_bytes: int) -> Ring:
+def open_ring(state: OpenState, scan: ScanResult, path: Path, size_bytes: int) -> Ring | LocalDiskRing:
+    """Opens the log buffer of `state.manifest` for writing."""
     generation = state.generation
+    if state.manifest.local_disk:
+        return LocalDiskRing(state.options.files, path, size_bytes, generation, scan.end_lsn)
     ring = Ring(
         str(path),
         size_bytes,

@@ -8,15 +8,18 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node.adr.decision_table import Owner
-from raftkv_node.adr.environment import Environment
+from raftkv_node.adr.environment import Environment, Medium
 from raftkv_node.adr.errors import Unusable
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.level import Level
+from raftkv_node.adr.ring_file import SIZE_LIMIT_BYTES
 from raftkv_node.adr.segments import ZERO_AHEAD_BYTES
 
 MIB: Final = 1 << 20
 RING_SIZE_MINIMUM_BYTES: Final = 4 * MIB
 RING_SIZE_MAXIMUM_BYTES: Final = 100 * MIB
+#: Earlier releases treat a larger size in a manifest as damage, even after a clean shutdown.
+LOCAL_DISK_SIZE_MAXIMUM_BYTES: Final = SIZE_LIMIT_BYTES
 #: Subdirectory of the data directory that holds the segments, unless `drain_dir` is set.
 SEGMENT_DIRECTORY: Final = "wal"
 
@@ -41,8 +44,11 @@ class Identity:
 class LogOptions:
     """The locations, limits and callbacks of a log.
 
-    - `adr_path`: an existing directory on persistent memory for the log buffer. It is never created. None selects disk
-      mode.
+    - `adr_path`: an existing directory for the log buffer. It is never created. None selects disk mode.
+    - `adr_medium`: `LOCAL_DISK` or `MEMORY`. If None, the buffer is mapped and its medium is detected.
+    - `adr_survives_power_loss`: whether the user declares that the local disk keeps its data without power (D12).
+    - `adr_restorable`: whether the buffer can be restored together with the disk, and so never proves that the disk is
+      the newest (M5).
     - `adr_size_bytes`: the size of the log buffer. In disk mode it limits the data that is waiting to be flushed.
     - `drain_dir`: the directory for segments. Defaults to `wal` in the data directory.
     - `drain_interval_seconds`, `drain_size_bytes`: a drain starts this long after the previous drain, or as soon as
@@ -67,6 +73,9 @@ class LogOptions:
     identity: Identity
     adr_path: Path | None = None
     adr_size_bytes: int = 64 * MIB
+    adr_medium: Medium | None = None
+    adr_survives_power_loss: bool = False
+    adr_restorable: bool = False
     drain_dir: Path | None = None
     drain_interval_seconds: float = 0.1
     drain_size_bytes: int = 8 * MIB
@@ -90,9 +99,16 @@ class LogOptions:
     def segment_folder(self) -> Path:
         return self.drain_dir if self.drain_dir is not None else self.data_dir / SEGMENT_DIRECTORY
 
+    @property
+    def on_local_disk(self) -> bool:
+        """Whether there is a log buffer, and it is on a local disk."""
+        return self.adr_path is not None and self.adr_medium == Medium.LOCAL_DISK
+
     def check(self) -> None:
         """Raises `Unusable` if an option is out of range."""
         low, high = self.adr_size_limits_bytes
+        if self.on_local_disk:
+            high = LOCAL_DISK_SIZE_MAXIMUM_BYTES
         if not low <= self.adr_size_bytes <= high:
             raise Unusable(f"the log buffer's size is {self.adr_size_bytes} bytes, but must be from {low} to {high}")
         if self.drain_interval_seconds <= 0 or self.drain_size_bytes <= 0 or self.segment_size_bytes <= 0:

@@ -8,7 +8,10 @@ same batch.
 
 from __future__ import annotations
 
+import struct
 from typing import NamedTuple, TypeAlias
+
+from raftkv_node._engine import crc32c
 
 Record: TypeAlias = tuple[int, int, int, int, bytes]
 
@@ -26,6 +29,10 @@ MARK_USER = 16
 
 RECORD_HEADER_BYTES = 64
 RECORD_ALIGN_BYTES = 64
+
+_PAD, _RECORD_VERSION = 5, 1
+#: A pad's header after its checksum: payload length, version, type, generation, LSN and fenced LSN.
+_PAD_HEADER = struct.Struct("<IBB6xQQQ24x")
 
 
 class StoredEntry(NamedTuple):
@@ -78,3 +85,14 @@ def snapshot(term: int, index: int) -> Record:
 def record_bytes(payload_bytes: int) -> int:
     """Returns the size of a record in the log, including its header and alignment padding."""
     return -(-(RECORD_HEADER_BYTES + payload_bytes) // RECORD_ALIGN_BYTES) * RECORD_ALIGN_BYTES
+
+
+def encoded_bytes(record: Record) -> int:
+    """Returns the size of `record` in the log. A hard state's vote is stored in the header."""
+    return RECORD_HEADER_BYTES if record[0] == HARD_STATE else record_bytes(len(record[4]))
+
+
+def encode_pad(size_bytes: int, lsn: int, fenced_lsn: int, generation: int, seed: int) -> bytes:
+    """Returns a pad record that fills `size_bytes` at `lsn` (docs/formats/adr-ring.md). Callers never append one."""
+    header = _PAD_HEADER.pack(size_bytes - RECORD_HEADER_BYTES, _RECORD_VERSION, _PAD, generation, lsn, fenced_lsn)
+    return (crc32c(header, seed).to_bytes(4, "little") + header).ljust(size_bytes, b"\0")

@@ -57,11 +57,13 @@ def _ring_proves(options: LogOptions, scan: ScanResult) -> bool:
 
     An in-use log buffer belongs to the newest generation (rows 5 to 7 of the decision table), and the disk has every
     record that the buffer has reclaimed (row 12). A buffer that is marked clean proves nothing, because the member may
-    have left it behind when it moved to another host. Neither does a buffer in an ordinary file or on the disk's own
-    file system, because it may have been restored together with the disk.
+    have left it behind when it moved to another host. Neither does a buffer in an ordinary file, on the disk's own
+    file system or on a restorable volume, because it may have been restored together with the disk.
     """
     ring = scan.verdict.ring
-    if ring is None or ring.header.clean:
+    if ring is None or ring.header.clean or options.adr_restorable:
+        return False
+    if scan.previous is not None and scan.previous.local_disk:
         return False
     outside = scan.probe.identity != options.environment.probe_disk(options.data_dir).identity
     memory = scan.probe.medium == Medium.PMEM or scan.probe.file_system in VOLATILE_FILE_SYSTEMS

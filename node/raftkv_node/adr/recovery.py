@@ -12,7 +12,7 @@ from raftkv_node.adr.manifest import (
     State,
     write_manifest,
 )
-from raftkv_node.adr.next_generation import map_ring, use_manifest
+from raftkv_node.adr.next_generation import open_ring, use_manifest
 from raftkv_node.adr.open_state import OpenState, ScanResult
 from raftkv_node.adr.ring_file import (
     DAMAGED_SUFFIX,
@@ -75,7 +75,7 @@ def mark_clean(state: OpenState, scan: ScanResult, previous: Manifest) -> None:
         header = dataclasses.replace(
             observed.header, sequence=observed.header.sequence + 1, reclaimed_lsn=scan.end_lsn, clean=True
         )
-        ring = map_ring(state, scan, observed.path, observed.header.size_bytes)
+        ring = open_ring(state, scan, observed.path, observed.header.size_bytes)
         try:
             ring.store_header(header.sequence % HEADER_COPIES, header.encode())
         finally:

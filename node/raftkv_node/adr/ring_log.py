@@ -17,13 +17,16 @@ import threading
 from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Generic, TypeVar
 
 from raftkv_node._engine import LogCorrupt, LogIndex, Ring, RingFull, log_extract
 from raftkv_node.adr.errors import LogFailed, Unusable
 from raftkv_node.adr.files import DirectorySyncFailed, may_retry
+from raftkv_node.adr.local_disk_ring import BLOCK_BYTES, LocalDiskRing
 from raftkv_node.adr.log import Log, now, preamble
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.open_state import OpenState
+from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, StoredEntry, record_bytes
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
 from raftkv_node.util.threads import lower_priority
@@ -34,14 +37,24 @@ DRAIN_CHUNK_BYTES = 256 << 10
 #: not counted.
 DRAIN_TRIES = 3
 
+_RingT = TypeVar("_RingT", bound=Ring | LocalDiskRing)
 
-def check_ring_size(index: LogIndex, size_bytes: int) -> None:
-    """Raises `Unusable` if a log buffer of `size_bytes` is too small for the records that start a generation."""
+
+def ring_size_bytes(options: LogOptions) -> int:
+    """Returns the size of the log buffer's file: the configured size, rounded down to the medium's write unit."""
+    unit_bytes = BLOCK_BYTES if options.on_local_disk else RECORD_ALIGN_BYTES
+    return options.adr_size_bytes // unit_bytes * unit_bytes
+
+
+def check_ring_size(index: LogIndex, options: LogOptions) -> None:
+    """Raises `Unusable` if the configured log buffer is too small for the records that start a generation."""
     sizes = [record_bytes(len(payload)) for *_, payload in preamble(index)]
-    data_bytes = size_bytes // RECORD_ALIGN_BYTES * RECORD_ALIGN_BYTES - DATA_OFFSET_BYTES
+    size_bytes, data_bytes = options.adr_size_bytes, ring_size_bytes(options) - DATA_OFFSET_BYTES
     # A record can take at most half of the data area. Records never wrap around, so the largest may leave a gap of its
     # own size.
     needed = max(2 * max(sizes), sum(sizes) + max(sizes))
+    if options.on_local_disk:
+        needed = 2 * sum(sizes) + BLOCK_BYTES  # the whole batch must not wrap around, and its last block is padded
     if needed > data_bytes:
         raise Unusable(
             f"a log buffer of {size_bytes} bytes is too small: this log's membership and metadata records need "
@@ -49,70 +62,33 @@ def check_ring_size(index: LogIndex, size_bytes: int) -> None:
         )
 
 
-class RingLog(Log):
-    """A `Log` that appends to a log buffer, which a background thread drains to segments on disk."""
+class DrainedLog(Log, Generic[_RingT]):
+    """A `Log` with a log buffer, which a background thread drains to segments on disk. Subclasses append to it."""
 
-    def __init__(self, opened: OpenState, ring: Ring, header: RingHeader, path: Path) -> None:
+    def __init__(self, opened: OpenState, ring: _RingT, header: RingHeader, path: Path) -> None:
         super().__init__(opened)
-        self._ring = ring
+        self._ring: _RingT = ring
         self._header = header
         self._path = path
         self._drained = ring.durable_lsn
         self._data_bytes = ring.data_bytes
         #: Undrained size that triggers a drain. It is at most half of the buffer, regardless of `drain_size_bytes`.
-        self._drain_at_bytes = min(opened.options.drain_size_bytes, self._data_bytes // 2)
+        self._drain_size_bytes = min(opened.options.drain_size_bytes, self._data_bytes // 2)
+        #: The trigger in effect, which is 0 while the drain is eager.
+        self._drain_at_bytes = self._drain_size_bytes
         #: Start LSNs of segments that are not yet created. `append` chooses them, and the drain creates the files.
         self._boundaries: deque[int] = deque()
         self._new_segment = True
         self._draining = threading.Lock()
         self._failures = 0
 
-    def begin(self) -> None:
-        """Appends the generation's first records, which puts the generation into use."""
-        self._segment_start = self._ring.durable_lsn
-        self._ring.append(self._preamble(), self._index)
-
     def run(self) -> None:
         """Starts the drain thread."""
         self._start_thread("adr-drain", self._drain_loop)
 
-    # --- appending ---
-
-    def append(self, batch: Sequence[Record]) -> int:
-        self._check_usable()
-        ring = self._ring
-        before = ring.durable_lsn
-        boundary = before - self._segment_start >= self._options.segment_size_bytes
-        if boundary:
-            # Queue the boundary first. The drain may see the batch before this thread continues, and must not copy past
-            # the start of the next segment.
-            self._boundaries.append(before)
-        try:
-            start, end = ring.append([*self._preamble(), *batch] if boundary else batch, self._index)
-        except BaseException as error:
-            if boundary:
-                self._boundaries.pop()  # no record follows this boundary, so it is still the last in the queue
-            if isinstance(error, RingFull):
-                self._counts["ring_full"] += 1
-                self._wake.set()
-            raise
-        if boundary:
-            self._segment_start = start
-        held = end - ring.reclaimed_lsn
-        self._appended(len(batch), end - start, held, self._data_bytes)
-        if end - self._drained >= self._drain_at_bytes:
-            self._wake.set()
-        return end
-
     @property
     def durable_lsn(self) -> int:
         return self._ring.durable_lsn
-
-    def pressure(self) -> float:
-        return (self._ring.durable_lsn - self._ring.reclaimed_lsn) / self._data_bytes
-
-    def headroom(self) -> int:
-        return self._data_bytes - (self._ring.durable_lsn - self._ring.reclaimed_lsn)
 
     # --- reading ---
 
@@ -137,6 +113,11 @@ class RingLog(Log):
         return [StoredEntry(*item) for item in found]
 
     # --- draining ---
+
+    def drain_eagerly(self, eager: bool) -> None:
+        self._drain_at_bytes = 0 if eager else self._drain_size_bytes
+        if eager and self._behind:
+            self._wake.set()
 
     def _drain_loop(self) -> None:
         lower_priority()
@@ -183,7 +164,7 @@ class RingLog(Log):
             while self._drained < end:
                 self._drain_segment(end)
             if self._lag_since == waiting_since:
-                self._lag_since = None if self._ring.durable_lsn == end else started_at
+                self._lag_since = started_at if self._behind else None
             self._drained_to_disk()
             self._durations.append(now() - started_at)
             self._counts["drains"] += 1
@@ -250,9 +231,50 @@ class RingLog(Log):
             **super().stats(),
             "fences": ring.fences,
             "ring_size_bytes": ring.data_bytes,
-            "ring_used_bytes": ring.durable_lsn - ring.reclaimed_lsn,
+            "ring_used_bytes": self._data_bytes - self.headroom(),
             "ring_wraps": ring.durable_lsn // ring.data_bytes - self._header.start_lsn // ring.data_bytes,
         }
+
+
+class RingLog(DrainedLog[Ring]):
+    """A `Log` whose buffer is mapped memory. A batch is durable when `append` returns."""
+
+    def begin(self) -> None:
+        """Appends the generation's first records, which puts the generation into use."""
+        self._segment_start = self._ring.durable_lsn
+        self._ring.append(self._preamble(), self._index)
+
+    def append(self, batch: Sequence[Record]) -> int:
+        self._check_usable()
+        ring = self._ring
+        before = ring.durable_lsn
+        boundary = before - self._segment_start >= self._options.segment_size_bytes
+        if boundary:
+            # Queue the boundary first. The drain may see the batch before this thread continues, and must not copy past
+            # the start of the next segment.
+            self._boundaries.append(before)
+        try:
+            start, end = ring.append([*self._preamble(), *batch] if boundary else batch, self._index)
+        except BaseException as error:
+            if boundary:
+                self._boundaries.pop()  # no record follows this boundary, so it is still the last in the queue
+            if isinstance(error, RingFull):
+                self._counts["ring_full"] += 1
+                self._wake.set()
+            raise
+        if boundary:
+            self._segment_start = start
+        held = end - ring.reclaimed_lsn
+        self._appended(len(batch), end - start, held, self._data_bytes)
+        if end - self._drained >= self._drain_at_bytes:
+            self._wake.set()
+        return end
+
+    def pressure(self) -> float:
+        return (self._ring.durable_lsn - self._ring.reclaimed_lsn) / self._data_bytes
+
+    def headroom(self) -> int:
+        return self._data_bytes - (self._ring.durable_lsn - self._ring.reclaimed_lsn)
 
     @property
     def _behind(self) -> bool:

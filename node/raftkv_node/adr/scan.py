@@ -6,12 +6,13 @@ A refusal in this phase leaves all files unchanged.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 from raftkv_node._engine import LogCorrupt, LogIndex, RingImage
 from raftkv_node.adr.decision_table import Action, Observed, Verdict, decide
 from raftkv_node.adr.disk_durability import NETWORK_BOOTSTRAP_REASON, is_network
-from raftkv_node.adr.environment import Probe
+from raftkv_node.adr.environment import Medium, Probe
 from raftkv_node.adr.errors import (
     LOST_RING_ROWS,
     REPLACE,
@@ -25,6 +26,7 @@ from raftkv_node.adr.errors import (
 )
 from raftkv_node.adr.feature_level import LEVEL_FILE
 from raftkv_node.adr.files import is_directory
+from raftkv_node.adr.level import Level
 from raftkv_node.adr.loss import LOSS_FILE
 from raftkv_node.adr.manifest import (
     MANIFEST_FILE,
@@ -76,7 +78,7 @@ def scan_log(state: OpenState) -> ScanResult:
         recorded_directory = inspect_recorded_directory(manifest, options.adr_path, environment, state.locks)
     ring_probe = None
     if options.adr_path is not None and is_directory(options.adr_path):
-        ring_probe = environment.probe_ring(options.adr_path)
+        ring_probe = _probe_buffer(options, options.adr_path)
     observed = Observed(
         member=options.identity.member,
         manifest=manifest,
@@ -107,6 +109,16 @@ def scan_log(state: OpenState) -> ScanResult:
     if known is not None and options.check_configuration is not None:
         options.check_configuration(known[-1])
     return scan
+
+
+def _probe_buffer(options: LogOptions, directory: Path) -> Probe:
+    """Returns the durability properties of a log buffer in `directory`, on the configured medium."""
+    if options.on_local_disk:
+        return options.environment.probe_local_disk(directory, options.adr_survives_power_loss)
+    probe = options.environment.probe_ring(directory)
+    if options.adr_medium == Medium.MEMORY:
+        return replace(probe, level=Level.PROCESS, medium=Medium.MEMORY)
+    return probe
 
 
 def lock_ring_directory(state: OpenState, directory: Path) -> None:
@@ -290,6 +302,8 @@ def _read_ring(state: OpenState, scan: ScanResult, ring: RingFile, generation: G
     if reason is not None:
         check_record_format(ring.path, reason)
         raise RingDamaged(ring.path, reason)
+    if end == start and (scan.previous.local_disk or state.options.adr_restorable):
+        _check_not_older(ring, image, start, generation)
     try:
         scan.tail = image.linear(start, end, number, seed)
         # Records that will start a new segment must begin with a preamble, or the next start could not read them.
@@ -299,6 +313,23 @@ def _read_ring(state: OpenState, scan: ScanResult, ring: RingFile, generation: G
         check_record_format(ring.path, error)
         raise RingDamaged(ring.path, str(error)) from error
     scan.tail_lsn, scan.end_lsn = start, end
+
+
+def _check_not_older(ring: RingFile, image: RingImage, drained_lsn: int, generation: Generation) -> None:
+    """Raises `RingDamaged` if a log buffer without undrained records is an older copy of itself.
+
+    Such a copy would pass for a fully drained buffer. Records are not overwritten before the header has reclaimed them
+    (D6), so the real buffer still holds those between its reclaimed LSN and the manifest's drained LSN.
+    """
+    reclaimed_lsn = ring.header.reclaimed_lsn
+    if reclaimed_lsn == drained_lsn:
+        return
+    end = image.scan(reclaimed_lsn, generation.number, generation.seed)[0]
+    if end < drained_lsn:
+        raise RingDamaged(
+            ring.path,
+            f"it ends at LSN {end}, but records up to LSN {drained_lsn} were drained from it (a restored volume?)",
+        )
 
 
 def continues_segment(state: OpenState, lsn: int, generation: Generation) -> bool:

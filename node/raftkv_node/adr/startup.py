@@ -23,6 +23,7 @@ from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.errors import (
     Unusable,
 )
+from raftkv_node.adr.local_disk_log import LocalDiskLog
 from raftkv_node.adr.log import Log
 from raftkv_node.adr.manifest import (
     Manifest,
@@ -49,7 +50,7 @@ def open_log(options: LogOptions) -> tuple[Log, Recovered]:
     try:
         scan = scan_log(state)
         if options.adr_path is not None:
-            check_ring_size(state.index, options.adr_size_bytes)
+            check_ring_size(state.index, options)
         log = _start_log(state, scan)
         recovered = build_recovered(state, scan, log, started_at)
         log.run()
@@ -112,7 +113,7 @@ def examine(options: LogOptions, *, drain_to_disk: bool = False) -> ExaminedLog:
     )
 
 
-def _start_log(state: OpenState, scan: ScanResult) -> RingLog | DiskLog:
+def _start_log(state: OpenState, scan: ScanResult) -> RingLog | LocalDiskLog | DiskLog:
     """Completes recovery (D3), then starts the next generation (D8). This is the first step that changes the log."""
     set_aside_abandoned_rings(state)
     recover(state, scan)

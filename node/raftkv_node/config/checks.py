@@ -9,7 +9,7 @@ from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.urls import Address
 
 MAX_REQUEST_BYTES = 48 << 20
-"""Maximum of --max-request-bytes without a log buffer. A request must fit into one 64 MiB frame between members."""
+"""Maximum of --max-request-bytes. A request must fit into one 64 MiB frame between members."""
 _TLS_FILES = (
     *("cert_file", "key_file", "trusted_ca_file", "client_crl_file"),
     *("peer_cert_file", "peer_key_file", "peer_trusted_ca_file", "peer_crl_file"),
@@ -22,6 +22,7 @@ def check(config: NodeConfig, given: Collection[str]) -> None:
     if not config.name:
         raise ConfigError("--name is empty")
     _check_urls(config)
+    _check_log_buffer(config)
     _check_times_and_sizes(config)
     _check_tls(config)
     if config.force_new_cluster_accept_loss and not config.force_new_cluster:
@@ -64,13 +65,29 @@ def check_founders(
         raise ConfigError("--initial-cluster lists a URL twice")
 
 
+def _check_log_buffer(config: NodeConfig) -> None:
+    on_local_disk = config.adr_medium == "local-disk"
+    if config.adr_path is None and config.adr_medium != "auto":
+        raise ConfigError(f"--adr-medium={config.adr_medium} requires --adr-path")
+    if config.adr_path is None and config.adr_restorable:
+        raise ConfigError("--adr-restorable requires --adr-path")
+    if config.adr_survives_power_loss and not on_local_disk:
+        raise ConfigError("--adr-survives-power-loss requires --adr-medium=local-disk")
+    if config.adr_medium == "memory" and config.minimum_durability != "process":
+        raise ConfigError(
+            "--adr-medium=memory loses acknowledged writes if a majority of the hosts fail at once; "
+            "to accept that, set --minimum-durability=process"
+        )
+    maximum_bytes, maximum = (1 << 30, "1Gi") if on_local_disk else (100 << 20, "100Mi")
+    if not 4 << 20 <= config.adr_size <= maximum_bytes:
+        raise ConfigError(f"--adr-size is not between 4Mi and {maximum}")
+
+
 def _check_times_and_sizes(config: NodeConfig) -> None:
     if config.election_timeout < 5 * config.heartbeat_interval:
         raise ConfigError("--election-timeout is less than five times --heartbeat-interval")
     if config.election_timeout > 50_000:
         raise ConfigError("--election-timeout is more than 50000 ms")
-    if not 4 << 20 <= config.adr_size <= 100 << 20:
-        raise ConfigError("--adr-size is not between 4Mi and 100Mi")
     if not 0 < config.adr_drain_interval <= 60:
         raise ConfigError("--adr-drain-interval is not between 0 and 60s")
     if not 64 << 10 <= config.adr_drain_size <= 100 << 20:
@@ -81,10 +98,10 @@ def _check_times_and_sizes(config: NodeConfig) -> None:
         raise ConfigError("--quota-backend-bytes is more than 1 TiB")
     if config.auto_compaction_mode == "revision" and not isinstance(config.auto_compaction_retention, int):
         raise ConfigError("--auto-compaction-mode=revision requires a whole number as --auto-compaction-retention")
-    if config.adr_path is None and config.max_request_bytes > MAX_REQUEST_BYTES:
-        raise ConfigError(f"--max-request-bytes is more than the maximum of {MAX_REQUEST_BYTES} (48 MiB)")
     if config.adr_path is not None and config.max_request_bytes > config.adr_size * 3 // 8:
         raise ConfigError("--max-request-bytes is more than three eighths of --adr-size")
+    if config.max_request_bytes > MAX_REQUEST_BYTES:
+        raise ConfigError(f"--max-request-bytes is more than the maximum of {MAX_REQUEST_BYTES} (48 MiB)")
 
 
 def _check_urls(config: NodeConfig) -> None:

@@ -92,6 +92,9 @@ class NodeConfig:
     log_retention_bytes: int
     adr_path: Path | None
     adr_size: int
+    adr_medium: str
+    adr_survives_power_loss: bool
+    adr_restorable: bool
     adr_drain_dir: Path | None
     adr_drain_interval: float
     adr_drain_size: int

@@ -151,7 +151,7 @@ SETTINGS: tuple[Flag, ...] = (
         "max-request-bytes",
         values.positive,
         "1572864",
-        "Maximum request size in bytes: up to 3/8 of --adr-size, or 48 MiB without a log buffer. "
+        "Maximum request size in bytes: up to 48 MiB, and up to 3/8 of --adr-size with a log buffer. "
         "Set the same value on all members.",
     ),
     _etcd("max-txn-ops", values.positive, "128", "Maximum number of operations in one branch of a transaction."),
@@ -505,7 +505,32 @@ SETTINGS: tuple[Flag, ...] = (
         None,
         "Directory of the log buffer, normally on persistent memory. If unset, the log is flushed to disk (disk mode).",
     ),
-    Flag("adr-size", values.size, "64Mi", "Size of the log buffer, from 4Mi to 100Mi."),
+    Flag("adr-size", values.size, "64Mi", "Size of the log buffer, from 4Mi to 100Mi, or up to 1Gi on a local disk."),
+    Flag(
+        "adr-medium",
+        values.choice("auto", "local-disk", "memory"),
+        "auto",
+        "Medium of the log buffer. "
+        "auto maps the buffer and detects persistent memory. "
+        "local-disk syncs each write to the disk that holds --adr-path. "
+        "memory is for a tmpfs, drains immediately while a voter is silent, and requires --minimum-durability=process.",
+    ),
+    Flag(
+        "adr-survives-power-loss",
+        values.boolean,
+        "false",
+        "Declare that the disk of --adr-medium=local-disk keeps its data when its host loses power or is stopped. "
+        "The durability level is then power instead of kernel. Do not set it for a cloud's instance disk.",
+        switch=True,
+    ),
+    Flag(
+        "adr-restorable",
+        values.boolean,
+        "false",
+        "Declare that --adr-path is on a volume that can be restored together with the data directory. "
+        "After a crash, the member then votes only when its peers have confirmed that its data is the newest.",
+        switch=True,
+    ),
     Flag(
         "adr-drain-dir", Path, None, "Directory of the log segments on disk. Defaults to a directory inside --data-dir."
     ),

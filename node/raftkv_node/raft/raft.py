@@ -427,6 +427,19 @@ class Raft(Elections):
             {member: self._member_status(member) for member in sorted(self._progress)},
         )
 
+    def has_silent_voter(self, ticks: int) -> bool:
+        """Returns whether a voter has sent nothing for `ticks` ticks, as far as this member can tell.
+
+        A leader hears from every voter. Any other member hears only from the leader.
+        """
+        if not self.is_leader:
+            return self.leader_id == NO_MEMBER or self._election_elapsed >= ticks
+        voters = self.configuration.all_voters
+        return any(
+            member != self.id and member in voters and self._tick - progress.answered_tick >= ticks
+            for member, progress in self._progress.items()
+        )
+
     def _member_status(self, member: int) -> MemberStatus:
         progress, last, own = self._progress[member], self._log.last_index, member == self.id
         answered = 0 if own else self._tick - progress.answered_tick

@@ -15,7 +15,7 @@ from raftkv_node.adr.manifest import Manifest, read_manifest, write_manifest
 from raftkv_node.adr.pmem_devices import BadBlocks
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
 from raftkv_node.adr.ring_file import RingFile, find_rings, ring_directory
-from raftkv_node.adr.ring_log import RingLog
+from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 
 KIB = 1 << 10
@@ -27,6 +27,12 @@ PLACES = ("pmem", "pmem-2")
 PATIENCE_SECONDS = 30.0
 NEVER_BYTES = 1 << 62
 NO_BAD_BLOCKS = BadBlocks()
+#: Options for a log buffer of eight blocks on a local disk.
+LOCAL_DISK: dict[str, Any] = {
+    "adr_medium": Medium.LOCAL_DISK,
+    "adr_survives_power_loss": True,
+    "adr_size_bytes": 8 * KIB + 32 * KIB,
+}
 
 
 @dataclass
@@ -121,7 +127,7 @@ class Member:
 
     def open(self, **changes: Any) -> tuple[Log, Recovered]:
         log, recovered = Log.open(self.options(**changes))
-        if isinstance(log, RingLog):
+        if isinstance(log, DrainedLog):
             log._drain_at_bytes = NEVER_BYTES
         return log, recovered
 

@@ -440,6 +440,8 @@ class Member:
         self.chunked_ranges.advance()
         self._publish(now)
         self.storage.log_alarm_changes()
+        if self.storage.volatile:
+            self.storage.adjust_drain(self.raft, self.peers.connected)
         self._level_file.write()
         self.quota.check()
         if self.leader_id:

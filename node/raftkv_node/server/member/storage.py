@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
 from raftkv_node.adr import Identity as LogIdentity
-from raftkv_node.adr import Level, Log, LogOptions, Recovered
+from raftkv_node.adr import Level, Log, LogOptions, Medium, Recovered
 from raftkv_node.adr.files import Files
 from raftkv_node.config import NodeConfig
+from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir import newer_data
@@ -29,6 +31,8 @@ from raftkv_node.store.store import Store
 
 SEGMENT_BYTES: Final = 64 << 20
 """Size of a log segment. It is capped at a quarter of the log retention, because only whole segments are released."""
+SILENT_TICKS: Final = 3
+"""Heartbeat intervals without a message after which a voter counts as silent."""
 
 
 class MemberStorage:
@@ -49,6 +53,8 @@ class MemberStorage:
         self._prefix_metrics = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
         log, recovered = environment.open_log(log_options(config, identity))
         self.log: Log = log
+        self.volatile = log.medium == Medium.MEMORY
+        """Whether the log buffer is in volatile memory by choice."""
         self.recovered: Recovered = recovered
         if resolve_snapshot_install(self._files, config.data_dir, recovered):
             index = recovered.snapshot.index if recovered.snapshot is not None else 0
@@ -75,6 +81,14 @@ class MemberStorage:
         for name in sorted(self._log_alarms.difference(alarms)):
             self._logger.info("the log has recovered", alarm=name)
         self._log_alarms = frozenset(alarms)
+
+    def adjust_drain(self, raft: Raft, connected: Collection[int]) -> None:
+        """Drains a volatile log buffer immediately for as long as a voter is silent.
+
+        Hosts often fail one after another. Entries that reach the disk in between survive the loss of the majority.
+        """
+        disconnected = any(voter != raft.id and voter not in connected for voter in raft.configuration.all_voters)
+        self.log.drain_eagerly(disconnected or raft.has_silent_voter(SILENT_TICKS))
 
     def open_sink(self) -> SnapshotSink:
         """Creates the destination for an incoming snapshot. Runs on a worker thread."""
@@ -156,6 +170,9 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         ),
         adr_path=config.adr_path,
         adr_size_bytes=config.adr_size,
+        adr_medium=None if config.adr_medium == "auto" else Medium(config.adr_medium),
+        adr_survives_power_loss=config.adr_survives_power_loss,
+        adr_restorable=config.adr_restorable,
         drain_dir=config.adr_drain_dir,
         drain_interval_seconds=config.adr_drain_interval,
         drain_size_bytes=config.adr_drain_size,

@@ -63,7 +63,8 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _gauge("adr_durability_level", "1 for this member's durability level, and 0 for the other levels.", "level"),
         _histogram("adr_log_append_duration_seconds", "Duration of one append to the log, including the memory fence."),
         _counter(
-            "adr_log_fence_total", "Memory fences on the log buffer. There is one per batch and one per header write."
+            "adr_log_fence_total",
+            "Memory fences on the log buffer: one per batch and one per header write. On a local disk, its syncs.",
         ),
         _counter("adr_log_batches_total", "Batches appended to the log."),
         _counter("adr_log_bytes_total", "Bytes appended to the log."),
@@ -109,7 +110,8 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _gauge("adr_media_badblocks", "Known bad sectors of the log buffer's device, as of the last start."),
         _histogram(
             "etcd_disk_wal_fsync_duration_seconds",
-            "Duration of segment syncs. In disk mode, writes wait for these syncs.",
+            "Duration of the log's syncs. Writes wait for them in disk mode and with a log buffer on a local disk, "
+            "where they are the buffer's syncs.",
         ),
     ),
     "consensus": (

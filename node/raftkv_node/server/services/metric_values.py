@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from time import monotonic
 
-from raftkv_node.adr import ALARM_STALLED
+from raftkv_node.adr import ALARM_STALLED, Medium
 from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
@@ -45,6 +45,7 @@ class Durations:
         self.commits = Histogram(ETCD_BUCKETS)
         self.drains = Histogram(ETCD_BUCKETS)
         self.syncs = Histogram(ETCD_BUCKETS)
+        self.buffer_syncs = Histogram(ETCD_BUCKETS)
 
     def drain(self, member: Member) -> None:
         """Moves the durations recorded since the last scrape into the histograms."""
@@ -55,6 +56,8 @@ class Durations:
             self.drains.add(duration)
         for duration in member.log.take_sync_durations_seconds():
             self.syncs.add(duration)
+        for duration in member.log.take_buffer_sync_durations_seconds():
+            self.buffer_syncs.add(duration)
 
 
 _DURATIONS = Durations()
@@ -238,7 +241,8 @@ def _log(values: Values, member: Member) -> None:
     values["adr_drain_errors_total"] = {(op,): float(stats[f"drain_errors_{op}"]) for op in ("space", "io", "sync")}
     values["adr_drain_duration_seconds"] = _DURATIONS.drains
     values["adr_drain_fsync_duration_seconds"] = _DURATIONS.syncs
-    values["etcd_disk_wal_fsync_duration_seconds"] = _DURATIONS.syncs
+    on_local_disk = log.medium == Medium.LOCAL_DISK
+    values["etcd_disk_wal_fsync_duration_seconds"] = _DURATIONS.buffer_syncs if on_local_disk else _DURATIONS.syncs
     values["etcd_disk_backend_commit_duration_seconds"] = _DURATIONS.commits
 
 

@@ -55,7 +55,7 @@ DATABASES = ((META, b"meta"), (2, b"members"), (3, b"revisions"), (4, b"leases")
 """The backend's databases with their numbers, in stream order."""
 MAX_CONFIGURATION_BYTES = 16 << 20
 MAX_RECORD_BYTES = 256 << 20
-"""An upper bound on the size of a record. None can be larger, because the log buffer holds at most 100 MiB."""
+"""An upper bound on the size of a record. None can be larger, because a request has at most 48 MiB."""
 PIECE_BYTES = 64 << 10
 """The source collects records up to this size before it hashes and emits them."""
 SINK_BYTES = 4 << 20

@@ -116,7 +116,7 @@ def contents(node: NodeProcess) -> dict[Path, bytes]:
 
 def later_document(path: Path) -> Path:
     document = read_document(path) or {}
-    write_document(Files(), path, {**document, "format": 2, "release": WRITER})
+    write_document(Files(), path, {**document, "format": 9, "release": WRITER})
     return path
 
 

@@ -1,0 +1,39 @@
+"""A log buffer in volatile memory: its level, the eager drain, and buffers that can be restored with the disk."""
+
+from __future__ import annotations
+
+import pytest
+from raftkv_node.adr import Level, Medium
+
+from tests.support.adr.harness import Member, durably, entries, until
+
+
+def test_the_level_is_process_even_on_persistent_memory(member: Member) -> None:
+    log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
+    log.close()
+    assert (log.level, log.medium) == (Level.PROCESS, Medium.MEMORY)
+
+
+def test_an_eager_drain_copies_waiting_and_new_batches_until_it_is_turned_off(member: Member) -> None:
+    log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
+    lsn = durably(log, entries(1, 1, 2))
+    assert member.manifest().drained_lsn < lsn and log.lag_seconds() > 0
+    log.drain_eagerly(True)
+    until(lambda: log.lag_seconds() == 0)
+    assert member.manifest().drained_lsn == lsn
+    lsn = durably(log, entries(1, 3, 1))
+    until(lambda: log.lag_seconds() == 0)
+    log.drain_eagerly(False)
+    durably(log, entries(1, 4, 1))
+    log.close(clean=False)
+    assert member.manifest().drained_lsn == lsn
+
+
+@pytest.mark.parametrize("restorable", [False, True])
+def test_m5_a_restorable_buffer_does_not_prove_that_the_disk_is_the_newest(member: Member, restorable: bool) -> None:
+    log, _ = member.open(adr_restorable=restorable)
+    durably(log, entries(1, 1, 2))
+    log.close(clean=False)
+    log, recovered = member.open(adr_restorable=restorable)
+    log.close()
+    assert (recovered.last_index, recovered.ring_proof) == (2, not restorable)
