@@ -11,6 +11,7 @@ import json
 import re
 import struct
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import cast
 
@@ -32,6 +33,7 @@ from raftkv_node.store.backend.database import (
     VERSION_KEY,
     check_version,
 )
+from raftkv_node.store.backend.defragment import stable_files
 from raftkv_node.store.encoding import (
     LEASE,
     LEASE_ID,
@@ -237,10 +239,13 @@ def write_snapshot(backend: Path, path: Path) -> None:
     The snapshot holds the state of a single commit. The file is not synced. Raises `StoreError`, `lmdb.Error` or
     `OSError` on failure.
     """
-    # Leave space in the mapping for data that the member adds before the read transaction begins.
-    map_bytes = 2 * (backend / "data.mdb").stat().st_size + (1 << 30)
-    opened = lmdb.open(str(backend), readonly=True, create=False, max_dbs=8, map_size=map_bytes)
-    with opened as env, env.begin() as txn:
+    with ExitStack() as stack:
+        with stable_files(backend):
+            # Leave space in the mapping for data that the member adds before the read transaction begins.
+            map_bytes = 2 * (backend / "data.mdb").stat().st_size + (1 << 30)
+            opened = lmdb.open(str(backend), readonly=True, create=False, max_dbs=8, map_size=map_bytes)
+            env = stack.enter_context(opened)
+            txn = stack.enter_context(env.begin())
         writer = BoltWriter(path)
         for name, items in _buckets(env, txn, backend):
             writer.begin(name)

@@ -7,18 +7,19 @@ from pathlib import Path
 
 from raftkv_node.adr import Files
 from raftkv_node.adr.files import sync_file
-from raftkv_node.store.backend import install
+from raftkv_node.store.backend import defragment, install
 from raftkv_node.store.recovery import read_last_commit
 
 
 def committed_index(data_dir: Path) -> int:
     """Returns the index up to which the backend durably holds all entries (D14), or 0 if that is not known yet.
 
-    A partially received snapshot is deleted immediately, because nothing depends on it. The log may depend on a
-    complete snapshot. Until that snapshot has replaced the backend or been discarded, the result is 0, so that nothing
-    else is deleted.
+    A partially received snapshot and a defragmentation's copy are deleted immediately, because nothing depends on them.
+    The log may depend on a complete snapshot. Until that snapshot has replaced the backend or been discarded, the
+    result is 0, so that nothing else is deleted.
     """
     shutil.rmtree(data_dir / install.PARTIAL, ignore_errors=True)
+    defragment.recover(data_dir / install.BACKEND)
     if (data_dir / install.COMPLETE).exists():
         return 0
     backend = data_dir / install.BACKEND

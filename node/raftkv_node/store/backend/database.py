@@ -22,6 +22,10 @@ closing. An urgent commit takes as much as it can and does not pause.
 **Failure.** A failed transaction or sync is not retried, because the state of the page cache is unknown after a failed
 sync. The error is recorded permanently, nothing more is committed, and the member must stop.
 
+**Defragmentation.** The backend thread also runs at most one `Task`, in steps between its commits. Such a task may
+replace `Backend.database` with a smaller file of the same contents (`defragment`). A reader therefore reads that
+attribute once, after the queue, and keeps the `Database` for as long as it uses the transaction.
+
 A generous address range is reserved for the file once, at no cost, because growing the map later would require stopping
 every reader. The file itself grows as it is written.
 
@@ -40,6 +44,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from operator import attrgetter
 from pathlib import Path
+from typing import Protocol
 
 import lmdb
 
@@ -68,6 +73,10 @@ MAX_PAUSE_SECONDS = 0.01
 TRANSACTION_BYTES = 16 << 20
 """No further chunk is added to a transaction once it has reached this size."""
 MAX_READERS = 512
+MAX_TABLES = 16
+REVISIONS_TABLE = b"revisions"
+TABLES = (REVISIONS_TABLE, b"meta", b"members", b"leases", b"accounts")
+"""The named LMDB databases that every backend has."""
 
 LOW_DISK_BYTES = 2 * TRANSACTION_BYTES
 """If a commit fails with less free disk space than this, the error message reports the free space."""
@@ -89,6 +98,8 @@ MEMBER_ID = struct.Struct(">Q")
 
 _first = attrgetter("first")
 Chunks = list[Chunk]
+Changes = dict[bytes, bytes | None]
+"""Changes to one table, by key. A value of None deletes the key."""
 
 
 def find(chunks: Chunks, rid: bytes) -> bytes | None:
@@ -134,6 +145,45 @@ def check_version(directory: Path, found: bytes) -> int:
     if version < FIRST_VERSION:
         raise StoreCorrupt(f"the backend in {directory} has an invalid format version")
     return int(version)
+
+
+class Database:
+    """An open LMDB environment and all of its tables."""
+
+    def __init__(self, path: Path, map_bytes: int, tables: Sequence[bytes] = TABLES, subdir: bool = True) -> None:
+        """Opens or creates the environment and `tables`. `path` is a directory, or without `subdir` the data file."""
+        self.env = lmdb.open(
+            str(path),
+            subdir=subdir,
+            map_size=map_bytes,
+            max_dbs=MAX_TABLES,
+            max_readers=MAX_READERS,
+            mode=0o600,
+            # Startup, snapshots and compaction scan the file. Without readahead, scanning uncached pages takes four
+            # times as long. The kernel turns readahead off by itself where it does not help.
+            readahead=True,
+        )
+        with self.env.begin() as txn:
+            existing = [name for name, _ in txn.cursor()]
+        self.tables = {name: self.env.open_db(name) for name in (*tables, *existing)}
+        self.revisions = self.tables[REVISIONS_TABLE]
+
+
+class Task(Protocol):
+    """Work that the backend thread does in short steps between its commits."""
+
+    @property
+    def finished(self) -> bool:
+        """Whether the task needs no more steps."""
+
+    def committed(self, chunks: Chunks) -> None:
+        """Receives the chunks of each commit."""
+
+    def step(self) -> bool:
+        """Runs one step, and returns whether the next one can follow immediately. An exception fails the backend."""
+
+    def cancel(self) -> None:
+        """Releases the resources of an unfinished task, because the backend is retired."""
 
 
 class Backend:
@@ -187,22 +237,9 @@ class Backend:
         """Set to start the next commit early, or to end the pause of a running commit."""
         self._stopping = False
         self._thread: threading.Thread | None = None
+        self._task: Task | None = None
         try:
-            self.env = lmdb.open(
-                str(path),
-                map_size=self.map_bytes,
-                max_dbs=8,
-                max_readers=MAX_READERS,
-                mode=0o600,
-                # Startup, snapshots and compaction scan the file. Without readahead, scanning uncached pages takes four
-                # times as long. The kernel turns readahead off by itself where it does not help.
-                readahead=True,
-            )
-            self.revisions = self.env.open_db(b"revisions")
-            self.meta = self.env.open_db(b"meta")
-            self.members = self.env.open_db(b"members")
-            self.leases = self.env.open_db(b"leases")
-            self.accounts = self.env.open_db(b"accounts")
+            self.database = Database(path, self.map_bytes)
         except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.PageNotFoundError) as error:
             raise StoreCorrupt(f"the backend in {path} is not a valid LMDB database: {error}") from error
         except (lmdb.Error, OSError) as error:
@@ -217,6 +254,33 @@ class Backend:
     def map_bytes(self) -> int:
         """The size of the address range that is reserved for the file."""
         return 2 * self.quota_bytes + (1 << 30)
+
+    # The parts of the current `database`. Two of them belong together only while no task can replace it: on the backend
+    # thread, and before that thread starts.
+
+    @property
+    def env(self) -> lmdb.Environment:
+        return self.database.env
+
+    @property
+    def revisions(self) -> lmdb._Database:
+        return self.database.revisions
+
+    @property
+    def meta(self) -> lmdb._Database:
+        return self.database.tables[b"meta"]
+
+    @property
+    def members(self) -> lmdb._Database:
+        return self.database.tables[b"members"]
+
+    @property
+    def leases(self) -> lmdb._Database:
+        return self.database.tables[b"leases"]
+
+    @property
+    def accounts(self) -> lmdb._Database:
+        return self.database.tables[b"accounts"]
 
     def _check_version(self) -> None:
         try:
@@ -283,6 +347,13 @@ class Backend:
     def durable_index(self) -> int:
         return self._durable_index
 
+    def start_task(self, task: Task) -> None:
+        """Passes `task` to the backend thread. The previous task must have finished."""
+        with self._lock:
+            assert self._task is None or self._task.finished
+            self._task = task
+        self._wake.set()
+
     # Reads, safe on any thread.
 
     def read(self, rid: bytes) -> bytes | None:
@@ -290,14 +361,16 @@ class Backend:
         found = find(self._chunks, rid)
         if found is not None:
             return found
-        with self.env.begin() as txn:
-            value: bytes | None = txn.get(rid, db=self.revisions)
+        database = self.database
+        with database.env.begin() as txn:
+            value: bytes | None = txn.get(rid, db=database.revisions)
             return value
 
     def read_many(self, rids: list[bytes]) -> list[bytes | None]:
         """Reads several records in one transaction. A missing record is returned as None."""
         chunks = self._chunks
-        with self.env.begin(db=self.revisions) as txn:
+        database = self.database
+        with database.env.begin(db=database.revisions) as txn:
             get = txn.get
             return [find(chunks, rid) or get(rid) for rid in rids]
 
@@ -310,7 +383,8 @@ class Backend:
             return []
         chunks = self._chunks
         found: list[bytes] = []
-        with self.env.begin(db=self.revisions) as txn:
+        database = self.database
+        with database.env.begin(db=database.revisions) as txn:
             for rid in rids:
                 record = find(chunks, rid) or txn.get(rid)
                 if record is None:
@@ -328,7 +402,8 @@ class Backend:
         """
         chunks = self._chunks[:]
         found: list[tuple[bytes, bytes]] = []
-        with self.env.begin(db=self.revisions) as txn:
+        database = self.database
+        with database.env.begin(db=database.revisions) as txn:
             cursor = txn.cursor()
             if cursor.set_range(start):
                 for item in cursor.iternext():
@@ -373,6 +448,9 @@ class Backend:
         if self._thread is not None:
             self._thread.join()
             self._thread = None
+        task, self._task = self._task, None
+        if task is not None and not task.finished:
+            task.cancel()
 
     @property
     def started(self) -> bool:
@@ -393,7 +471,7 @@ class Backend:
         # Checked after `_wake` is cleared. `retire` sets `_wake` after `_stopping`, so a stop request is never missed.
         while not self._stopping:
             self._wake.wait()
-            self._wait(self._interval_seconds, even_if_urgent=not committed)
+            self._wait(self._run_task() if self._has_task else self._interval_seconds, even_if_urgent=not committed)
             if self._stopping:
                 return
             paced_bytes = pacer.take_bytes(self._added_bytes, self._committed_bytes, time.monotonic())
@@ -401,8 +479,38 @@ class Backend:
             if self.failure is not None:
                 return
             with self._lock:
-                if not self._chunks:
+                if not self._chunks and not self._has_task:
                     self._wake.clear()
+
+    @property
+    def _has_task(self) -> bool:
+        return self._task is not None and not self._task.finished
+
+    def _run_task(self) -> float:
+        """Runs steps of the task until the next commit is due, but at least one. Returns the seconds until then."""
+        due = time.monotonic() + self._interval_seconds
+        while self.step_task() and not self._stopping and not self._is_urgent() and time.monotonic() < due:
+            pass
+        return max(due - time.monotonic(), 0.0)
+
+    def step_task(self) -> bool:
+        """Runs one step of the task, and returns whether the next one can follow immediately.
+
+        Tests call it instead of the backend thread. A failure is recorded permanently in `failure`.
+        """
+        task = self._task
+        if task is None or task.finished or self.failure is not None:
+            return False
+        try:
+            return task.step()
+        except Exception as error:
+            self.failure = error
+            return False
+
+    def use(self, database: Database) -> None:
+        """Switches to a file that durably holds exactly the committed state. Only a task may call this."""
+        self.database = database
+        self._measure(self._committed_bytes)
 
     def _is_urgent(self) -> bool:
         return self.buffered_bytes >= self._urgent_bytes
@@ -460,6 +568,8 @@ class Backend:
         self._committed_deletes += sum(len(chunk.deletes) for chunk in taken)
         self.committed_index = taken[-1].index
         self.chunks_committed += len(taken)
+        if self._task is not None and not self._task.finished:
+            self._task.committed(taken)
         if self.on_commit is not None:
             try:
                 self.on_commit(self.committed_index)
@@ -479,16 +589,11 @@ class Backend:
 
     def _write(self, chunks: Chunks) -> float:
         """Writes `chunks` in one synced transaction. Returns the seconds spent pausing between slices."""
-        meta: dict[bytes, bytes] = {}
-        members: dict[int, bytes | None] = {}
-        leases: dict[bytes, bytes | None] = {}
-        accounts: dict[bytes, bytes | None] = {}
-        newest: Chunk | None = None
         with self.env.begin(write=True) as txn:
             cursor = txn.cursor(self.revisions)
             worked_seconds = paused_seconds = 0.0
             for piece in _slices(chunks):
-                paused_seconds += self._pause(worked_seconds)
+                paused_seconds += self.pause(worked_seconds)
                 began = time.monotonic()
                 _, added = cursor.putmulti(piece, append=True)
                 if self.prefix_usage is not None:
@@ -497,43 +602,49 @@ class Backend:
                 if added != len(piece):  # `putmulti` silently skips records that are out of order.
                     raise StoreError(f"LMDB stored only {added} of {len(piece)} records because some were out of order")
             for chunk in chunks:
-                if chunk.revision:
-                    newest = chunk
-                if chunk.configuration:
-                    meta[CONFIGURATION_KEY] = chunk.configuration
-                if chunk.alarms is not None:
-                    meta[ALARMS_KEY] = chunk.alarms
-                if chunk.following:
-                    meta[FOLLOWING_KEY] = chunk.following
-                if chunk.members is not None:
-                    members.update(chunk.members)
-                if chunk.leases is not None:
-                    leases.update(chunk.leases)
-                if chunk.accounts is not None:
-                    accounts.update(chunk.accounts)
                 for i in range(0, len(chunk.deletes), SLICE_RECORDS):
-                    paused_seconds += self._pause(worked_seconds)
+                    paused_seconds += self.pause(worked_seconds)
                     began = time.monotonic()
                     self._delete(txn, chunk.deletes[i : i + SLICE_RECORDS])
                     worked_seconds = time.monotonic() - began
-            if newest is not None:
-                meta[REVISION_KEY] = REVISIONS.pack(newest.revision, newest.compact_revision)
-            changed = (*leases.values(), *accounts.values())
-            if ALARMS_KEY in meta or FOLLOWING_KEY in meta or any(change is not None for change in changed):
-                self.version = FORMAT_VERSION
-            meta[VERSION_KEY] = VERSION.pack(self.version)
-            meta[APPLIED_KEY] = APPLIED.pack(chunks[-1].index, chunks[-1].term)
-            for key, value in meta.items():
-                txn.put(key, value, db=self.meta)
-            for member, attributes in members.items():
-                if attributes is None:
-                    txn.delete(MEMBER_ID.pack(member), db=self.members)
-                else:
-                    txn.put(MEMBER_ID.pack(member), attributes, db=self.members)
-            for changes, db in ((leases, self.leases), (accounts, self.accounts)):
-                if changes:
-                    _write_table(txn, changes, db)
+            for name, changes in self.table_changes(chunks).items():
+                write_table(txn, changes, self.database.tables[name])
         return paused_seconds
+
+    def table_changes(self, chunks: Chunks) -> dict[bytes, Changes]:
+        """Returns the changes that a commit of `chunks` makes to each table except `revisions`.
+
+        It raises `version` if the changes require that. A defragmentation repeats them in its copy, so a commit must
+        write nothing else to these tables.
+        """
+        meta: Changes = {}
+        members: Changes = {}
+        leases: Changes = {}
+        accounts: Changes = {}
+        newest: Chunk | None = None
+        for chunk in chunks:
+            if chunk.revision:
+                newest = chunk
+            if chunk.configuration:
+                meta[CONFIGURATION_KEY] = chunk.configuration
+            if chunk.alarms is not None:
+                meta[ALARMS_KEY] = chunk.alarms
+            if chunk.following:
+                meta[FOLLOWING_KEY] = chunk.following
+            if chunk.members is not None:
+                members.update((MEMBER_ID.pack(member), value) for member, value in chunk.members.items())
+            if chunk.leases is not None:
+                leases.update(chunk.leases)
+            if chunk.accounts is not None:
+                accounts.update(chunk.accounts)
+        if newest is not None:
+            meta[REVISION_KEY] = REVISIONS.pack(newest.revision, newest.compact_revision)
+        changed = (*leases.values(), *accounts.values())
+        if ALARMS_KEY in meta or FOLLOWING_KEY in meta or any(change is not None for change in changed):
+            self.version = FORMAT_VERSION
+        meta[VERSION_KEY] = VERSION.pack(self.version)
+        meta[APPLIED_KEY] = APPLIED.pack(chunks[-1].index, chunks[-1].term)
+        return {b"meta": meta, b"members": members, b"leases": leases, b"accounts": accounts}
 
     def _delete(self, txn: lmdb.Transaction, rids: Sequence[bytes]) -> None:
         if self.prefix_usage is None:
@@ -543,7 +654,7 @@ class Backend:
             taken = [(rid, txn.pop(rid, db=self.revisions)) for rid in rids]
             self.prefix_usage.dropped([(rid, bytes(data)) for rid, data in taken if data is not None])
 
-    def _pause(self, worked_seconds: float) -> float:
+    def pause(self, worked_seconds: float) -> float:
         """Pauses to leave the CPU to other threads, unless the commit is urgent. Returns the seconds paused."""
         if self._thread is None:
             return 0.0
@@ -553,9 +664,8 @@ class Backend:
 
     def _measure(self, committed_bytes: int) -> None:
         info = self.env.info()
-        databases = (self.revisions, self.meta, self.members, self.leases, self.accounts)
         with self.env.begin() as txn:
-            stats = [txn.stat(db) for db in databases]
+            stats = [txn.stat(db) for db in self.database.tables.values()]
         page = stats[0]["psize"]
         self.size_bytes = (info["last_pgno"] + 1) * page
         pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
@@ -592,12 +702,12 @@ class Backend:
             yield records if self.prefix_usage is None else self.prefix_usage.loaded(records)
 
 
-def _write_table(txn: lmdb.Transaction, changes: dict[bytes, bytes | None], db: lmdb._Database) -> None:
+def write_table(txn: lmdb.Transaction, changes: Changes, db: lmdb._Database) -> None:
     """Writes `changes` to `db` in key order. A value of None deletes the key.
 
     Thousands of leases can change per second, and key order groups the writes of neighboring records.
     """
-    for i, (key, value) in enumerate(sorted(changes.items())):
+    for i, (key, value) in enumerate(sorted(changes.items()), 1):
         if value is None:
             txn.delete(key, db=db)
         else:

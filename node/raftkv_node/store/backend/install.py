@@ -27,6 +27,7 @@ from pathlib import Path
 import lmdb
 
 from raftkv_node.adr.files import Files
+from raftkv_node.store.backend import defragment
 from raftkv_node.store.backend.database import APPLIED, SNAPSHOT_KEY, open_error
 from raftkv_node.store.errors import StoreCorrupt, StoreUnusable
 
@@ -83,8 +84,9 @@ def recover_interrupted(files: Files, data_dir: Path, marker: tuple[int, int] | 
     """Finishes or discards an interrupted snapshot installation at startup, before the store is opened.
 
     `marker` is the (index, term) of the last snapshot that replaced the log, or None if the log has no such marker.
-    Returns whether a swap was finished.
+    Returns whether a swap was finished. The remains of an interrupted defragmentation are removed too.
     """
+    defragment.recover(data_dir / BACKEND)
     shutil.rmtree(data_dir / PARTIAL, ignore_errors=True)
     finished = finish_interrupted_swap(files, data_dir)
     if (data_dir / COMPLETE).is_dir():

@@ -85,17 +85,11 @@ class SnapshotSource:
         """`bootstrap_configuration` is in encoded form, and is used if no configuration entry has been applied yet."""
         self.size_bytes = backend.size_in_use_bytes
         """The approximate size of the stream."""
-        self._txn: lmdb.Transaction | None = backend.env.begin()
+        database = backend.database
+        self._txn: lmdb.Transaction | None = database.env.begin()
         self._buffer = bytearray()
         try:
-            databases = {
-                b"meta": backend.meta,
-                b"members": backend.members,
-                b"revisions": backend.revisions,
-                b"leases": backend.leases,
-                b"accounts": backend.accounts,
-            }
-            meta = dict(self._txn.cursor(backend.meta))
+            meta = dict(self._txn.cursor(database.tables[b"meta"]))
             self.index, self.term = APPLIED.unpack(meta[APPLIED_KEY]) if APPLIED_KEY in meta else (0, 0)
             self.revision: int = REVISIONS.unpack(meta[REVISION_KEY])[0] if REVISION_KEY in meta else 1
             stored = meta.get(CONFIGURATION_KEY, bytes(8) + bootstrap_configuration)
@@ -111,7 +105,7 @@ class SnapshotSource:
             )
             head += stored[8:]
             head += CHECK.pack(crc32c(head))
-            cursors = [(number, self._txn.cursor(databases[name])) for number, name in DATABASES]
+            cursors = [(number, self._txn.cursor(database.tables[name])) for number, name in DATABASES]
             self._pieces: Iterator[bytes] | None = _pieces(head, cursors)
         except BaseException:
             self.close()

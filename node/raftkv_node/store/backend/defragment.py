@@ -1,0 +1,337 @@
+"""Online defragmentation: replaces the backend's file with a copy that has no free pages.
+
+The backend thread does the work in short steps between its commits, so no other thread ever writes to either file.
+Applying entries and serving reads never wait for a step.
+
+1. **Copy.** Each step appends the next keys to `defrag.mdb` in one synced transaction, table by table. It first repeats
+   the changes that commits have made to keys that are already copied. No read transaction outlives a step, so the
+   original keeps reusing its pages. A step copies more than the commits before it have added, so the copy catches up.
+2. **Switch.** When a step reaches the last key, both files hold the same commit. The copy is renamed to `data.mdb`, and
+   the directory is synced before the next commit. A crash at any point leaves a complete `data.mdb` with the last
+   commit (D13), so the log needs no marker. `recover` deletes the copy at the next start.
+3. **Release.** Readers that began earlier finish on the original, which no longer has a name. After the last of them it
+   is truncated piece by piece. Freeing gigabytes at once would stall the file system's journal, and with it the log.
+
+An error before the switch abandons the copy, and the member continues. An error during the switch fails the backend,
+because it is then unknown which file a restart finds (D15).
+
+The lock file is replaced too, because its reader table describes one data file. It is renamed first. If the process
+dies between the two renames, no process has the new lock file open, and LMDB therefore initializes it again. Another
+process must open both files within `stable_files`, or it could pair the files of different environments.
+
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import time
+import weakref
+from collections.abc import Iterator
+from pathlib import Path
+
+import lmdb
+
+from raftkv_node.adr.files import Files, SyncFailed, sync_file
+from raftkv_node.store.backend.database import (
+    REVISIONS_TABLE,
+    SLICE_BYTES,
+    SLICE_RECORDS,
+    Backend,
+    Changes,
+    Chunks,
+    Database,
+    write_table,
+)
+from raftkv_node.store.errors import StoreError
+
+DATA_FILE = "data.mdb"
+LOCK_FILE = "lock.mdb"
+COPY_FILE = "defrag.mdb"
+COPY_LOCK_FILE = "defrag.mdb-lock"
+RESERVE_BYTES = 128 << 20
+"""Disk space that must stay free beside the copy. It holds two segments of the log."""
+STEP_SLICES = 8
+"""Slices that one step copies, in addition to as many as the commits since the previous step have written."""
+RELEASE_STEP_BYTES = 32 << 20
+"""The amount by which one step truncates a file that is no longer needed."""
+
+
+class NotEnoughSpace(StoreError):
+    """The disk cannot hold the copy."""
+
+
+def recover(directory: Path) -> None:
+    """Cleans up after an interrupted defragmentation. Must run before the log relies on the backend in `directory`.
+
+    A killed process may have renamed the copy without syncing the directory. A later power cut would then bring back
+    the original, without the commits that were made since (D14).
+    """
+    try:
+        _remove_copy(directory)
+        Files().sync_folder(directory)
+    except SyncFailed:
+        raise
+    except OSError:
+        return  # The directory is missing or inaccessible. Opening the backend creates it, or reports the problem.
+
+
+@contextlib.contextmanager
+def stable_files(directory: Path) -> Iterator[None]:
+    """Keeps a running member from replacing the files in `directory`.
+
+    Another process holds this while it opens the backend and begins its read transaction.
+    """
+    with _locked(directory, fcntl.LOCK_SH):
+        yield
+
+
+@contextlib.contextmanager
+def _locked(directory: Path, operation: int) -> Iterator[int]:
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(fd, operation)
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def _remove_copy(directory: Path) -> None:
+    for name in (COPY_FILE, COPY_LOCK_FILE):
+        (directory / name).unlink(missing_ok=True)
+
+
+class Defragmentation:
+    """One defragmentation, as a task for `Backend.start_task`. Other threads may read its public attributes."""
+
+    def __init__(self, backend: Backend, directory: Path, files: Files) -> None:
+        """`directory` is the backend's current directory. A backend from a snapshot was opened under another name."""
+        self.finished = False
+        self.cancelled = False
+        """Whether the backend was retired first, because a snapshot replaced it or the member is stopping."""
+        self.error: Exception | None = None
+        """The reason why the copy was refused or abandoned. The backend is unchanged in that case."""
+        self.reclaimed_bytes = 0
+        self._backend = backend
+        self._directory = directory
+        self._files = files
+        self._copy: _Copy | None = None
+        self._obsolete: _ObsoleteFile | None = None
+
+    def committed(self, chunks: Chunks) -> None:
+        """Records a commit, which the next step repeats in the copy."""
+        if self._copy is not None:
+            self._copy.commits.append(chunks)
+
+    def step(self) -> bool:
+        """Runs one step, and returns whether the next one can follow immediately.
+
+        Raises `StoreError` if the switch fails halfway.
+        """
+        if self._obsolete is not None:
+            return self._release(self._obsolete)
+        try:
+            if self._copy is None:
+                self._require_space(self._backend.size_in_use_bytes)
+                _remove_copy(self._directory)
+                self._copy = _Copy(self._backend, self._directory / COPY_FILE)
+                return True
+            self._require_space(0)
+            return not self._copy.advance() or self._switch(self._copy)
+        except _SwitchFailed:
+            raise
+        except (StoreError, lmdb.Error, OSError) as error:
+            self._abandon(error)
+            return not self.finished
+
+    def cancel(self) -> None:
+        """Deletes the copy. The original stays open until its last reader is done."""
+        self._close_copy()
+        if self._obsolete is not None:
+            self._obsolete.leave()
+            self._obsolete = None
+        self.cancelled = self.finished = True
+
+    def _require_space(self, copy_bytes: int) -> None:
+        free, needed = self._files.free_bytes(self._directory), copy_bytes + RESERVE_BYTES
+        if free < needed:
+            raise NotEnoughSpace(
+                f"defragmentation needs {needed} bytes on the member's disk, but only {free} are free; "
+                "compact the history or enlarge the disk"
+            )
+
+    def _switch(self, copy: _Copy) -> bool:
+        """Replaces the original with the complete copy. Returns False if another process is opening the original."""
+        files, directory, backend = self._files, self._directory, self._backend
+        copy.verify()
+        sync_file(files, directory / COPY_FILE)
+        with contextlib.ExitStack() as stack:
+            try:
+                # This descriptor also serves for the sync, which therefore cannot fail for lack of descriptors.
+                directory_fd = stack.enter_context(_locked(directory, fcntl.LOCK_EX | fcntl.LOCK_NB))
+            except BlockingIOError:
+                return False
+            original = _ObsoleteFile(backend.database, files, directory / DATA_FILE)
+            size_bytes = backend.size_bytes
+            try:
+                files.rename(directory / COPY_LOCK_FILE, directory / LOCK_FILE)
+                files.rename(directory / COPY_FILE, directory / DATA_FILE)
+                files.fsync(directory_fd)
+                backend.use(copy.database)
+            except (lmdb.Error, OSError) as error:
+                original.leave()
+                raise _SwitchFailed(
+                    f"the backend in {directory} cannot be replaced with its defragmented copy: {error}"
+                ) from error
+        self._copy, self._obsolete = None, original
+        self.reclaimed_bytes = max(size_bytes - backend.size_bytes, 0)
+        return True
+
+    def _abandon(self, error: Exception) -> None:
+        # The traceback's frames refer to both databases, and would keep them from being released.
+        self.error = error.with_traceback(None)
+        if self._copy is not None:
+            with contextlib.suppress(OSError):  # Without a descriptor, the copy is freed at once.
+                self._obsolete = _ObsoleteFile(self._copy.database, self._files, self._directory / COPY_FILE, False)
+                self._copy = None
+        self._close_copy()
+        self.finished = self._obsolete is None
+
+    def _close_copy(self) -> None:
+        with contextlib.suppress(OSError):  # The next defragmentation or start deletes it.
+            _remove_copy(self._directory)
+        if self._copy is not None:
+            self._copy.database.env.close()
+            self._copy = None
+
+    def _release(self, obsolete: _ObsoleteFile) -> bool:
+        if obsolete.has_readers():
+            return False
+        began = time.monotonic()
+        if obsolete.shrink():
+            self._backend.pause(time.monotonic() - began)
+            return True
+        obsolete.close()
+        self._obsolete, self.finished = None, True
+        return False
+
+
+class _SwitchFailed(StoreError):
+    """Renaming the copy or syncing the directory failed. Nothing more may be committed."""
+
+
+class _Copy:
+    """The new file, and the position up to which it mirrors the original."""
+
+    def __init__(self, backend: Backend, path: Path) -> None:
+        self._backend = backend
+        # The revisions come last. Their new records are then copied in order, and need not be repeated.
+        self._remaining = sorted(backend.database.tables, key=lambda name: name == REVISIONS_TABLE)
+        """The tables that are not completely copied. The first one is being copied."""
+        self._last_key = b""
+        """The last key that was copied from the first remaining table, or empty. LMDB has no empty keys."""
+        self.database = Database(path, backend.map_bytes, self._remaining, subdir=False)
+        self.commits: list[Chunks] = []
+        """The commits since the last step. The backend thread runs a step after every commit."""
+
+    def advance(self) -> bool:
+        """Repeats the recent commits and copies the next keys. Returns whether the copy now equals the original."""
+        commits, self.commits = self.commits, []
+        chunks = [chunk for commit in commits for chunk in commit]
+        slices = STEP_SLICES + sum(chunk.record_bytes for chunk in chunks) // SLICE_BYTES
+        with self._backend.env.begin() as source, self.database.env.begin(write=True) as target:
+            for commit in commits:
+                slices += self._repeat(target, commit) // SLICE_RECORDS
+            worked_seconds = 0.0
+            while self._remaining and slices > 0:
+                self._backend.pause(worked_seconds)
+                began = time.monotonic()
+                self._copy_slice(source, target)
+                worked_seconds = time.monotonic() - began
+                slices -= 1
+        return not self._remaining
+
+    def _repeat(self, target: lmdb.Transaction, commit: Chunks) -> int:
+        """Writes a commit's changes to the keys that are already copied. Returns the number of other new values."""
+        revisions: Changes = {}
+        for chunk in commit:
+            revisions.update(chunk.records)
+        for chunk in commit:
+            revisions.update(dict.fromkeys(chunk.deletes))
+        later = 0
+        for name, changes in {REVISIONS_TABLE: revisions, **self._backend.table_changes(commit)}.items():
+            copied = changes
+            if name in self._remaining:
+                last_key = self._last_key if name == self._remaining[0] else b""
+                copied = {key: value for key, value in changes.items() if key <= last_key}
+                later += sum(key > last_key and value is not None for key, value in changes.items())
+            write_table(target, copied, self.database.tables[name])
+        return later
+
+    def _copy_slice(self, source: lmdb.Transaction, target: lmdb.Transaction) -> None:
+        name = self._remaining[0]
+        cursor = source.cursor(self._backend.database.tables[name])
+        found = cursor.set_range(self._last_key) if self._last_key else cursor.first()
+        if found and cursor.key() == self._last_key:
+            found = cursor.next()
+        piece: list[tuple[bytes, bytes]] = []
+        size = 0
+        for item in cursor.iternext() if found else ():
+            piece.append(item)
+            size += len(item[1])
+            if size >= SLICE_BYTES or len(piece) >= SLICE_RECORDS:
+                self._last_key = item[0]
+                break
+        else:
+            self._remaining, self._last_key = self._remaining[1:], b""
+        # Appending fills each page completely. `verify` notices if LMDB skipped a key.
+        target.cursor(self.database.tables[name]).putmulti(piece, append=True)
+
+    def verify(self) -> None:
+        """Raises `StoreError` unless each table has as many keys in the copy as in the original."""
+        original = self._backend.database
+        with original.env.begin() as source, self.database.env.begin() as target:
+            for name, table in original.tables.items():
+                expected, found = source.stat(table)["entries"], target.stat(self.database.tables[name])["entries"]
+                if found != expected:
+                    raise StoreError(f"the copy of the table {name.decode()} has {found} keys instead of {expected}")
+
+
+class _ObsoleteFile:
+    """A data file that is about to lose its name. The descriptor keeps its space from being freed all at once."""
+
+    def __init__(self, database: Database, files: Files, path: Path, shared: bool = True) -> None:
+        """`shared` is false if no other thread can have a reference to `database`."""
+        self._database = weakref.ref(database) if shared else lambda: None
+        self._env = database.env
+        self._files = files
+        self._fd = files.open(path)
+
+    def has_readers(self) -> bool:
+        """Returns whether a thread or another process has a transaction on the file, or may still begin one."""
+        if self._database() is not None:
+            return True
+        self._env.reader_check()  # Forgets the transactions of killed processes.
+        return any(line.split()[-1].isdigit() for line in self._env.readers().splitlines())
+
+    def shrink(self) -> bool:
+        """Frees a part of the file, which must have no readers. Returns False if the rest is to be freed by `close`."""
+        try:
+            status = os.fstat(self._fd)
+            if status.st_nlink or status.st_size <= 2 * RELEASE_STEP_BYTES:  # A hard link makes it someone's backup.
+                return False
+            self._files.truncate(self._fd, status.st_size - RELEASE_STEP_BYTES)
+        except OSError:
+            return False
+        return True
+
+    def close(self) -> None:
+        """Closes the file, which must have no readers."""
+        self._env.close()
+        self.leave()
+
+    def leave(self) -> None:
+        """Closes only the descriptor. The environment closes with its last reference."""
+        self._files.close(self._fd)
