@@ -429,8 +429,8 @@ class Resources:
             value = wanted.get(key)
             if value and value != meta[key]:
                 text = (
-                    f"the {label} in the precondition ({value}) does not match the {label} in record ({meta[key]}). The "
-                    "object might have been " + ("deleted and then recreated" if key == "uid" else "modified")
+                    f"the {label} in the precondition ({value}) does not match the {label} in record ({meta[key]}). "
+                    "The object might have been " + ("deleted and then recreated" if key == "uid" else "modified")
                 )
                 raise errors.conflict(kind.kind, kind.group, meta["name"], text)
 
