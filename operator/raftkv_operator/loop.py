@@ -49,6 +49,7 @@ from raftkv_operator.decide.rollout.versions import startable, usable
 from raftkv_operator.decide.security.network_policy import SyncNetworkPolicy
 from raftkv_operator.decide.security.tls_modes import staged
 from raftkv_operator.decide.security.users import ChangeAccounts
+from raftkv_operator.decide.storage.buffer_change import runnable
 from raftkv_operator.decide.storage.resize import effective_size
 from raftkv_operator.observe.access_modes import AccessModes
 from raftkv_operator.observe.cache import Cache, Key
@@ -360,12 +361,14 @@ class ClusterLoop:
         )
         spec, too_small = effective_size(staged(spec, observed), observed)
         spec, validation_error = usable(spec, observed)
+        spec, buffer_problem = runnable(spec, observed)
         observed = replace(
             observed,
             template=template(spec),
             rejected_version=refused,
             rejected_size=too_small,
             rejected_options=validation_error,
+            rejected_log_buffer=buffer_problem,
             defaults=initial_defaults(objects.cluster["spec"], self.node_image),
         )
         if fresh:

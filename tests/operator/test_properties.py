@@ -9,11 +9,12 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from raftkv_operator.observe.interfaces import CLAIMS
+from raftkv_operator.observe.interfaces import CLAIMS, PODS
+from raftkv_operator.observe.object_views import PodView
 
 from tests.support.operator.hosts import HOSTS
-from tests.support.operator.state_machine import MEMBER, OPERATIONS, SETTINGS, Life
-from tests.support.operator.world import NAME, World, sample, settled
+from tests.support.operator.state_machine import LOG_BUFFERS, MEMBER, OPERATIONS, SETTINGS, Life
+from tests.support.operator.world import NAME, World, quorum, raft_voters, sample, settled
 
 pytestmark = pytest.mark.slow
 
@@ -86,6 +87,41 @@ def test_only_what_is_lost_is_given_up(
     operations: list[tuple[str, int]], replicas: int, hosts: int, local_disks: bool
 ) -> None:
     _live(operations, replicas, created=True, hosts=hosts, local_disks=local_disks)
+
+
+BUFFER_CHANGES = st.one_of(
+    st.tuples(st.just("change_buffer"), st.integers(0, len(LOG_BUFFERS) - 1)),
+    st.tuples(st.sampled_from(["pass", "wait"]), st.integers(1, 30)),
+    st.tuples(st.sampled_from(["kill_pod", "force_delete_pod", "fail", "heal", "host_dies", "host_returns"]), MEMBER),
+    st.tuples(st.sampled_from(["scale", "crash_before", "crash_after"]), st.integers(1, 5)),
+    st.tuples(st.sampled_from(["hibernate", "look", "act_late", "lose_status"]), st.just(0)),
+)
+
+
+@settings(max_examples=40, **SETTINGS)
+@given(st.lists(st.lists(BUFFER_CHANGES, max_size=8), min_size=1, max_size=3), st.permutations(range(len(LOG_BUFFERS))))
+def test_a_cluster_reaches_its_log_buffer_unless_a_majority_loses_theirs(
+    rounds: list[list[tuple[str, int]]], buffers: list[int]
+) -> None:
+    world = settled(3)
+    life = Life(world, world.operator())
+    for buffer, operations in zip(buffers, rounds, strict=False):
+        for operation in (("change_buffer", buffer), *operations):
+            life.do(operation)
+    life.do(("act_late", 0))
+    world.dead_hosts.clear()
+    world.refusals.clear()
+    world.tick()
+    (raft,) = world.clusters.values()
+    lost = {disk.identity.member_id for disk in world.disks.values() if disk.identity and world.has_lost_buffer(disk)}
+    if len(raft_voters(raft) - lost) < quorum(raft):
+        life.do(("pass", 20))
+        assert not raft.leader, "a cluster never continues without the entries of a majority"
+        return
+    life.leave_alone()
+    expected = world.spec.replicas if world.spec.buffer_claim_suffix else 0
+    assert sum(claim["metadata"]["name"].startswith("buffer-") for claim in world.of(CLAIMS)) == expected
+    assert {PodView.read(pod).log_buffer.place for pod in world.of(PODS)} == {world.spec.log_buffer.place}
 
 
 def test_a_new_member_does_not_take_the_host_of_one_that_is_to_wake() -> None:

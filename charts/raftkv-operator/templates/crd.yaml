@@ -548,41 +548,53 @@ spec:
                           message: consensus.electionTimeout must be from 50ms to 60s
                 logBuffer:
                   description: >-
-                    Settings of the log buffer in persistent memory (ADR). Each log entry is durable in the buffer
-                    before it is acknowledged, and is copied to disk in the background. If unset, members have no log
-                    buffer and flush to disk.
+                    Settings of the log buffer. Each log entry is stored in the buffer before it is acknowledged, and is
+                    copied to the member's volume in the background. If unset, members have no log buffer and flush to
+                    their volumes.
                   type: object
                   default: {medium: Disk, size: 64Mi, minimumDurability: power}
                   required: [medium]
                   x-kubernetes-validations:
-                    - rule: "has(self.medium) && (self.medium == 'PersistentMemory') == has(self.source)"
-                      message: logBuffer.source is required for medium PersistentMemory, and not allowed otherwise
-                    - rule: "has(self.source) == has(oldSelf.source)"
-                      message: logBuffer.source cannot be changed
+                    - rule: "has(self.medium) && (self.medium in ['PersistentMemory', 'LocalDisk']) == has(self.source)"
+                      message: logBuffer.source is required for the media PersistentMemory and LocalDisk, and not allowed otherwise
+                    - rule: "self.medium != 'Memory' || self.minimumDurability == 'process'"
+                      message: "logBuffer.medium Memory loses entries when a host fails: set logBuffer.minimumDurability to process to accept that"
+                    - rule: "self.medium == 'LocalDisk' || !has(self.survivesPowerLoss) || !self.survivesPowerLoss"
+                      message: logBuffer.survivesPowerLoss is allowed only for medium LocalDisk
+                    - rule: >-
+                        self.medium != 'LocalDisk' || self.minimumDurability != 'power' ||
+                        (has(self.survivesPowerLoss) && self.survivesPowerLoss)
+                      message: "logBuffer.medium LocalDisk provides level kernel: set minimumDurability to kernel, or survivesPowerLoss to true if the disk keeps its data"
+                    - rule: >-
+                        isQuantity(string(self.size)) && quantity(string(self.size)).compareTo(quantity('4Mi')) >= 0 &&
+                        quantity(string(self.size)).compareTo(quantity(self.medium == 'LocalDisk' ? '1Gi' : '100Mi')) <= 0
+                      fieldPath: .size
+                      message: logBuffer.size must be a size from 4Mi to 100Mi, or to 1Gi for medium LocalDisk
                   properties:
                     medium:
                       description: >-
-                        Where log entries become durable. PersistentMemory uses a log buffer in the directory given in
-                        source. Disk uses no log buffer and flushes each batch to the member's volume. Cannot be
-                        changed.
+                        Where log entries are stored before they are acknowledged. PersistentMemory and LocalDisk use a
+                        log buffer in source. Memory uses a log buffer in the pod's memory, which counts toward its
+                        memory limit and is lost with the host. Disk uses no log buffer and flushes each batch to the
+                        member's volume. LocalDisk and Memory require version 0.3.0 and a finalized upgrade. Changing it
+                        drains and restarts the members one at a time.
                       type: string
-                      enum: [PersistentMemory, Disk]
-                      x-kubernetes-validations:
-                        - rule: self == oldSelf
-                          message: logBuffer.medium cannot be changed
+                      enum: [PersistentMemory, LocalDisk, Memory, Disk]
                     size:
                       description: >-
-                        Size of each member's log buffer, from 4Mi to 100Mi, rounded down to a whole MiB. Defaults to
-                        64Mi. Changing it restarts the members one at a time.
+                        Size of each member's log buffer, rounded down to a whole MiB. The minimum is 4Mi. The maximum
+                        is 1Gi for medium LocalDisk, and otherwise 100Mi. Defaults to 64Mi. Changing it restarts the
+                        members one at a time.
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
                       maxLength: 32
                       default: 64Mi
-                      x-kubernetes-validations:
-                        - rule: >-
-                            isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('4Mi')) >= 0 &&
-                            quantity(string(self)).compareTo(quantity('100Mi')) <= 0
-                          message: logBuffer.size must be a size from 4Mi to 100Mi
+                    survivesPowerLoss:
+                      description: >-
+                        Declares that the disk of medium LocalDisk keeps its data when its host loses power or is
+                        stopped. Members then report durability level power instead of kernel. Leave it unset for a
+                        cloud's instance disks. Changing it restarts the members one at a time.
+                      type: boolean
                     minimumDurability:
                       description: >-
                         Failure that an acknowledged write must survive. The levels are power (a power failure), kernel
@@ -621,32 +633,96 @@ spec:
                               message: logBuffer.drain.size must be a size from 1Mi to 100Mi
                     source:
                       description: >-
-                        Location of the persistent memory. Required if medium is PersistentMemory, and not allowed
-                        otherwise. Cannot be changed.
+                        Location of the persistent memory or the local disk. Set either hostPath or volumeClaimTemplate.
+                        Required for the media PersistentMemory and LocalDisk, and not allowed otherwise. Changing it
+                        drains and restarts the members one at a time.
                       type: object
-                      required: [hostPath]
                       x-kubernetes-validations:
-                        - rule: self.hostPath.path == oldSelf.hostPath.path
-                          message: logBuffer.source cannot be changed
+                        - rule: has(self.hostPath) != has(self.volumeClaimTemplate)
+                          message: logBuffer.source must set exactly one of hostPath and volumeClaimTemplate
                       properties:
                         hostPath:
                           description: >-
-                            Directory on the DAX mount of each Kubernetes node. It must already exist and be writable by
-                            the pods' user (65532 by default). The namespace requires the Pod Security level privileged,
-                            because baseline and restricted forbid hostPath volumes.
+                            Directory on the DAX mount or the local disk of each Kubernetes node. It must already exist
+                            and be writable by the pods' user (65532 by default). The namespace requires the Pod Security
+                            level privileged, because baseline and restricted forbid hostPath volumes.
                           type: object
                           required: [path]
                           properties:
                             path:
                               description: >-
                                 Absolute path of the directory on each Kubernetes node. It must exist and be writable by
-                                the pods' user. Cannot be changed.
+                                the pods' user.
                               type: string
                               minLength: 2
                               maxLength: 255
                               x-kubernetes-validations:
                                 - rule: self.startsWith('/') && !self.contains('..')
                                   message: logBuffer.source.hostPath.path must be absolute, without '..'
+                        volumeClaimTemplate:
+                          description: >-
+                            Template of a PersistentVolumeClaim for each member's log buffer, for example on a local
+                            PersistentVolume. The claims outlive their pods and follow storage.retentionPolicy. Requires
+                            version 0.3.0 and a finalized upgrade.
+                          type: object
+                          required: [spec]
+                          properties:
+                            metadata:
+                              description: Metadata of new claims. Changing it does not affect existing claims.
+                              type: object
+                              properties:
+                                labels:
+                                  description: Labels added to new claims. The operator's own labels take precedence.
+                                  type: object
+                                  maxProperties: 32
+                                  additionalProperties: {type: string, maxLength: 63}
+                                annotations:
+                                  description: Annotations added to new claims.
+                                  type: object
+                                  maxProperties: 32
+                                  additionalProperties: {type: string, maxLength: 4096}
+                            spec:
+                              description: Spec of the claims. Changing it moves the members to new claims one at a time.
+                              type: object
+                              properties:
+                                storageClassName:
+                                  description: >-
+                                    StorageClass of the claims. A class of node-local volumes must have the
+                                    volumeBindingMode WaitForFirstConsumer. If unset, the default StorageClass is used.
+                                  type: string
+                                  maxLength: 253
+                                accessModes:
+                                  description: Access mode of the claims. If unset, ReadWriteOnce is used.
+                                  type: array
+                                  minItems: 1
+                                  maxItems: 1
+                                  x-kubernetes-list-type: atomic
+                                  items: {type: string, enum: [ReadWriteOnce, ReadWriteOncePod]}
+                                resources:
+                                  description: Resources of the claims.
+                                  type: object
+                                  properties:
+                                    requests:
+                                      description: Minimum resources of each volume.
+                                      type: object
+                                      properties:
+                                        storage:
+                                          description: Size of each volume. If unset, twice logBuffer.size plus 64Mi is requested.
+                                          anyOf: [{type: integer}, {type: string}]
+                                          x-kubernetes-int-or-string: true
+                                          maxLength: 32
+                                          x-kubernetes-validations:
+                                            - rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('4Mi')) > 0
+                                              message: the storage request of logBuffer.source.volumeClaimTemplate must be a size above 4Mi
+                                selector:
+                                  description: Restricts the claims to existing PersistentVolumes with certain labels.
+                                  type: object
+                                  properties:
+                                    matchLabels:
+                                      description: Labels that a PersistentVolume must have.
+                                      type: object
+                                      maxProperties: 32
+                                      additionalProperties: {type: string, maxLength: 63}
                 storage:
                   description: Persistent volume of each member.
                   type: object

@@ -44,7 +44,7 @@ from raftkv_operator.decide.actions.objects import (
     WriteCertificate,
 )
 from raftkv_operator.decide.decisions import Action, MemberAction
-from raftkv_operator.decide.storage import claims
+from raftkv_operator.decide.storage import buffer_claims, claims
 from raftkv_operator.observe.interfaces import (
     BACKUPS,
     CLAIMS,
@@ -57,10 +57,15 @@ from raftkv_operator.observe.interfaces import (
     KubeError,
     Members,
 )
+from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, owner_reference
 from raftkv_operator.resources.shared import Shared, in_place, removed_metadata, shared_objects
+
+BufferClaimAction = (
+    buffer_claims.CreateBufferClaim | buffer_claims.AnnotateBufferClaim | buffer_claims.DeleteBufferClaim
+)
 
 
 class NameTakenError(Exception):
@@ -105,6 +110,8 @@ class Executor:
             await self.kube.merge(DISRUPTION_BUDGETS, self.observed.namespace, name, patch)
         elif isinstance(action, MakeLastBackup):
             await self._make_last_backup(action)
+        elif isinstance(action, BufferClaimAction):
+            await self._on_buffer_claim(action)
         elif isinstance(action, MemberAction) and await self._on_kubernetes(action):
             return
         else:
@@ -237,6 +244,18 @@ class Executor:
                 return False
         return True
 
+    async def _on_buffer_claim(self, action: BufferClaimAction) -> None:
+        namespace = self.observed.namespace
+        if isinstance(action, buffer_claims.AnnotateBufferClaim):
+            patch = {"metadata": {"uid": action.uid, "annotations": action.annotations}}
+            await self.kube.merge(CLAIMS, namespace, action.name, patch)
+        elif isinstance(action, buffer_claims.DeleteBufferClaim):
+            await self.kube.delete(CLAIMS, namespace, action.name, action.uid, action.resource_version)
+        elif (claim_template := self.spec.buffer_claim_template) is not None:
+            await self.kube.create(
+                CLAIMS, namespace, member_objects.buffer_claim(claim_template, self._owner(), action.number)
+            )
+
     async def _grow(self, action: GrowDisk) -> None:
         """Requests a new size for a claim. If the claim cannot be resized, records the rejected size in an annotation.
 
@@ -314,6 +333,7 @@ class Executor:
         actual = await self.kube.get(STATEFUL_SETS, self.observed.namespace, name)
         if actual is None or actual["metadata"]["resourceVersion"] != action.resource_version:
             raise KubeError(409, "Conflict", f"StatefulSet {name} has changed")
+        existing = StatefulSetView.read(actual)
         desired = member_objects.stateful_set(
             self.spec,
             self._owner(),
@@ -323,6 +343,7 @@ class Executor:
             halted=action.halted,
             pinned=action.pinned,
             preparation=action.preparation,
+            buffers=action.buffers or (existing.buffers if existing is not None else None),
         )
         values = {k: v for k, v in (actual["metadata"].get("annotations") or {}).items() if k not in _OWN_ANNOTATIONS}
         actual["metadata"]["annotations"] = {**values, **desired["metadata"]["annotations"]}
@@ -365,7 +386,12 @@ class Executor:
 _RESIZE_REJECTIONS = ((403, "must support resize"), (422, "can not be less than"))
 """API errors, as (HTTP status, part of the message), that permanently reject a resize: the storage class does not allow
 expansion, or a claim may not lower its request. Other errors, such as an exceeded quota, may be temporary."""
-_OWN_ANNOTATIONS = (constants.ANNOTATION_TEMPLATE, constants.ANNOTATION_HOST, constants.ANNOTATION_HALTED)
+_OWN_ANNOTATIONS = (
+    constants.ANNOTATION_TEMPLATE,
+    constants.ANNOTATION_HOST,
+    constants.ANNOTATION_HALTED,
+    constants.ANNOTATION_BUFFER_CHANGE,
+)
 
 
 def _correction(desired: Shared, actual: Object) -> Object:

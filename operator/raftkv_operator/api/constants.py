@@ -25,6 +25,8 @@ LABEL_MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 LABEL_CLUSTER: Final = f"{GROUP}/cluster"
 LABEL_CLUSTER_ID: Final = f"{GROUP}/cluster-id"
 LABEL_NUMBER: Final = f"{GROUP}/number"
+# Label of a log buffer's claim: the member's number. Such a claim lacks LABEL_NUMBER, which marks a member's disk.
+LABEL_BUFFER_OF: Final = f"{GROUP}/log-buffer-of"
 MANAGED_BY: Final = "raftkv-operator"
 
 # Claim annotations: the identity bound to the claim's disk (M3). They are written before Bootstrap or Join is called.
@@ -80,6 +82,10 @@ ANNOTATION_TRUSTED_UNTIL: Final = f"{GROUP}/old-authorities-until"
 ANNOTATION_FOLLOWER: Final = f"{GROUP}/follower"
 # StatefulSet annotation: the host that holds the member's log buffer.
 ANNOTATION_HOST: Final = f"{GROUP}/host"
+# StatefulSet annotation: the member's earlier log buffers, while the medium or source changes (``api.log_buffer``).
+ANNOTATION_BUFFER_CHANGE: Final = f"{GROUP}/log-buffer-change"
+# Annotation of a log buffer's claim: "true" if its member has moved to another buffer, and the claim is to be deleted.
+ANNOTATION_DRAINED: Final = f"{GROUP}/drained"
 # Annotation of the client Service: the keys of the labels and annotations that come from ``spec.service``.
 ANNOTATION_SERVICE_KEYS: Final = f"{GROUP}/wishes"
 # Pod annotation that a user sets to have the pods re-created, as ``kubectl rollout restart`` does.
@@ -102,7 +108,7 @@ TLS_DIR: Final = "/etc/raftkv/tls"
 CLIENT_TLS_DIR: Final = "/etc/raftkv/client-tls"
 NODE_USER_ID: Final = 65532
 TERMINATION_GRACE_SECONDS: Final = 60
-"""A member drains its log buffer to disk before it exits (D9). The buffer is smaller than 100 MB."""
+"""A member drains its log buffer to disk before it exits (D9)."""
 
 # Exit codes of the member process. docs/reference/custom-resource.md explains how the operator reacts to each.
 EXIT_USAGE: Final = 64
@@ -124,6 +130,8 @@ REASON_NEWER: Final = "WrittenByNewerRelease"
 REASON_TOO_OLD: Final = "VersionTooOld"
 # Reason for rejecting options that would prevent members from starting.
 REASON_OPTIONS: Final = "InvalidOptions"
+# Reason for rejecting a log buffer that the members cannot use.
+REASON_LOG_BUFFER: Final = "LogBufferRejected"
 
 # Reasons of the Available condition while no leader responds.
 REASON_QUORUM_LOST: Final = "QuorumLost"

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from raftkv_operator.api import crd_defaults
+from raftkv_operator.api.log_buffer import DISK
 from raftkv_operator.api.quantities import quantity, whole_bytes
 from raftkv_operator.api.versions import older
 
@@ -84,8 +85,11 @@ WITHOUT_EFFECT: Final = frozenset(_WITHOUT_EFFECT_NAMES.split())
 FIELDS: Final[Mapping[str, str]] = {
     "adr-drain-interval": "logBuffer.drain.interval",
     "adr-drain-size": "logBuffer.drain.size",
+    "adr-medium": "logBuffer.medium",
     "adr-path": "logBuffer.source",
+    "adr-restorable": "logBuffer.source",
     "adr-size": "logBuffer.size",
+    "adr-survives-power-loss": "logBuffer.survivesPowerLoss",
     "auto-compaction-mode": "options.autoCompaction.mode",
     "auto-compaction-retention": "options.autoCompaction.retention",
     "client-tls": "tls.clients",
@@ -179,9 +183,10 @@ def _request_size_error(flags: Mapping[str, str], spec: Mapping[str, Any], versi
     part, of = _LARGEST_SHARE
     buffer: Mapping[str, Any] = spec.get("logBuffer", {})
     requested = int(flags.get("max-request-bytes", 0))
-    if "source" not in buffer and not older(version, "0.3.0"):
+    has_buffer = buffer.get("medium", DISK) != DISK
+    if not has_buffer and not older(version, "0.3.0"):
         return "" if requested <= MAX_REQUEST_BYTES else "options.maxRequestBytes is more than the maximum of 48Mi"
-    size = buffer.get("size", crd_defaults.LOG_BUFFER_SIZE) if "source" in buffer else "64Mi"
+    size = buffer.get("size", crd_defaults.LOG_BUFFER_SIZE) if has_buffer else "64Mi"
     if requested <= quantity(size) * part // of:
         return ""
     return f"options.maxRequestBytes is more than three eighths of the log buffer ({size})"

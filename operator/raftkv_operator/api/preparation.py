@@ -34,6 +34,8 @@ class Preparation:
     volumes: tuple[Object, ...] = ()
     """Pod volumes that are needed in addition to the member's own."""
     mounts: tuple[Object, ...] = ()
+    opens_log: bool = False
+    """Whether the init container opens the member's log, and therefore gets the member's flags for the log buffer."""
 
     @classmethod
     def placement(cls, claim_name: str, volumes: tuple[Object, ...]) -> Self:

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.log_buffer import LOCAL_DISK, MEMORY
 from raftkv_operator.api.pods import PULL_SECRETS
 from raftkv_operator.api.quantities import normalized
 from raftkv_operator.api.types import ClusterSpec
@@ -31,7 +32,7 @@ DEFAULT_SECURITY_CONTEXT: Final[Mapping[str, int]] = dict.fromkeys(
 
 
 def _with_log_buffer(value: Callable[[ClusterSpec], Any]) -> Callable[[ClusterSpec], Any]:
-    return lambda spec: value(spec) if spec.log_buffer_path else None
+    return lambda spec: value(spec) if spec.has_log_buffer else None
 
 
 SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
@@ -42,6 +43,9 @@ SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
     "consensus.electionTimeout": lambda spec: spec.election_milliseconds,
     "logBuffer.minimumDurability": lambda spec: spec.minimum_durability,
     "logBuffer.source": lambda spec: spec.log_buffer_path,
+    "logBuffer.source.volumeClaimTemplate": lambda spec: spec.buffer_claim_suffix or None,
+    "logBuffer.medium": lambda spec: spec.medium if spec.medium in (LOCAL_DISK, MEMORY) else None,
+    "logBuffer.survivesPowerLoss": lambda spec: spec.survives_power_loss or None,
     "logBuffer.size": _with_log_buffer(lambda spec: spec.ring_size),
     "logBuffer.drain.interval": _with_log_buffer(lambda spec: spec.drain_milliseconds),
     "logBuffer.drain.size": _with_log_buffer(lambda spec: spec.drain_size),
@@ -70,6 +74,7 @@ would restart every member.
 UNKNOWN_TO_FIRST_RELEASE: Final = frozenset(
     {"options", "pod", "options.autoCompaction", "options.quotaBackendBytes", "securityContext", "tls"}
     | {"pod.serviceAccountName", "pod.env", "scheduling.nodeAffinity"}
+    | {"logBuffer.medium", "logBuffer.source.volumeClaimTemplate", "logBuffer.survivesPowerLoss"}
 )
 """Settings that release 0.1.0 does not know. Its hash does not cover them, and its pods do not have them."""
 

@@ -21,6 +21,7 @@ from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.cluster_defaults import Defaults, complete, defaulted_settings
 from raftkv_operator.api.follow import Follow
+from raftkv_operator.api.log_buffer import DISK, ClaimTemplate, LogBuffer
 from raftkv_operator.api.options import NodeOptions
 from raftkv_operator.api.pods import NetworkPolicySpec, PodSettings, ServiceSettings
 from raftkv_operator.api.quantities import mebibytes, whole_bytes
@@ -115,6 +116,11 @@ class ClusterSpec:
     drain_milliseconds: int = milliseconds(crd_defaults.LOG_BUFFER_DRAIN_INTERVAL)
     drain_size: str = crd_defaults.LOG_BUFFER_DRAIN_SIZE
     log_buffer_path: str | None = None
+    """The hostPath of the log buffer. None if the buffer has another source, or if there is no buffer."""
+    buffer_claim_suffix: str = ""
+    """The last part of the buffer claims' names. Empty if the source is not a claim."""
+    buffer_claim_template: ClaimTemplate | None = None
+    survives_power_loss: bool = False
     storage_size: str = "1Gi"
     storage_class: str | None = None
     access_mode: str = ""
@@ -193,6 +199,9 @@ class ClusterSpec:
             drain_milliseconds=_duration(buffer.get("drain", {}), "interval", cls.drain_milliseconds),
             drain_size=mebibytes(buffer.get("drain", {}).get("size", cls.drain_size)),
             log_buffer_path=buffer.get("source", {}).get("hostPath", {}).get("path"),
+            buffer_claim_template=(claim_template := ClaimTemplate.parse(buffer)),
+            buffer_claim_suffix=claim_template.suffix if claim_template is not None else "",
+            survives_power_loss=bool(buffer.get("survivesPowerLoss", cls.survives_power_loss)),
             storage_size=str(storage.get("size", cls.storage_size)),
             storage_class=storage.get("storageClassName"),
             access_mode=storage.get("accessMode", cls.access_mode),
@@ -222,6 +231,37 @@ class ClusterSpec:
             leave_hosts=frozenset(scheduling.get("leaveHosts", ())),
             tls=(tls := Tls.parse(spec)),
             stage=Stage.of_new(tls),
+        )
+
+    @property
+    def has_log_buffer(self) -> bool:
+        """Whether members have a log buffer, as opposed to syncing each batch to their disks."""
+        return self.medium != DISK
+
+    @property
+    def log_buffer(self) -> LogBuffer:
+        """The desired log buffer."""
+        return LogBuffer(
+            self.medium,
+            self.log_buffer_path or "",
+            self.buffer_claim_suffix,
+            self.ring_size,
+            self.minimum_durability,
+            self.survives_power_loss,
+        )
+
+    def with_log_buffer(self, buffer: LogBuffer) -> Self:
+        """Returns a copy that has another log buffer."""
+        same_claims = buffer.claim_suffix == self.buffer_claim_suffix
+        return replace(
+            self,
+            medium=buffer.medium,
+            log_buffer_path=buffer.host_path or None,
+            buffer_claim_suffix=buffer.claim_suffix,
+            buffer_claim_template=self.buffer_claim_template if same_claims else None,
+            ring_size=buffer.size,
+            minimum_durability=buffer.minimum_durability,
+            survives_power_loss=buffer.survives_power_loss,
         )
 
     @property
@@ -469,6 +509,10 @@ class Names:
     def claim(self, number: int) -> str:
         """Returns the name of a member's PersistentVolumeClaim."""
         return f"data-{self.member(number)}"
+
+    def buffer_claim(self, number: int, suffix: str) -> str:
+        """Returns the name of the PersistentVolumeClaim for a member's log buffer."""
+        return f"buffer-{self.member(number)}-{suffix}"
 
     def host(self, number: int) -> str:
         """Returns the DNS name by which peers and clients reach a member."""

@@ -23,6 +23,7 @@ from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteShared, De
 from raftkv_operator.decide.decisions import Decision, RuleResult, Wait
 from raftkv_operator.decide.security import secret_owners
 from raftkv_operator.decide.selection import select_decision
+from raftkv_operator.decide.storage import buffer_claims
 from raftkv_operator.observe.admin_types import NodePhase, Retirement
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
@@ -117,7 +118,10 @@ def _delete_claims(names: Names, observed: Observed, *, destroy: bool) -> Iterat
         kept = entry is not None and entry.replacement_reason == "Corrupt"
         if kept or not (empty or unwanted):
             continue
+        yield from buffer_claims.deletions(observed, number)
         if claim.deleting:
             yield Wait("DeleteClaim", f"waiting for the claim of {names.member(number)} to be deleted")
         else:
             yield DeleteClaim(number, names.member(number), claim.name, claim.uid)
+    for number in buffer_claims.without_disk(observed) if destroy else ():
+        yield from buffer_claims.deletions(observed, number)

@@ -20,11 +20,11 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import replacement
-from raftkv_operator.decide.membership.stop_safety import stop_objection
+from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries, stop_objection
 from raftkv_operator.decide.recovery import quorum_loss
 from raftkv_operator.decide.rollout import restarts
 from raftkv_operator.decide.security import network_policy, tls_modes
-from raftkv_operator.decide.storage import claims, resize
+from raftkv_operator.decide.storage import buffer_claims, claims, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
 
 
@@ -49,6 +49,9 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
         if workload is None or not workload.replicas or workload.deleting:
             continue
         why = stop_objection(view, member, pause=True)
+        if why and holds_volatile_entries(view, member):
+            yield Wait("Hibernate", f"{member.name} cannot be stopped for hibernation: {why}", member.name)
+            continue
         if why:
             text = (
                 f"{member.name} cannot be stopped for hibernation: {why}. "
@@ -96,6 +99,7 @@ HIBERNATED_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
     claims.protect,
+    buffer_claims.protect,
     tls_modes.certificates,
     quorum_loss.record_outcome,
     quorum_loss.annotate_first_claim,
@@ -112,6 +116,7 @@ WAKING_RULES: Final = (
     quorum_loss.record_outcome,
     quorum_loss.annotate_first_claim,
     replacement.unmark,
+    buffer_claims.maintain,
     workloads,
     misplaced,
     resize.grow,

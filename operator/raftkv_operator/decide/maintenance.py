@@ -10,6 +10,7 @@ from raftkv_operator.decide.actions.objects import ApplyShared, DeleteClaim, Del
 from raftkv_operator.decide.bootstrap.new_cluster import annotate_claim
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
+from raftkv_operator.decide.storage import buffer_claims
 from raftkv_operator.observe.object_views import RecordedConfiguration
 
 
@@ -52,7 +53,11 @@ def orphans(view: ClusterView) -> Iterator[Action]:
     for number, claim in sorted(observed.claims.items()):
         unused = number not in observed.sets and number not in observed.pods and number < cluster_identity.next_number
         if cluster_identity.member(number) is None and unused and claim.unused_by(observed.uid) and not claim.deleting:
+            yield from buffer_claims.deletions(observed, number)
             yield DeleteClaim(number, names.member(number), claim.name, claim.uid)
+    for number in buffer_claims.without_disk(observed) if view.spec.when_scaled == "Delete" else ():
+        if cluster_identity.member(number) is None and number not in observed.sets and number not in observed.pods:
+            yield from buffer_claims.deletions(observed, number)
 
 
 def restore_annotations(view: ClusterView) -> Action | None:

@@ -72,6 +72,17 @@ class MemberView:
         return self.state is not None and self.state.recent_active
 
     @property
+    def changes_buffer(self) -> bool:
+        """Whether the member's next pod has a log buffer with another medium or source than its current pod."""
+        pod, workload = self.pod, self.set
+        return pod is not None and workload is not None and pod.log_buffer.place != workload.buffers.current.place
+
+    @property
+    def has_other_buffer(self) -> bool:
+        """Whether the member has yet to try another log buffer, so that a refusal to start proves nothing (M18)."""
+        return self.changes_buffer or (self.set is not None and bool(self.set.buffers.earlier))
+
+    @property
     def annotated(self) -> bool:
         """Whether the member's claim is annotated with the member's identity (M3)."""
         claim, entry = self.claim, self.entry

@@ -14,7 +14,7 @@ records it on a claim. Its failure ends the search, because all later steps depe
 
 Safety depends on each rule's preconditions and not on the order of the rules. Each rule states what must be observed
 before its side effect. Each side effect is either idempotent or conditional on the observed state (a resourceVersion, a
-uid or a configuration index). The rules maintain the invariants M1 to M17 in docs/internals/membership-rules.md.
+uid or a configuration index). The rules maintain the invariants M1 to M18 in docs/internals/membership-rules.md.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
+from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide import deletion, hibernation, maintenance
 from raftkv_operator.decide.bootstrap import (
@@ -34,13 +35,13 @@ from raftkv_operator.decide.bootstrap import (
     restore_placement,
 )
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Wait
+from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Stall, Wait
 from raftkv_operator.decide.membership import reconfiguration, relocation, replacement
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts
 from raftkv_operator.decide.security import network_policy, secret_owners, tls_modes, users
 from raftkv_operator.decide.selection import select_decision
-from raftkv_operator.decide.storage import claims, resize
+from raftkv_operator.decide.storage import buffer_claims, claims, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
 from raftkv_operator.observe.state import Observed
 
@@ -67,7 +68,9 @@ RULES: Final[tuple[Rule, ...]] = (
     maintenance.orphans,
     claims.protect,
     claims.correct_access_mode,
+    buffer_claims.protect,
     replacement.unmark,
+    buffer_claims.maintain,
     workloads,
     misplaced,
     reconfiguration.clean_up,
@@ -92,6 +95,7 @@ RULES: Final[tuple[Rule, ...]] = (
     replica_cluster.follower,
     disruption_budget.release,
     restarts.restart_down_members,
+    restarts.postponed,
     restarts.restart,
     maintenance.failing,
     replacement.postponed,
@@ -111,6 +115,8 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     stalled = identity.conflict(seen)
     if stalled is not None:
         return stalled
+    if seen.rejected_log_buffer and not seen.sets:
+        return Stall(constants.REASON_LOG_BUFFER, seen.rejected_log_buffer)  # there is no earlier buffer to keep
     if seen.cluster_identity is None:
         return Rest() if spec.hibernates else select_decision(seen, [identity.establish(spec, seen)])
     view = ClusterView(spec, seen, seen.cluster_identity)

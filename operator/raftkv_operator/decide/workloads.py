@@ -1,8 +1,10 @@
 """Maintains one claim and one StatefulSet per member, and decides whether and on which host the member runs.
 
-A member with a log buffer is pinned to the buffer's host. It is unpinned if that host is lost but the disk is not, or
-if another member runs on that host. A member whose buffer was drained can then run elsewhere. A member whose buffer was
-not drained reports that itself with exit code 65, so the operator does not have to guess.
+A member whose log buffer is on a hostPath is pinned to the buffer's host. It is unpinned if that host is lost but the
+disk is not, or if another member runs on that host. A member whose buffer was drained can then run elsewhere. A member
+whose buffer was not drained reports that itself with exit code 65, so the operator does not have to guess.
+
+Other buffers need no pin. A claim's volume restricts the pod by itself, and a buffer in memory ends with its pod.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.log_buffer import BufferState
 from raftkv_operator.decide.actions.objects import CreateClaim, CreateStatefulSet, RestartMember, UpdateStatefulSet
 from raftkv_operator.decide.bootstrap.disk_preparation import desired_preparation
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -24,6 +27,7 @@ from raftkv_operator.decide.membership.stop_safety import (
     yielding_hosts,
 )
 from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
+from raftkv_operator.decide.storage.buffer_change import next_state
 from raftkv_operator.observe.object_views import StatefulSetView
 
 HALT_REASONS: Final[dict[int, str]] = {
@@ -77,13 +81,14 @@ def _change(
     with the reason. It stays halted until the pod template changes, through the spec or through another operator
     release.
     """
-    current = workload.template == view.observed.template
+    buffers = next_state(view, member, workload.buffers)
+    current = workload.template == view.observed.template and buffers.key == workload.buffers.key
     halted = (workload.halted if current else "") or _startup_error(view, member)
     yielding = yields_host or displaced
     to_stop = bool(halted or yielding or member.entry.replacement_reason)
     replicas = 0 if to_stop and stays_stopped(view, member, displaced=displaced) else 1
     halted = "" if replicas else halted
-    host, pinned = _placement(view, member, workload)
+    host, pinned = _placement(view, member, workload, buffers)
     preparation = desired_preparation(view, member)
     title = preparation.title if preparation is not None else ""
     if current and (
@@ -97,10 +102,14 @@ def _change(
     if replicas < workload.replicas:
         reason = " to free a host for another member" if yielding else " because it cannot start" if halted else ""
         why = f"stopping {member.name}{reason}"
-    elif host != workload.host:
+    elif buffers.recovering and buffers.key != workload.buffers.key:
+        why = f"returning {member.name} to its previous log buffer, which may hold entries that are not on its disk"
+    elif buffers.current.place != workload.buffers.current.place:
+        why = f"configuring the new log buffer of {member.name} ({buffers.current.medium})"
+    elif host and host != workload.host:
         why = f"pinning {member.name} to host {host}"
     elif not pinned and workload.pinned_to:
-        why = f"unpinning {member.name} from host {host}"
+        why = f"unpinning {member.name} from host {workload.pinned_to}"
     elif title and title != workload.preparation:
         why = f"preparing the disk of {member.name} ({title})"
     else:
@@ -115,6 +124,7 @@ def _change(
         why,
         pinned=pinned,
         preparation=preparation,
+        buffers=buffers,
     )
 
 
@@ -123,16 +133,21 @@ def _startup_error(view: ClusterView, member: MemberView) -> str:
     pod = member.pod
     if pod is None or member.runs_with_identity or pod.exit_code not in HALT_REASONS or not pod.restarts:
         return ""
-    if view.observed.template.outdates(pod.template):
+    if view.observed.template.outdates(pod.template) or member.changes_buffer:
         return ""  # the current template may already fix the error
+    state = member.set.buffers if member.set is not None else BufferState()
+    if pod.exit_code == constants.EXIT_MISMATCH and (state.earlier or state.recovering):
+        return ""  # the member tries another log buffer first (M18)
     return f"{HALT_REASONS[pod.exit_code]}: {pod.exit_message or f'the process exited with code {pod.exit_code}'}"
 
 
-def _placement(view: ClusterView, member: MemberView, workload: StatefulSetView) -> tuple[str, bool]:
+def _placement(
+    view: ClusterView, member: MemberView, workload: StatefulSetView, buffers: BufferState
+) -> tuple[str, bool]:
     """Returns the host of a member's log buffer, and whether the member is pinned to that host."""
     observed, pod, host = view.observed, member.pod, workload.host
-    if not view.spec.log_buffer_path:
-        return host, bool(host)
+    if not buffers.current.host_path:
+        return host if any(buffer.host_path for buffer in buffers.earlier) else "", False
     if pod is not None and pod.host and (not host or member.node is not None):
         # A member that responds has its log buffer on its current host, or does not need the old buffer.
         return pod.host, not (must_move(view, member) or is_free_to_spread(view, member, workload))

@@ -88,9 +88,9 @@ class Destinations:
         return frozenset(found)
 
     async def _destinations(self, spec: ClusterSpec, observed: Observed, number: int) -> frozenset[str]:
-        claim = observed.claims.get(number)
-        volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
-        if volume is None:
+        found = [await self._volume(name) for name in observed.volumes(number)]
+        volumes = [volume for volume in found if volume is not None]
+        if not volumes or len(volumes) < len(found):
             return frozenset()
         # A host in leaveHosts is left even for a host that has another member, if anti-affinity allows it. A drain may
         # end soon, so it does not justify putting two members on one host.
@@ -100,7 +100,7 @@ class Destinations:
         return frozenset(
             host["metadata"]["name"]
             for host in hosts
-            if host["metadata"]["name"] not in taken and _is_open(spec, host) and reaches(volume, host)
+            if host["metadata"]["name"] not in taken and _is_open(spec, host) and all(reaches(v, host) for v in volumes)
         )
 
     async def _volume(self, name: str) -> Object | None:

@@ -56,11 +56,12 @@ class Hosts:
             if observed.unready_for(e.number) >= LOOKUP_DELAY or e.number in to_leave
         ]
         for number in late:
-            claim, pod, workload = observed.claims.get(number), observed.pods.get(number), observed.sets.get(number)
-            if claim is not None and claim.volume:
-                place = await self._cached(("disk", claim.volume), self._disk_host)
+            pod, workload = observed.pods.get(number), observed.sets.get(number)
+            for volume in observed.volumes(number):
+                place = await self._cached(("disk", volume), self._disk_host)
                 if place is not None:
                     disk_hosts[number], hosts[place[0]] = place
+                    break
             for host in {pod.host if pod is not None else "", workload.host if workload is not None else ""} - {""}:
                 found = await self._cached(("name", host), self._by_name)
                 if found is not None:

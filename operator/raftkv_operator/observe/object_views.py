@@ -15,6 +15,7 @@ from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.bootstrap_requests import decode_requests
 from raftkv_operator.api.claims import missing_protection
 from raftkv_operator.api.cluster_defaults import Defaults, read_defaults
+from raftkv_operator.api.log_buffer import VOLUME, BufferState, LogBuffer
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
@@ -212,6 +213,7 @@ class StatefulSetView:
     """The only host on which the pod may run. Empty if the pod is not pinned."""
     excluded_hosts: frozenset[str] = frozenset()
     """Hosts that the pod's node affinity excludes."""
+    buffers: BufferState = field(default_factory=BufferState)
     halted: str = ""
     preparation: str = ""
     """``Preparation.title`` of the disk preparation that the next pod will run. Empty if there is none."""
@@ -245,6 +247,7 @@ class StatefulSetView:
             host=annotations.get(constants.ANNOTATION_HOST, ""),
             pinned_to=next(iter(_named_hosts(pod.get("spec") or {}, "In")), ""),
             excluded_hosts=_named_hosts(pod.get("spec") or {}, "NotIn"),
+            buffers=BufferState.read(_log_buffer(pod.get("spec") or {}), annotations),
             halted=annotations.get(constants.ANNOTATION_HALTED, ""),
             preparation=pod_annotations.get(constants.ANNOTATION_PREPARATION, ""),
             generation_observed=(raw.get("status") or {}).get("observedGeneration", 0) >= meta.get("generation", 1),
@@ -277,6 +280,7 @@ class PodView:
     """The deletion timestamp, by which a terminating pod should have stopped."""
     template: Template = field(default_factory=Template)
     version: str = ""
+    log_buffer: LogBuffer = field(default_factory=LogBuffer)
     restarts: int = 0
     exit_code: int | None = None
     """Exit code of the member's container, while that exit is the reason why the member is down."""
@@ -332,6 +336,7 @@ class PodView:
             deletion_deadline=parse_time(meta.get("deletionTimestamp")),
             template=Template.read(meta.get("annotations") or {}),
             version=_version(raw.get("spec") or {}),
+            log_buffer=_log_buffer(raw.get("spec") or {}),
             restarts=int(container.get("restartCount", 0)),
             exit_code=terminated.get("exitCode"),
             exit_message=exit_message(raw, MEMBER_CONTAINER, terminated) + remedy,
@@ -361,6 +366,10 @@ def controller_uid(raw: Object) -> str:
 def _version(pod: Mapping[str, Any]) -> str:
     """Returns the tag of the member's image in a pod spec."""
     return str(container_spec(pod, MEMBER_CONTAINER).get("image", "")).partition("@")[0].rpartition(":")[2]
+
+
+def _log_buffer(pod: Mapping[str, Any]) -> LogBuffer:
+    return LogBuffer.of_pod(pod, container_spec(pod, MEMBER_CONTAINER))
 
 
 def _named_hosts(pod: Mapping[str, Any], operator: str) -> frozenset[str]:
@@ -405,7 +414,9 @@ def blocked_reason(status: Mapping[str, Any]) -> str:
 
 
 def _claims(pod: Object) -> int:
-    return sum("persistentVolumeClaim" in volume for volume in (pod.get("spec") or {}).get("volumes") or ())
+    """Returns how many claims a pod mounts, not counting the claim of its log buffer."""
+    volumes = (pod.get("spec") or {}).get("volumes") or ()
+    return sum("persistentVolumeClaim" in volume and volume.get("name") != VOLUME for volume in volumes)
 
 
 def _is_preparing(pod: Object) -> bool:

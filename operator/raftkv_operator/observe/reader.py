@@ -12,6 +12,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.admin_types import Configuration, NodeView
+from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView, by_number
 from raftkv_operator.observe.probes import Prober
@@ -76,6 +77,7 @@ async def observe(
         has_status="status" in raw,
         deleting_since=parse_time(meta.get("deletionTimestamp")),
         claims=claims,
+        buffer_claims=tuple(sorted(filter(None, map(BufferClaimView.read, objects.claims)), key=lambda c: c.name)),
         sets=by_number(StatefulSetView.read(o) for o in objects.sets),
         pods=pods,
         nodes=nodes,

@@ -13,11 +13,13 @@ from datetime import datetime, timedelta
 from raftkv_operator.api.auth import Step
 from raftkv_operator.api.cluster_defaults import Defaults
 from raftkv_operator.api.last_backup import LastBackup
+from raftkv_operator.api.log_buffer import LogBuffer
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterIdentity
 from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.certificates.plan import Certificates
 from raftkv_operator.observe.admin_types import Configuration, NodeView
+from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
 from raftkv_operator.observe.replication import Following
@@ -38,6 +40,8 @@ class Observed:
     has_status: bool = True
     deleting_since: datetime | None = None
     claims: Mapping[int, ClaimView] = field(default_factory=dict)
+    buffer_claims: tuple[BufferClaimView, ...] = ()
+    """The claims that hold log buffers, ordered by name. A member has several while its source changes."""
     sets: Mapping[int, StatefulSetView] = field(default_factory=dict)
     pods: Mapping[int, PodView] = field(default_factory=dict)
     nodes: Mapping[int, NodeView] = field(default_factory=dict)
@@ -59,7 +63,7 @@ class Observed:
     """Hosts of members that are not running, by name. A host that is not listed is unknown, which is no evidence
     (J2)."""
     disk_hosts: Mapping[int, str] = field(default_factory=dict)
-    """The host of each disk that only one host can use, by member number."""
+    """The host of each disk or buffer claim that only one host can use, by member number."""
     destinations: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """Possible destinations of each member that must leave its host, by member number. Each destination can use the
     member's disk. A member that is not listed has no known destination."""
@@ -93,6 +97,8 @@ class Observed:
     """``spec.storage.size``, if it was rejected as smaller than the existing disks. New disks get the existing size."""
     rejected_options: str = ""
     """Why members would not start with ``spec.options``, in one sentence. The members keep their current options."""
+    rejected_log_buffer: str = ""
+    """Why members cannot use ``spec.logBuffer``, with the remedy. The members keep their current log buffers."""
     unready_since: Mapping[int, datetime] = field(default_factory=dict)
     """The time since which each member has been unready, by member number, as recorded in the status."""
     missing_since: Mapping[int, datetime] = field(default_factory=dict)
@@ -137,6 +143,24 @@ class Observed:
         A member that rejects the token but is ready proves that a leader exists.
         """
         return self.configuration is None and any(self.pods[number].ready for number in self.rejecting_token)
+
+    def buffer_claim(self, number: int, buffer: LogBuffer) -> BufferClaimView | None:
+        """Returns a member's claim for ``buffer``. None if it does not exist, or if the buffer is not on a claim."""
+        return next((c for c in self.buffer_claims if (c.number, c.suffix) == (number, buffer.claim_suffix)), None)
+
+    def buffer_claims_of(self, number: int) -> list[BufferClaimView]:
+        """Returns a member's buffer claims that are not being deleted."""
+        return [claim for claim in self.buffer_claims if claim.number == number and not claim.deleting]
+
+    def next_buffer_claim(self, number: int) -> BufferClaimView | None:
+        """Returns the buffer claim that a member's next pod will mount, or None."""
+        workload = self.sets.get(number)
+        return self.buffer_claim(number, workload.buffers.current) if workload is not None else None
+
+    def volumes(self, number: int) -> list[str]:
+        """Returns the names of the PersistentVolumes that are bound to a member's disk and log buffer claims."""
+        claims = (self.claims.get(number), self.next_buffer_claim(number))
+        return [claim.volume for claim in claims if claim is not None and claim.volume]
 
     def too_old(self, version: str) -> bool:
         """Returns whether ``version`` can no longer start in this cluster.

@@ -69,7 +69,9 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
     if pod.running or pod.deleting or pod.exit_code is not None:
         return ""
     if not pod.host:
-        return claim.uid if claim is not None and "PersistentVolumeClaim" in pod.blocked_reason else ""
+        buffer_claim = observed.next_buffer_claim(number)
+        unbound = buffer_claim if buffer_claim is not None and claim is not None and claim.volume else claim
+        return unbound.uid if unbound is not None and "PersistentVolumeClaim" in pod.blocked_reason else ""
     return "" if pod.blocked_reason else pod.uid
 
 

@@ -1,8 +1,9 @@
-"""Builds the objects of one member: its claim and its single-pod StatefulSet.
+"""Builds the objects of one member: its claims and its single-pod StatefulSet.
 
-The pod template depends only on the spec, the member number and the host of the log buffer. It never depends on other
-members: peers are discovered at run time, so scaling changes no template. The pin to a host is excluded from the result
-of ``template``, because a pin changes nothing for a pod that already runs on that host.
+The pod template depends only on the spec, the member number and the member's log buffer and its host. It never depends
+on other members: peers are discovered at run time, so scaling changes no template. The pin to a host is excluded from
+the result of ``template``, because a pin changes nothing for a pod that already runs on that host. A temporary return
+to an earlier log buffer is excluded too, and is read from the pod itself (``LogBuffer.of_pod``).
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from dataclasses import replace
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.claims import READ_WRITE_ONCE, missing_protection
+from raftkv_operator.api.log_buffer import VOLUME, BufferState, ClaimTemplate
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT, Template, settings
@@ -51,6 +53,23 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str 
     }
 
 
+def buffer_claim(claim_template: ClaimTemplate, owner: common.Owner, number: int) -> Object:
+    """Builds the PersistentVolumeClaim for a member's log buffer. Like the disk's claim, it has no owner reference."""
+    annotations = {**claim_template.annotations, constants.ANNOTATION_ISSUED_FOR: owner.uid}
+    labels = {key: value for key, value in claim_template.labels.items() if key != constants.LABEL_NUMBER}
+    return {
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {
+            "name": owner.names.buffer_claim(number, claim_template.suffix),
+            "namespace": owner.names.namespace,
+            "labels": {**labels, **common.labels(owner), constants.LABEL_BUFFER_OF: str(number)},
+            "annotations": {**annotations, **missing_protection(annotations)},
+        },
+        "spec": claim_template.spec,
+    }
+
+
 def stateful_set(
     spec: ClusterSpec,
     owner: common.Owner,
@@ -61,20 +80,25 @@ def stateful_set(
     halted: str = "",
     pinned: bool = True,
     preparation: Preparation | None = None,
+    buffers: BufferState | None = None,
 ) -> Object:
     """Builds a member's StatefulSet.
 
     ``host`` is the host that holds the member's log buffer. If ``pinned``, the pod may run only there. ``halted`` is
     the reason why the StatefulSet is scaled to 0. ``preparation`` runs on the disk before the member starts.
+    ``buffers`` defaults to the log buffer in the spec.
     """
     names = owner.names
     member_labels = common.labels(owner, number)
     pod_template = template(spec)
+    buffers = buffers or BufferState(spec.log_buffer)
+    if buffers.current.place != spec.log_buffer.place:
+        spec = spec.with_log_buffer(buffers.current)
     pod = _pod_template(spec, owner, number, host if pinned else "")
     pod["metadata"]["annotations"].update(pod_template.annotations())
     if preparation is not None:
         pod = prepared(pod, preparation, spec.pod.env)
-    annotations = {constants.ANNOTATION_TEMPLATE: pod_template.first}
+    annotations = {constants.ANNOTATION_TEMPLATE: pod_template.first, **buffers.annotations()}
     if host:
         annotations[constants.ANNOTATION_HOST] = host
     if halted:
@@ -140,12 +164,13 @@ def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
         f"--heartbeat-interval={spec.heartbeat_milliseconds}",
         f"--election-timeout={spec.election_milliseconds}",
     ]
-    if spec.log_buffer_path:
+    if spec.has_log_buffer:
         found += [
             f"--adr-path={constants.LOG_BUFFER_DIR}",
             f"--adr-size={spec.ring_size}",
             f"--adr-drain-interval={spec.drain_milliseconds}ms",
             f"--adr-drain-size={spec.drain_size}",
+            *spec.log_buffer.medium_flags(),
         ]
     return found
 
@@ -182,10 +207,9 @@ def _pod(spec: ClusterSpec, names: Names, number: int, host: str) -> Object:
     if spec.stage:
         volumes.append({"name": "tls", "secret": {"secretName": names.tls_secret, "defaultMode": 0o440}})
         mounts.append({"name": "tls", "mountPath": constants.TLS_DIR, "readOnly": True})
-    if spec.log_buffer_path:
-        # With type Directory, a missing path keeps the pod from starting. The kubelet never creates it (D11).
-        volumes.append({"name": "ring", "hostPath": {"path": spec.log_buffer_path, "type": "Directory"}})
-        mounts.append({"name": "ring", "mountPath": constants.LOG_BUFFER_DIR})
+    if spec.has_log_buffer:
+        volumes.append(spec.log_buffer.volume(names.buffer_claim(number, spec.buffer_claim_suffix)))
+        mounts.append({"name": VOLUME, "mountPath": constants.LOG_BUFFER_DIR})
     return {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,

@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Final
+from typing import Any
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, Object, hex_id
 from raftkv_operator.observe.admin_types import Configuration, NodePhase, Role
 from raftkv_operator.observe.object_views import ClaimView
@@ -34,7 +35,6 @@ from raftkv_operator.status.quorum_loss import advice, recovery_report
 from raftkv_operator.status.spread import voters_spread
 from raftkv_operator.status.summary import DecisionSummary
 
-DURABILITY_ORDER: Final = ("process", "kernel", "power")
 """Durability levels from the weakest to the strongest (D12)."""
 
 
@@ -92,9 +92,9 @@ def build_status(
         status["oldestVersion"] = observed.oldest_version
     leader = hex_id(conf.leader_id) if conf is not None else None
     status["leader"] = next((m["name"] for m in members if leader and m.get("id") == leader), "")
-    levels = [n.durability for n in observed.nodes.values() if n.durability in DURABILITY_ORDER]
+    levels = [n.durability for n in observed.nodes.values() if n.durability in DURABILITY_LEVELS]
     if levels:
-        status["durability"] = min(levels, key=DURABILITY_ORDER.index)
+        status["durability"] = min(levels, key=DURABILITY_LEVELS.index)
     versions = sorted({n.version for n in observed.nodes.values() if n.version})
     if versions:
         status["version"] = ", ".join(versions)
@@ -405,7 +405,7 @@ def _log_buffer(spec: ClusterSpec | None, observed: Observed) -> Condition:
 
 
 def _rank(level: str) -> int:
-    return DURABILITY_ORDER.index(level) if level in DURABILITY_ORDER else -1
+    return DURABILITY_LEVELS.index(level) if level in DURABILITY_LEVELS else -1
 
 
 def _with_transition_time(condition: Condition, observed: Observed, old: Mapping[str, Any]) -> Object:

@@ -133,7 +133,7 @@ def _settings(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
         "drain.interval": spec.drain_milliseconds != ClusterSpec.drain_milliseconds,
     }
     for name, changed in log_buffer.items():
-        if changed and spec.log_buffer_path is None:
+        if changed and not spec.has_log_buffer:
             yield Ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
     for flag in spec.options.ignored:
         yield Ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")

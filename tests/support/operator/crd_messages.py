@@ -5,11 +5,21 @@ from typing import Final
 MESSAGE_NAME: Final = (
     "metadata.name must be at most 40 characters (a-z, 0-9, '-'), begin with a letter, end with a letter or digit"
 )
-MESSAGE_SIZE: Final = "logBuffer.size must be a size from 4Mi to 100Mi"
+MESSAGE_SIZE: Final = "logBuffer.size must be a size from 4Mi to 100Mi, or to 1Gi for medium LocalDisk"
 MESSAGE_DRAIN_SIZE: Final = "logBuffer.drain.size must be a size from 1Mi to 100Mi"
-MESSAGE_MEDIUM_IMMUTABLE: Final = "logBuffer.medium cannot be changed"
-MESSAGE_SOURCE_IMMUTABLE: Final = "logBuffer.source cannot be changed"
-MESSAGE_SOURCE: Final = "logBuffer.source is required for medium PersistentMemory, and not allowed otherwise"
+MESSAGE_SOURCE: Final = (
+    "logBuffer.source is required for the media PersistentMemory and LocalDisk, and not allowed otherwise"
+)
+MESSAGE_ONE_SOURCE: Final = "logBuffer.source must set exactly one of hostPath and volumeClaimTemplate"
+MESSAGE_CLAIM_SIZE: Final = "the storage request of logBuffer.source.volumeClaimTemplate must be a size above 4Mi"
+MESSAGE_MEMORY_LEVEL: Final = (
+    "logBuffer.medium Memory loses entries when a host fails: set logBuffer.minimumDurability to process to accept that"
+)
+MESSAGE_LOCAL_DISK_LEVEL: Final = (
+    "logBuffer.medium LocalDisk provides level kernel: set minimumDurability to kernel, or survivesPowerLoss to true "
+    "if the disk keeps its data"
+)
+MESSAGE_SURVIVES: Final = "logBuffer.survivesPowerLoss is allowed only for medium LocalDisk"
 MESSAGE_ODD: Final = "consensus.maxVoters must be odd: 1, 3, 5, 7 or 9"
 MESSAGE_TIMEOUTS: Final = "consensus.electionTimeout must be at least five times consensus.heartbeatInterval"
 MESSAGE_HEARTBEAT: Final = "consensus.heartbeatInterval must be from 10ms to 10s"

@@ -20,6 +20,9 @@ from raftkv_operator.observe.timestamps import format_time, parse_time
 
 HOSTS = tuple(f"n{number}" for number in range(1, 11))
 HOSTNAME = "kubernetes.io/hostname"
+LOCAL_CLASS = "nvme"
+"""The storage class whose volumes are always local to a host."""
+DISK_MODE = "disk mode"
 EVICTION = timedelta(seconds=300)
 """So long after a host was last heard of its pods are marked for deletion."""
 
@@ -33,6 +36,8 @@ class Disk:
     wiped: bool = False
     ring: str = ""
     """The host on which an undrained ring of it lies."""
+    dirty_on: str = ""
+    """The ``Machines.buffer_of`` on which its log is open. Empty if the log was closed cleanly."""
     made_by: str = ""
     """The uid of the pod in which its log was made."""
 
@@ -68,6 +73,8 @@ class Machines:
         """The alarms that every member reports: each name, with the id of the member that it is about."""
         self.refusals: dict[str, tuple[int, str]] = {}
         """Claim uid to the exit code and message with which its node refuses."""
+        self.missing_paths: set[str] = set()
+        """hostPath directories that no host has."""
 
     def of(self, resource: Resource) -> list[Object]:
         """All objects of a kind."""
@@ -131,18 +138,19 @@ class Machines:
             pod["metadata"].setdefault("deletionTimestamp", format_time(self.now + grace))
             return
         disk = self.disks.get(self.claim_uid(pod))
-        if disk is not None and clean and disk.ring == host and host not in self.dead_hosts:
+        if disk is not None and clean and host not in self.dead_hosts and self.can_open(pod, disk):
             disk.ring = ""
+            if self.claim_uid(pod) not in self.refusals:
+                disk.dirty_on = ""  # a member that has crashed drains nothing
         self.objects.pop((PODS.plural, pod["metadata"]["name"]), None)
-        claim = self.claim_of(pod)
-        if claim is not None and "deletionTimestamp" in claim["metadata"]:
-            self.objects.pop((CLAIMS.plural, claim["metadata"]["name"]))
+        for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
+            if claim is not None and "deletionTimestamp" in claim["metadata"]:
+                self.objects.pop((CLAIMS.plural, claim["metadata"]["name"]))
 
     def end_claim(self, claim: Object) -> None:
         """A claim is deleted: it goes with the last pod that was bound to a host on it."""
-        number = claim["metadata"]["labels"][constants.LABEL_NUMBER]
         used = any(
-            pod["metadata"]["labels"][constants.LABEL_NUMBER] == number and pod["spec"].get("nodeName")
+            claim in (self.claim_of(pod), self.buffer_claim_of(pod)) and pod["spec"].get("nodeName")
             for pod in self.of(PODS)
         )
         if used:
@@ -153,6 +161,29 @@ class Machines:
     def claim_of(self, pod: Object) -> Object | None:
         """The claim that a pod's disk is on."""
         return self.get(CLAIMS, pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"])
+
+    def buffer_claim_of(self, pod: Object) -> Object | None:
+        """Returns the claim of a pod's log buffer. None if it has none, or if the claim does not exist."""
+        return self.get(CLAIMS, buffer_volume(pod).get("persistentVolumeClaim", {}).get("claimName", ""))
+
+    def buffer_of(self, pod: Object) -> str:
+        """Returns the kind and identity of the storage that a pod has as its log buffer, without the host."""
+        volume, claim = buffer_volume(pod), self.buffer_claim_of(pod)
+        if "hostPath" in volume:
+            return f"hostPath {volume['hostPath']['path']}"
+        if "emptyDir" in volume:
+            return f"memory {pod['metadata']['uid']}"
+        return f"claim {claim['metadata']['uid'] if claim else ''}" if volume else DISK_MODE
+
+    def can_open(self, pod: Object, disk: Disk) -> bool:
+        """Returns whether a pod has the log buffer that a disk needs, as the member's decision table does."""
+        return disk.dirty_on in ("", self.buffer_of(pod)) and disk.ring in ("", pod["spec"].get("nodeName"))
+
+    def has_lost_buffer(self, disk: Disk) -> bool:
+        """Returns whether the pod or claim that held a disk's undrained log buffer no longer exists."""
+        kind, _, uid = disk.dirty_on.partition(" ")
+        holders = {"memory": PODS, "claim": CLAIMS}
+        return kind in holders and all(one["metadata"]["uid"] != uid for one in self.of(holders[kind]))
 
     def local_host(self, claim: Object) -> str:
         """The host on which a claim's disk lies; empty for one that can be used anywhere."""
@@ -229,21 +260,22 @@ class Machines:
         pod["spec"]["nodeName"] = host
         status.pop("phase", None)
         status.update(conditions=[], podIP=f"{self.pod_network}{self.next()}")
-        self._provide_volume(pod, host)
+        for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
+            self._provide_volume(claim, host)
 
     def next(self) -> int:
         """A number never given before."""
         raise NotImplementedError
 
-    def _provide_volume(self, pod: Object, host: str) -> None:
-        claim = self.claim_of(pod)
+    def _provide_volume(self, claim: Object | None, host: str) -> None:
         if claim is None or claim["spec"].get("volumeName"):
             return
         name = f"pv-{self.next()}"
         for node in self.of(NODES):
             node["metadata"]["labels"][self.topology_key] = node["metadata"]["name"]
         here = {"matchExpressions": [{"key": self.topology_key, "operator": "In", "values": [host]}]}
-        spec = {"nodeAffinity": {"required": {"nodeSelectorTerms": [here]}}} if self.local_disks else {}
+        local = self.local_disks or claim["spec"].get("storageClassName") == LOCAL_CLASS
+        spec = {"nodeAffinity": {"required": {"nodeSelectorTerms": [here]}}} if local else {}
         self.store(PERSISTENT_VOLUMES, {"metadata": {"name": name}, "spec": spec})
         claim["spec"]["volumeName"] = name
         claim["spec"].setdefault("storageClassName", "standard")
@@ -261,17 +293,24 @@ class Machines:
         affinity = pod["spec"]["affinity"]
         if not _is_named(affinity.get("nodeAffinity", {}).get("requiredDuringSchedulingIgnoredDuringExecution"), host):
             return "node(s) didn't match Pod's node affinity/selector"
-        claim = self.claim_of(pod)
-        if claim is not None and claim["spec"].get("storageClassName") in self.unknown_classes:
-            return "pod has unbound immediate PersistentVolumeClaims"
-        if claim is not None and self.local_host(claim) not in ("", host):
-            return "node(s) had volume node affinity conflict"
+        if "persistentVolumeClaim" in buffer_volume(pod) and self.buffer_claim_of(pod) is None:
+            return "persistentvolumeclaim not found"
+        for claim in filter(None, (self.claim_of(pod), self.buffer_claim_of(pod))):
+            if claim["spec"].get("storageClassName") in self.unknown_classes:
+                return "pod has unbound immediate PersistentVolumeClaims"
+            if self.local_host(claim) not in ("", host):
+                return "node(s) had volume node affinity conflict"
         others = self.pods_on(host)
         if others and _keeps_apart(pod):
             return "node(s) didn't match pod anti-affinity rules"
         if any(_keeps_apart(other) for other in others):
             return "node(s) didn't satisfy existing pods anti-affinity rules"
         return ""
+
+
+def buffer_volume(pod: Object) -> Object:
+    """Returns the volume of a pod's log buffer, or an empty object in disk mode."""
+    return next((volume for volume in pod["spec"]["volumes"] if volume["name"] == "ring"), {})
 
 
 def _keeps_apart(pod: Object) -> bool:

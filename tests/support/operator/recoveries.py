@@ -67,7 +67,9 @@ def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, st
         raise ViolationError("a second cluster was founded")
     if disk.ring not in ("", pod["spec"]["nodeName"]) and disk.ring not in world.dead_hosts:
         raise ViolationError(f"a cluster is made of a disk, and what only its ring has is left on host {disk.ring}")
-    disk.ring = ""
+    if disk.dirty_on not in ("", world.buffer_of(pod)) and not world.has_lost_buffer(disk):
+        raise ViolationError(f"a cluster is made of a disk, and its entries in {disk.dirty_on} are left out")
+    disk.ring = disk.dirty_on = ""
     world.refusals.pop(claim["metadata"]["uid"], None)  # it was of another place
     disk.uuid = wish.disk_uuid.hex()
     disk.identity = NodeIdentity(

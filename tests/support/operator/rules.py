@@ -13,7 +13,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.last_backup import LABEL
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
-from raftkv_operator.api.types import Object
+from raftkv_operator.api.types import MIN_REPLACE_AFTER, Object
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
 from raftkv_operator.observe.admin_types import Role, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, NODES, PODS
@@ -29,6 +29,7 @@ SLACK = timedelta(seconds=45)
 """The operator looks every now and then, and an election is no break: so much its patience may differ from the
 truth."""
 FINAL = {constants.EXIT_PROVEN_LOST: "ProvenLost", constants.EXIT_CORRUPT: "Corrupt"}
+KILLED = 137
 HALTING = (constants.EXIT_USAGE, constants.EXIT_MISMATCH, constants.EXIT_DURABILITY, constants.EXIT_NEWER)
 
 
@@ -80,7 +81,9 @@ class Rules:
         if code == constants.EXIT_ABSENT:
             return "Absent"
         disk = world.disks.get(claim["metadata"]["uid"])
-        needed = {disk.ring if disk else "", world.local_host(claim), (pod or {"spec": {}})["spec"].get("nodeName")}
+        if disk is not None and world.has_lost_buffer(disk):
+            return "Absent"
+        needed = {disk.ring if disk else "", *self._local_hosts(number), (pod or {"spec": {}})["spec"].get("nodeName")}
         gone = {host for host in needed if host and (not for_good or world.get(NODES, host) is None)}
         return "Gone" if any(self._is_lost(host) for host in gone) else ""
 
@@ -103,8 +106,13 @@ class Rules:
 
     def must_be_vacated(self, number: int) -> bool:
         """Whether a person has named the host on which its disk lies: nobody has to wait for that."""
-        claim = self._world.get(CLAIMS, f"data-{NAME}-{number}")
-        return claim is not None and self._world.local_host(claim) in self._world.spec.leave_hosts
+        return not self._local_hosts(number).isdisjoint(self._world.spec.leave_hosts)
+
+    def _local_hosts(self, number: int) -> set[str]:
+        """Returns the hosts to which the claims of a member's disk and log buffers are tied."""
+        world = self._world
+        claims = [c for c in world.of(CLAIMS) if c["metadata"]["name"].startswith(f"buffer-{NAME}-{number}-")]
+        return {world.local_host(claim) for claim in (world.get(CLAIMS, f"data-{NAME}-{number}"), *claims) if claim}
 
     def _is_lost(self, host: str) -> bool:
         return host in self._world.dead_hosts or self._world.get(NODES, host) is None
@@ -182,8 +190,13 @@ class Rules:
     def _is_early(self, number: int, loss: str) -> bool:
         if self.must_be_vacated(number) or self.is_named(number):
             return False
+        disk, grace_period = self._disk(number), self._world.spec.replace_after
+        if disk is not None and disk.dirty_on.startswith("memory"):
+            if loss == "Absent":
+                return False
+            grace_period = MIN_REPLACE_AFTER  # J13
         since = self._lost_since.get(number, self._world.now)
-        return loss in ("Gone", "Absent") and self._world.now - since < self._world.spec.replace_after - SLACK
+        return loss in ("Gone", "Absent") and self._world.now - since < grace_period - SLACK
 
     def replacement_reason(self, old: Object, new: Object) -> None:
         """J1, J4, J6: what the latch says of members that are given up."""
@@ -252,6 +265,13 @@ class Rules:
         bound = bool(pod["spec"].get("nodeName"))
         if bound and "deletionTimestamp" in claim["metadata"] and not removed:
             raise ViolationError(f"J8: {NAME}-{number} is stopped, and its disk goes with its pod")
+        raft = world.clusters[disk.identity.cluster_id]
+        crashed = world.refusals.get(claim["metadata"]["uid"], (0, ""))[0] == KILLED
+        reported = any("terminated" in one["state"] for one in pod["status"].get("containerStatuses", ()))
+        if crashed and reported and disk.dirty_on == f"memory {pod['metadata']['uid']}" and raft.settings.opened:
+            needed = disk.identity.member_id in _voters(raft) and not raft.leader
+            if needed and not given_up_by_a_person(world.cluster["spec"], raft):
+                raise ViolationError(f"J13: {NAME}-{number} loses its log buffer, and there is no quorum without it")
 
     def started(self, number: int) -> None:
         """J4: a StatefulSet is scaled up again."""

@@ -16,8 +16,21 @@ def restored(**what: Any) -> dict[str, Any]:
 
 
 PMEM = {"medium": "PersistentMemory", "source": {"hostPath": {"path": "/mnt/pmem0"}}}
+MEMORY = {"medium": "Memory", "minimumDurability": "process"}
+LOCAL_DISK = {"medium": "LocalDisk", "minimumDurability": "kernel", "source": {"hostPath": {"path": "/mnt/nvme"}}}
+
+
+def on_claim(**claim_spec: Any) -> dict[str, Any]:
+    """Returns a ``logBuffer`` on a local disk that a claim with this spec supplies."""
+    return {**LOCAL_DISK, "source": {"volumeClaimTemplate": {"spec": claim_spec}}}
+
 
 VALID_SPECS = [
+    {"replicas": 3, "logBuffer": MEMORY},
+    {"replicas": 3, "logBuffer": {**LOCAL_DISK, "size": "1Gi"}},
+    {"replicas": 3, "logBuffer": {**LOCAL_DISK, "minimumDurability": "power", "survivesPowerLoss": True}},
+    {"replicas": 3, "logBuffer": on_claim(storageClassName="nvme", resources={"requests": {"storage": "1Gi"}})},
+    {"replicas": 3, "logBuffer": {**on_claim(selector={"matchLabels": {"a": "b"}}), "medium": "PersistentMemory"}},
     {"replicas": 0},
     {"replicas": 1},
     {"replicas": 3, "bootstrap": {"identity": "New"}},
@@ -97,6 +110,22 @@ RULE_VIOLATIONS = [
     ({"replicas": 3, "scheduling": {"nodeSelector": {"disk": "very fast"}}}, crd_messages.MESSAGE_NODE_SELECTOR),
     ({"replicas": 3, "scheduling": {"nodeSelector": {"a/b/c": "d"}}}, crd_messages.MESSAGE_NODE_SELECTOR),
     ({"replicas": 3, "logBuffer": {"medium": "PersistentMemory"}}, crd_messages.MESSAGE_SOURCE),
+    ({"replicas": 3, "logBuffer": {"medium": "LocalDisk", "survivesPowerLoss": True}}, crd_messages.MESSAGE_SOURCE),
+    ({"replicas": 3, "logBuffer": {**PMEM, **MEMORY}}, crd_messages.MESSAGE_SOURCE),
+    ({"replicas": 3, "logBuffer": {"medium": "Memory"}}, crd_messages.MESSAGE_MEMORY_LEVEL),
+    ({"replicas": 3, "logBuffer": {**MEMORY, "size": "101Mi"}}, crd_messages.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**LOCAL_DISK, "size": "1025Mi"}}, crd_messages.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**LOCAL_DISK, "minimumDurability": "power"}}, crd_messages.MESSAGE_LOCAL_DISK_LEVEL),
+    ({"replicas": 3, "logBuffer": {**PMEM, "survivesPowerLoss": True}}, crd_messages.MESSAGE_SURVIVES),
+    ({"replicas": 3, "logBuffer": {**PMEM, "source": {}}}, crd_messages.MESSAGE_ONE_SOURCE),
+    (
+        {"replicas": 3, "logBuffer": {**PMEM, "source": {**PMEM["source"], **on_claim()["source"]}}},
+        crd_messages.MESSAGE_ONE_SOURCE,
+    ),
+    (
+        {"replicas": 3, "logBuffer": on_claim(resources={"requests": {"storage": "1Mi"}})},
+        crd_messages.MESSAGE_CLAIM_SIZE,
+    ),
     ({"replicas": 3, "logBuffer": {**PMEM, "medium": "Disk"}}, crd_messages.MESSAGE_SOURCE),
     (
         {"replicas": 3, "logBuffer": {**PMEM, "source": {"hostPath": {"path": "pmem"}}}},
@@ -166,12 +195,6 @@ SCHEMA_VIOLATIONS = [
 ]
 
 FORBIDDEN_CHANGES = [
-    ({"logBuffer": PMEM}, {"logBuffer": {"medium": "Disk"}}, crd_messages.MESSAGE_MEDIUM_IMMUTABLE),
-    (
-        {"logBuffer": PMEM},
-        {"logBuffer": {**PMEM, "source": {"hostPath": {"path": "/elsewhere"}}}},
-        crd_messages.MESSAGE_SOURCE_IMMUTABLE,
-    ),
     ({"storage": {"size": "2Gi"}}, {"storage": {"size": "1Gi"}}, crd_messages.MESSAGE_STORAGE_SHRINKS),
     (
         {"version": "0.2.0", "image": {"digest": f"sha256:{'a1' * 32}"}},

@@ -18,8 +18,11 @@ from raftkv_operator.observe.interfaces import CLAIMS, NODES, PODS, STATEFUL_SET
 
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.hosts import HOSTS
+from tests.support.operator.log_buffers import BUFFERS
+from tests.support.operator.spec_cases import on_claim
 from tests.support.operator.world import OperatorCrash, World, quorum, raft_voters
 
+LOG_BUFFERS = (*BUFFERS.values(), on_claim(storageClassName="standard"))
 MEMBER = st.integers(0, 6)
 OPERATIONS = st.one_of(
     st.tuples(st.just("pass"), st.integers(1, 12)),
@@ -86,8 +89,20 @@ class Life:
             self.world.end_pod(pods[which % len(pods)])
 
     def _claim_uid(self, which: int) -> str | None:
-        claims = self.world.of(CLAIMS)
+        claims = self._disk_claims()
         return claims[which % len(claims)]["metadata"]["uid"] if claims else None
+
+    def _disk_claims(self) -> list[Object]:
+        return [claim for claim in self.world.of(CLAIMS) if constants.LABEL_NUMBER in claim["metadata"]["labels"]]
+
+    def _change_buffer(self, which: int) -> None:
+        self.world.apply({**self.world.cluster["spec"], "logBuffer": LOG_BUFFERS[which]})
+
+    def _force_delete_pod(self, which: int) -> None:
+        """Deletes a pod without giving its member time to drain the log buffer."""
+        pods = self.world.of(PODS)
+        if pods and self._may_end(pods[which % len(pods)]):
+            self.world.end_pod(pods[which % len(pods)], clean=False)
 
     def _fail(self, which: int) -> None:
         uid = self._claim_uid(which)
@@ -186,7 +201,7 @@ class Life:
             world.remove_host(host)
 
     def _delete_claim(self, which: int) -> None:
-        claims = self.world.of(CLAIMS)
+        claims = self._disk_claims()
         if claims and self._can_be_spared(claims[which % len(claims)]["metadata"]["uid"]):
             self.world.end_claim(claims[which % len(claims)])
 

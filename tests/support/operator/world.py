@@ -32,7 +32,7 @@ from raftkv_operator.observe.zones import LABEL_ZONE
 
 from tests.support.operator.accounts import FakeAccounts
 from tests.support.operator.backups import Backups
-from tests.support.operator.hosts import HOSTS, Disk, Machines
+from tests.support.operator.hosts import DISK_MODE, HOSTS, Disk, Machines, buffer_volume
 from tests.support.operator.move import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
 
@@ -214,7 +214,8 @@ class World(Machines):
         """M10, and never below a quorum: what the operator may take away."""
         if "deletionTimestamp" in self.cluster["metadata"]:
             return
-        number = int(body["metadata"]["labels"][constants.LABEL_NUMBER])
+        labels = body["metadata"]["labels"]
+        number = int(labels.get(constants.LABEL_BUFFER_OF) or labels[constants.LABEL_NUMBER])
         claim = self.get(CLAIMS, f"data-{NAME}-{number}")
         disk = self.disks.get(claim["metadata"]["uid"]) if claim else None
         identity = disk.identity if disk else None
@@ -223,7 +224,10 @@ class World(Machines):
         raft = self.clusters[identity.cluster_id]
         if resource is STATEFUL_SETS and f"{raft.cluster_id:016x}" in self.status["identity"].get("superseded", ()):
             return  # its disk stays, and nobody is to start it again
-        if resource is PODS:
+        if constants.LABEL_BUFFER_OF in labels and identity.member_id not in raft.removed:
+            if disk.dirty_on == f"claim {body['metadata']['uid']}":
+                raise ViolationError(f"M10: the undrained log buffer of {identity.name} is deleted")
+        elif resource is PODS:
             self.rules.pod_ends(number)
             live = self.live_voters(raft)
             costly = identity.member_id in live and len(raft_voters(raft)) > 1 and len(live) - 1 < quorum(raft)
@@ -249,12 +253,15 @@ class World(Machines):
         claim = self.claim_of(pod)
         if claim is None or claim["metadata"]["uid"] in (*self.refusals, *self.out_of_memory):
             return None
-        if not self._prepared(pod):
+        if not self._prepared(pod) or not self._mounted(pod):
             return None
         disk = self.disks.get(claim["metadata"]["uid"])
         if disk is None:
             disk = self.disks[claim["metadata"]["uid"]] = Disk(f"{self.next():032x}")
-        return disk if disk.ring in ("", host) and not self.too_old(pod, disk) else None
+        return disk if self.can_open(pod, disk) and not self.too_old(pod, disk) else None
+
+    def _mounted(self, pod: Object) -> bool:
+        return buffer_volume(pod).get("hostPath", {}).get("path") not in self.missing_paths
 
     def too_old(self, pod: Object, disk: Disk) -> bool:
         """Whether a pod's release cannot read what its cluster has written since."""
@@ -352,8 +359,9 @@ class World(Machines):
             _report(pod, {"running": running})
             if disk.identity is not None and any("hostPath" in volume for volume in pod["spec"]["volumes"]):
                 disk.ring = host
+            disk.dirty_on = self.buffer_of(pod) if disk.identity is not None else ""
             return
-        if host in self.dead_hosts:
+        if host in self.dead_hosts or not self._mounted(pod):
             return
         if not self._pulled(pod):
             waiting = {"reason": "ErrImagePull", "message": "manifest unknown"}
@@ -375,6 +383,10 @@ class World(Machines):
         if disk is not None and self.too_old(pod, disk):
             # What release 0.1.0 says of a file that it does not know.
             return {"exitCode": constants.EXIT_CORRUPT, "message": "raftkv: /var/lib/raftkv/manifest is damaged"}
+        if disk is not None and disk.dirty_on not in ("", self.buffer_of(pod)):
+            if DISK_MODE in (disk.dirty_on, self.buffer_of(pod)):
+                return {"exitCode": constants.EXIT_MISMATCH, "message": "raftkv: the member was not stopped cleanly"}
+            return {"exitCode": constants.EXIT_ABSENT, "message": "raftkv: the log buffer is missing"}
         if disk is not None and disk.ring not in ("", pod["spec"]["nodeName"]):
             return {"exitCode": constants.EXIT_ABSENT, "message": f"raftkv: the log buffer is on host {disk.ring}"}
         return None

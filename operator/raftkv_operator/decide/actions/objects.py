@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import ClassVar, Literal
 
 from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.log_buffer import BufferState
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide.decisions import Action, MemberAction
@@ -240,6 +241,8 @@ class UpdateStatefulSet(MemberAction):
     """Whether the member may run only on ``host``."""
     preparation: Preparation | None = None
     """The preparation to apply to the member's disk before the member starts, if any."""
+    buffers: BufferState | None = None
+    """The member's log buffers. If None, the StatefulSet keeps those that it has."""
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

@@ -15,7 +15,7 @@ from raftkv_operator.decide.bootstrap.restore_placement import member_limit
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
-from raftkv_operator.decide.membership.evidence import host_lost
+from raftkv_operator.decide.membership.evidence import host_lost, replacement_cause
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.object_views import ClaimView
 
@@ -145,20 +145,14 @@ def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
     first_member = next((m for m in view.present if m.number == cluster_identity.first_member), None)
     if first_member is None or not first_member.entry.bound:
         return await_backup(view) or Wait("Starting", "waiting for the first member to start")
-    pod = first_member.pod
-    lost = (
-        first_member.other_disk
-        or first_member.claim is None
-        or (pod is not None and view.observed.last_exit(pod) in (constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT))
-    )
+    lost = _lost_before_opening(view, first_member)
     if lost:
         remedy = "Delete this cluster and its claims, and create it again"
         if cluster_identity.abandoned:
             remedy = f"Set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)} to repeat the recovery"
         return Stall(
             "BootstrapFailed",
-            f"the first member, {first_member.name}, was lost before bootstrap completed. "
-            f"The cluster never accepted a write. {remedy}",
+            f"{lost} lost before bootstrap completed. The cluster never accepted a write. {remedy}",
         )
     if any(m.runs_with_identity for m in view.present):
         return None
@@ -183,6 +177,26 @@ def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
     settings = first_settings(view.spec)
     return Bootstrap(
         first_member.number, first_member.name, first_member.address, view.identity(first_member), settings
+    )
+
+
+def _lost_before_opening(view: ClusterView, first_member: MemberView) -> str:
+    """Returns the subject and verb of a sentence that names the members whose loss prevents an election, if any."""
+    if _is_lost(view, first_member):
+        return f"the first member, {first_member.name}, was"
+    # The voters are known only from members that run. Until one does, any bound member counts as a possible voter.
+    voters = [m for m in view.present if view.may_vote(m)] if first_member.runs_with_identity else []
+    lost = [m.name for m in voters if _is_lost(view, m)]
+    return f"the voters {', '.join(lost)} were" if 2 * len(lost) > len(voters) else ""
+
+
+def _is_lost(view: ClusterView, member: MemberView) -> bool:
+    code = view.observed.last_exit(member.pod) if member.pod is not None else None
+    cause = replacement_cause(view.observed, member)
+    return (
+        member.claim is None
+        or code in (constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT)
+        or (cause is not None and cause.reason == "Absent")
     )
 
 

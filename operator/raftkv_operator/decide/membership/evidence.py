@@ -16,7 +16,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
-from raftkv_operator.api.types import FINAL, ClusterSpec, ReplacementReason
+from raftkv_operator.api.types import FINAL, MIN_REPLACE_AFTER, ClusterSpec, ReplacementReason
 from raftkv_operator.decide.member_view import MemberView, member_views
 from raftkv_operator.observe.state import Observed
 
@@ -33,7 +33,12 @@ class ReplacementCause:
     since: datetime | None = None
     """When the cause arose, if that is known."""
     urgent: bool = False
-    """Whether the grace period is skipped although the cause is not final: the disk is about to be deleted (J8)."""
+    """Whether the grace period is skipped although the cause is not final.
+
+    Either the disk is about to be deleted (J8), or the log buffer was in memory and cannot come back (J13).
+    """
+    volatile: bool = False
+    """Whether the member's log buffer is in the memory of a lost host. The minimum grace period then applies (J13)."""
     open: bool = False
     """Whether the member may still start on another host and thereby show whether its data is lost.
 
@@ -65,9 +70,18 @@ def replacement_cause(observed: Observed, member: MemberView) -> ReplacementCaus
         return ReplacementCause("Corrupt", "its data files are corrupt (they are kept for inspection)")
     if member.active:
         return None
-    if member.other_disk or (code == constants.EXIT_ABSENT and not _away_from_buffer(observed, member)):
+    absent = code == constants.EXIT_ABSENT and not member.has_other_buffer
+    if absent and pod is not None and pod.log_buffer.volatile:
+        return ReplacementCause("Absent", "its log buffer in memory was lost before it was drained", urgent=True)
+    if member.other_disk or (absent and not _away_from_buffer(observed, member)):
         return ReplacementCause("Absent", "its disk or log buffer is missing")
-    return _volume_gone(member) or host_lost(observed, member)
+    buffer_claim = observed.next_buffer_claim(member.number)
+    if buffer_claim is not None and buffer_claim.lost:
+        return ReplacementCause("Gone", "the PersistentVolume of its log buffer was deleted")
+    lost = host_lost(observed, member)
+    if lost is not None and pod is not None and pod.log_buffer.volatile:
+        lost = replace(lost, volatile=True)
+    return _volume_gone(member) or lost
 
 
 def named(spec: ClusterSpec, member: MemberView) -> bool:
@@ -217,7 +231,8 @@ def due(spec: ClusterSpec, observed: Observed, member: MemberView) -> Replacemen
     if found.open:
         return None
     since = observed.missing_since.get(member.number, observed.now)
-    return found if observed.now - max(since, found.since or since) >= spec.replace_after else None
+    grace_period = MIN_REPLACE_AFTER if found.volatile else spec.replace_after
+    return found if observed.now - max(since, found.since or since) >= grace_period else None
 
 
 def _may_run(member: MemberView) -> bool:

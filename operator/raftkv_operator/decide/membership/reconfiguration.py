@@ -17,6 +17,7 @@ from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteStatefulSe
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
+from raftkv_operator.decide.storage import buffer_claims
 from raftkv_operator.observe.admin_types import Configuration, NodePhase, Retirement, Role
 from raftkv_operator.observe.state import Observed
 
@@ -127,8 +128,8 @@ def remove(view: ClusterView) -> Iterator[Action | Wait]:
 def clean_up(view: ClusterView) -> Iterator[Action | Wait]:
     """Deletes the resources of members whose removal is committed, and of no other members (M10).
 
-    First the member wipes itself, if the retention policy is ``Delete``. Then its StatefulSet, its claim and its entry
-    in the cluster identity are deleted, in that order. Under either policy, the claim of a corrupt member is kept for
+    First the member wipes itself, if the retention policy is ``Delete``. Then its StatefulSet, its claims and its entry
+    in the cluster identity are deleted, in that order. Under either policy, the claims of a corrupt member are kept for
     inspection. A claim that does not carry the removed member's identity is also kept.
     """
     return (_clean_up_one(view, member) for member in view.members if member.removed)
@@ -141,6 +142,9 @@ def _clean_up_one(view: ClusterView, member: MemberView) -> Action | Wait:
         return wipe or DeleteStatefulSet(member.number, member.name, member.set.name, member.set.uid)
     if member.set is not None or member.pod is not None:
         return Wait("Stop", f"waiting for {member.name} to stop", member.name)
+    if destroy and (member.claim is None or member.annotated):
+        for deletion in buffer_claims.deletions(view.observed, member.number):
+            return deletion
     if destroy and member.claim is not None and member.annotated:
         if member.claim.deleting:
             return Wait("DeleteClaim", f"waiting for the claim of {member.name} to be deleted", member.name)

@@ -28,7 +28,7 @@ def must_move(view: ClusterView, member: MemberView) -> bool:
     pod = member.pod
     named = pod is not None and pod.host in view.spec.leave_hosts
     # A member that is down may have entries left in its log buffer. It must first recover on the buffer's host.
-    runs = member.node is not None or not view.spec.log_buffer_path
+    runs = member.node is not None or not view.spec.has_log_buffer
     return named and runs and bool(view.observed.destinations.get(member.number))
 
 

@@ -132,4 +132,5 @@ def _next_step(view: ClusterView, member: MemberView, why: ReplacementCause) -> 
         return f"the member needs another host: {member.pod.blocked_reason}"
     if member.number in view.due_for_replacement:
         return "the member will be replaced when the current replacement has finished"
-    return "the member will be replaced if this lasts for nodeLossPolicy.replaceAfter"
+    grace_period = "one minute" if why.volatile else "nodeLossPolicy.replaceAfter"
+    return f"the member will be replaced if this lasts for {grace_period}"

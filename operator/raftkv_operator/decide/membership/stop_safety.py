@@ -16,17 +16,44 @@ from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD, di
 
 RESTART_TIMEOUT: Final = timedelta(minutes=3)
 """A member that has been unready for longer is no longer assumed to be restarting."""
+_WITHOUT_UNDRAINED_ENTRIES: Final = (
+    None,
+    0,
+    *range(constants.EXIT_USAGE, constants.EXIT_DURABILITY + 1),
+    constants.EXIT_NEWER,
+)
+"""No exit, a clean exit, and the exit codes with which a member refuses to open its log."""
 
 
 def stop_objection(view: ClusterView, member: MemberView, *, pause: bool = False) -> str:
     """Returns the reason why a member must not be stopped now, as a clause. Empty if it may be stopped.
 
     ``pause`` skips the quorum check. It is set if the outage is intended (hibernation or a user's request), or if the
-    member is down and is restarted immediately. The disk check always applies.
+    member is down and is restarted immediately. The disk check always applies, and so does the quorum check for a
+    member that would lose its log buffer.
     """
     if disk_being_deleted(member):
         return "its claim is being deleted, so stopping its pod would delete its disk"
-    if pause or not view.may_vote(member):
+    if holds_volatile_entries(view, member):
+        may_recover = view.observed.unready_for(member.number) <= RESTART_TIMEOUT
+        why = "its container may still restart" if may_recover else _quorum_objection(view, member)
+        return why and f"it crashed, and deleting its pod would delete its log buffer in memory, but {why}"
+    return "" if pause else _quorum_objection(view, member)
+
+
+def holds_volatile_entries(view: ClusterView, member: MemberView) -> bool:
+    """Returns whether a member has crashed and may have left entries in a log buffer that is deleted with its pod.
+
+    No process is running that could drain the buffer (J13).
+    """
+    pod = member.pod
+    if pod is None or not pod.log_buffer.volatile or member.node is not None or not member.entry.bound:
+        return False
+    return view.cluster_identity.phase == "Opened" and pod.exit_code not in _WITHOUT_UNDRAINED_ENTRIES
+
+
+def _quorum_objection(view: ClusterView, member: MemberView) -> str:
+    if not view.may_vote(member):
         return ""
     conf = view.configuration
     if conf is None:

@@ -357,9 +357,6 @@ def recovery_preparation(view: ClusterView, member: MemberView) -> Preparation |
         f"member={hex_id(issued.member_id)},"
         f"disk={issued.disk_uuid}"
     )
-    log_buffer = (
-        (f"--adr-path={constants.LOG_BUFFER_DIR}", f"--adr-size={spec.ring_size}") if spec.log_buffer_path else ()
-    )
     quota = (f"--quota-backend-bytes={spec.quota_bytes}",) if spec.quota_bytes else ()
     return Preparation(
         title=f"the data of cluster {hex_id(cluster_identity.abandoned)}",
@@ -374,11 +371,10 @@ def recovery_preparation(view: ClusterView, member: MemberView) -> Preparation |
             f"--namespace={view.observed.namespace}",
             f"--cluster-name={view.observed.name}",
             f"--data-dir={constants.DATA_DIR}",
-            f"--minimum-durability={spec.minimum_durability}",
             f"--initial-advertise-peer-urls={issued.peer_url}",
             f"--advertise-client-urls={','.join(issued.client_urls)}",
-            *log_buffer,
             *quota,
         ),
         environment=({"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},),
+        opens_log=True,
     )

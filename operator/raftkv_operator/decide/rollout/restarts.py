@@ -13,7 +13,7 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
 from raftkv_operator.decide.membership.relocation import must_move
-from raftkv_operator.decide.membership.stop_safety import stop_objection
+from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries, stop_objection
 from raftkv_operator.decide.rollout.versions import rejection
 from raftkv_operator.observe.object_views import PodView
 
@@ -75,9 +75,28 @@ def _outdated(view: ClusterView) -> list[MemberView]:
         if m.pod is not None
         and m.set is not None
         and m.set.template == view.observed.template
-        and (view.observed.template.outdates(m.pod.template) or _leaves(view, m) or _cannot_pull(view, m.pod))
+        and (m.set.buffers.recovering or m.set.buffers.current.place == view.spec.log_buffer.place)
+        and (_is_reconfigured(view, m) or _leaves(view, m) or _cannot_pull(view, m.pod))
         and not stop_objection(view, m, pause=True)
     ]
+
+
+def _is_reconfigured(view: ClusterView, member: MemberView) -> bool:
+    """Returns whether a member's next pod has other settings or another log buffer than its current pod."""
+    pod = member.pod
+    return pod is not None and (view.observed.template.outdates(pod.template) or member.changes_buffer)
+
+
+def postponed(view: ClusterView) -> Iterator[Wait]:
+    """Explains why a crashed member keeps its outdated pod (J13)."""
+    for member in view.unmarked:
+        why = stop_objection(view, member) if holds_volatile_entries(view, member) else ""
+        if why and member.pod is not None and _is_reconfigured(view, member):
+            text = (
+                f"{member.name} keeps its outdated pod: {why}. To accept the loss of this "
+                f"member, run: kubectl delete pod {member.pod.name} --namespace {view.observed.namespace}"
+            )
+            yield Wait("Restart", text, member.name)
 
 
 def _cannot_pull(view: ClusterView, pod: PodView) -> bool:
@@ -97,7 +116,7 @@ def _leaves(view: ClusterView, member: MemberView) -> bool:
 def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
     conf, leader = view.configuration, view.leader
     names = ", ".join(m.name for m in old)
-    moves = all(not view.observed.template.outdates(m.pod.template) for m in old if m.pod is not None)
+    moves = not any(_is_reconfigured(view, m) for m in old)
     purpose = "moving these members to other hosts" if moves else "restarting these members with the new configuration"
     waiting = _restart_on_approval(view, old) or Wait(
         "Restart", f"waiting for all other members to be healthy before {purpose}: {names}"
@@ -121,7 +140,7 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
                 if successors
                 else waiting
             )
-    why = "its configuration changed"
+    why = "its log buffer changes" if member.changes_buffer else "its configuration changed"
     if member.pod is not None and _leaves(view, member):
         why = f"it must move from host {member.pod.host} to another host"
     if len(conf.voters) == 1 and votes(member):

@@ -1,0 +1,169 @@
+"""A member's log buffer: its medium and source, the flags and volume that configure it, and its claim template.
+
+The spec describes the desired buffer. While the medium or source is being changed, a member may still need an earlier
+one, which ``BufferState`` records on its StatefulSet (``decide.storage.buffer_change``).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final, Self
+
+from raftkv_operator.api import constants, crd_defaults
+from raftkv_operator.api.claims import READ_WRITE_ONCE
+from raftkv_operator.api.objects import Object
+from raftkv_operator.api.quantities import mebibytes, whole_bytes
+
+DISK: Final = "Disk"
+PERSISTENT_MEMORY: Final = "PersistentMemory"
+LOCAL_DISK: Final = "LocalDisk"
+MEMORY: Final = "Memory"
+MEDIA_RELEASE: Final = "0.3.0"
+"""The release that introduced ``LocalDisk``, ``Memory`` and buffers on claims."""
+DURABILITY_LEVELS: Final = ("process", "kernel", "power")
+"""Durability levels, weakest first."""
+VOLUME: Final = "ring"
+"""Name of the log buffer's volume in a member's pod."""
+
+_MEDIUM_FLAGS: Final = {LOCAL_DISK: "local-disk", MEMORY: "memory"}
+_SPARE_MEMORY_BYTES: Final = 1 << 20
+_FILE_SYSTEM_OVERHEAD_BYTES: Final = 64 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class LogBuffer:
+    """The settings that a member needs to open its log on one buffer. Medium ``Disk`` stands for no buffer."""
+
+    medium: str = DISK
+    host_path: str = ""
+    claim_suffix: str = ""
+    """The last part of the name of each member's buffer claim. Empty if the source is not a claim."""
+    size: str = crd_defaults.LOG_BUFFER_SIZE
+    minimum_durability: str = crd_defaults.LOG_BUFFER_MINIMUM_DURABILITY
+    survives_power_loss: bool = False
+
+    @property
+    def place(self) -> tuple[str, str, str]:
+        """The medium and source. A member can open its log in another place only after a clean drain (D9)."""
+        return self.medium, self.host_path, self.claim_suffix
+
+    @property
+    def volatile(self) -> bool:
+        """Whether the buffer is deleted with the member's pod."""
+        return self.medium == MEMORY
+
+    @property
+    def requires_media_release(self) -> bool:
+        """Whether only members of ``MEDIA_RELEASE`` or later can use this buffer."""
+        return self.medium in _MEDIUM_FLAGS or bool(self.claim_suffix)
+
+    @property
+    def peak_bytes(self) -> int:
+        """The most space that the buffer's files take. A start creates the new file beside the old one (D8)."""
+        return 2 * whole_bytes(self.size)
+
+    def medium_flags(self) -> list[str]:
+        """Returns the flags that describe the medium. Persistent memory on a hostPath needs none."""
+        return [
+            *([f"--adr-medium={_MEDIUM_FLAGS[self.medium]}"] if self.medium in _MEDIUM_FLAGS else []),
+            *(["--adr-survives-power-loss"] if self.survives_power_loss else []),
+            # A claim can be restored together with the disk, so it does not prove that the disk is the newest (M5).
+            *(["--adr-restorable"] if self.claim_suffix else []),
+        ]
+
+    def volume(self, claim_name: str) -> Object:
+        """Returns the pod volume that holds the buffer. ``claim_name`` is used only if the source is a claim."""
+        if self.volatile:
+            size_limit = mebibytes(self.peak_bytes + _SPARE_MEMORY_BYTES)
+            return {"name": VOLUME, "emptyDir": {"medium": "Memory", "sizeLimit": size_limit}}
+        if self.claim_suffix:
+            return {"name": VOLUME, "persistentVolumeClaim": {"claimName": claim_name}}
+        # With type Directory, a missing path keeps the pod from starting. The kubelet never creates it (D11).
+        return {"name": VOLUME, "hostPath": {"path": self.host_path, "type": "Directory"}}
+
+    @classmethod
+    def of_pod(cls, pod_spec: Mapping[str, Any], container: Mapping[str, Any]) -> Self:
+        """Reads the buffer from a pod spec and its member container, whichever operator release built them."""
+        flags = {name: value for name, _, value in (argument.partition("=") for argument in container.get("args", ()))}
+        minimum_durability = flags.get("--minimum-durability", crd_defaults.LOG_BUFFER_MINIMUM_DURABILITY)
+        volume = next((found for found in pod_spec.get("volumes") or () if found["name"] == VOLUME), None)
+        if volume is None:
+            return cls(minimum_durability=minimum_durability)
+        media = (medium for medium, value in _MEDIUM_FLAGS.items() if value == flags.get("--adr-medium"))
+        return cls(
+            medium=next(media, PERSISTENT_MEMORY),
+            host_path=volume.get("hostPath", {}).get("path", ""),
+            claim_suffix=claim_suffix(volume.get("persistentVolumeClaim", {}).get("claimName", "")),
+            size=flags.get("--adr-size", crd_defaults.LOG_BUFFER_SIZE),
+            minimum_durability=minimum_durability,
+            survives_power_loss="--adr-survives-power-loss" in flags,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class BufferState:
+    """The log buffer of a member's next pod, and the buffers on which the member may have left undrained entries."""
+
+    current: LogBuffer = LogBuffer()
+    earlier: tuple[LogBuffer, ...] = ()
+    """Buffers that the member may have used since it was last seen running, newest first."""
+    recovering: bool = False
+    """Whether the member has returned to ``current`` to recover its entries, whatever buffer the spec describes."""
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """The parts that do not follow from the pod template's hash, for comparison."""
+        return self.current.place, self.earlier, self.recovering
+
+    def annotations(self) -> dict[str, str]:
+        """Encodes the state as StatefulSet annotations. There are none unless a change is in progress."""
+        if not self.earlier and not self.recovering:
+            return {}
+        change = {"earlier": [asdict(buffer) for buffer in self.earlier], "recovering": self.recovering}
+        return {constants.ANNOTATION_BUFFER_CHANGE: json.dumps(change)}
+
+    @classmethod
+    def read(cls, current: LogBuffer, annotations: Mapping[str, str]) -> Self:
+        """Decodes the state from a StatefulSet's annotations. A malformed annotation is ignored."""
+        try:
+            change = json.loads(annotations[constants.ANNOTATION_BUFFER_CHANGE])
+            return cls(current, tuple(LogBuffer(**buffer) for buffer in change["earlier"]), bool(change["recovering"]))
+        except (KeyError, TypeError, ValueError):
+            return cls(current)
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimTemplate:
+    """The parsed ``logBuffer.source.volumeClaimTemplate``."""
+
+    spec: Object
+    """The complete spec of each member's buffer claim."""
+    labels: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def suffix(self) -> str:
+        """A hash of the claim's spec, which ends its name. A claim is immutable, so another spec means a new claim."""
+        by_value = {**self.spec, "resources": whole_bytes(self.spec["resources"]["requests"]["storage"])}
+        return hashlib.sha256(json.dumps(by_value, sort_keys=True).encode()).hexdigest()[:8]
+
+    @classmethod
+    def parse(cls, log_buffer: Mapping[str, Any]) -> Self | None:
+        """Parses the template from ``spec.logBuffer``. Returns None if the source is not a claim."""
+        raw: Mapping[str, Any] | None = log_buffer.get("source", {}).get("volumeClaimTemplate")
+        if raw is None:
+            return None
+        given, metadata = raw["spec"], raw.get("metadata", {})
+        peak_bytes = LogBuffer(size=mebibytes(log_buffer.get("size", crd_defaults.LOG_BUFFER_SIZE))).peak_bytes
+        default_request = mebibytes(peak_bytes + _FILE_SYSTEM_OVERHEAD_BYTES)
+        request = given.get("resources", {}).get("requests", {}).get("storage", default_request)
+        spec = {"accessModes": [READ_WRITE_ONCE], **given, "resources": {"requests": {"storage": str(request)}}}
+        return cls(spec, metadata.get("labels", {}), metadata.get("annotations", {}))
+
+
+def claim_suffix(claim_name: str) -> str:
+    """Returns the ``ClaimTemplate.suffix`` in the name of a buffer claim."""
+    return claim_name.rpartition("-")[2]

@@ -1,0 +1,59 @@
+"""A typed view of the claim that holds a member's log buffer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Self
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.claims import missing_protection
+from raftkv_operator.api.log_buffer import claim_suffix
+from raftkv_operator.api.types import Object
+
+
+@dataclass(frozen=True, slots=True)
+class BufferClaimView:
+    """Observed state of a PersistentVolumeClaim that was created from ``logBuffer.source.volumeClaimTemplate``."""
+
+    name: str
+    uid: str
+    number: int
+    resource_version: str = ""
+    issued_for: str = ""
+    """UID of the custom resource that created the claim."""
+    volume: str = ""
+    """Name of the PersistentVolume that the claim is bound to."""
+    lost: bool = False
+    """Whether the bound volume has been deleted."""
+    drained: bool = False
+    """Whether the claim is marked for deletion because its member has moved to another buffer."""
+    deleting: bool = False
+    missing_protection: Mapping[str, str] = field(default_factory=dict)
+    """Annotations that the claim needs so that Argo CD does not prune it."""
+
+    @property
+    def suffix(self) -> str:
+        """The ``ClaimTemplate.suffix`` of the template that the claim was created from."""
+        return claim_suffix(self.name)
+
+    @classmethod
+    def read(cls, raw: Object) -> Self | None:
+        """Builds the view from a PersistentVolumeClaim object. Returns None if it is not a buffer claim."""
+        meta = raw["metadata"]
+        number = (meta.get("labels") or {}).get(constants.LABEL_BUFFER_OF, "")
+        if not number.isdigit():
+            return None
+        annotations: Mapping[str, str] = meta.get("annotations") or {}
+        return cls(
+            name=meta["name"],
+            uid=meta["uid"],
+            number=int(number),
+            resource_version=meta.get("resourceVersion", ""),
+            issued_for=annotations.get(constants.ANNOTATION_ISSUED_FOR, ""),
+            volume=(raw.get("spec") or {}).get("volumeName") or "",
+            lost=(raw.get("status") or {}).get("phase") == "Lost",
+            drained=constants.ANNOTATION_DRAINED in annotations,
+            deleting="deletionTimestamp" in meta,
+            missing_protection=missing_protection(annotations),
+        )

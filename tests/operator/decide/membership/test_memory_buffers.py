@@ -1,0 +1,128 @@
+"""Members whose log buffer is in their pod's memory (J13, M2)."""
+
+from __future__ import annotations
+
+import json
+from datetime import timedelta
+
+import pytest
+from raftkv_operator.observe.interfaces import PODS
+
+from tests.support.operator.log_buffers import check_changed, edit, numbers, pod_uids, run, settled_on
+from tests.support.operator.member_faults import claim_uid
+from tests.support.operator.rules import KILLED
+from tests.support.operator.spec_cases import MEMORY
+from tests.support.operator.world import NAME, World, raft_voters, sample
+
+MORE_MEMORY = {"limits": {"memory": "4Gi"}}
+
+
+def test_a_drained_host_costs_no_member() -> None:
+    world = settled_on("memory")
+    host = world.host_of(f"{NAME}-2")
+    world.drain(host)
+    world.tick()
+    world.settle()
+    check_changed(world)
+    assert world.host_of(f"{NAME}-2") != host
+
+
+def test_a_force_deleted_pod_is_replaced_without_a_grace_period() -> None:
+    world = settled_on("memory")
+    start = world.now
+    world.end_pod(world.pod_of(2), clean=False)
+    world.tick()
+    loop = world.operator()
+    while 4 not in numbers(world):
+        world.step(loop)
+    assert world.now - start < timedelta(seconds=10)
+    world.settle(loop)
+    world.check_settled()
+    assert numbers(world) == [1, 3, 4]
+
+
+def test_a_member_on_a_lost_host_is_replaced_after_one_minute() -> None:
+    world = settled_on("memory")
+    start = world.now
+    world.dead_hosts.add(world.host_of(f"{NAME}-2"))
+    loop = world.operator()
+    while 4 not in numbers(world):
+        world.step(loop)
+    assert timedelta(minutes=1) <= world.now - start < timedelta(seconds=90)
+
+
+@pytest.mark.parametrize("lost", [(1, 2), (1, 2, 3)], ids=["majority", "all"])
+def test_the_cluster_stops_and_offers_a_recovery_when_a_majority_is_lost(lost: tuple[int, ...]) -> None:
+    world = settled_on("memory")
+    for number in lost:
+        world.end_pod(world.pod_of(number), clean=False)
+    run(world, 80)
+    assert numbers(world) == [1, 2, 3]
+    assert world.condition("Available")["status"] == "False"
+    recovery = world.status["recovery"]
+    assert len(lost) == 3 or recovery["member"] == f"{NAME}-3"
+    edit(world, **json.loads(recovery["command"].partition(" -p ")[2].strip("'"))["spec"])
+    world.settle()
+    world.check_settled()
+    assert world.status["identity"]["givenUp"] == recovery["clusterID"]
+
+
+def test_an_edit_does_not_delete_the_pods_of_crashed_members_that_the_quorum_needs() -> None:
+    world = settled_on("memory")
+    for number in (1, 2):
+        world.refusals[claim_uid(world, number)] = (KILLED, "killed")
+    run(world, 5)
+    world.now += timedelta(minutes=10)
+    before = pod_uids(world)
+    edit(world, resources=MORE_MEMORY)
+    run(world, 20)
+    assert pod_uids(world) == before
+    assert "deleting its pod would delete its log buffer in memory" in world.status["message"]
+    world.refusals.clear()
+    world.settle()
+    check_changed(world)
+
+
+def test_a_crashed_member_gets_time_to_recover_before_an_edit_deletes_its_pod() -> None:
+    world = settled_on("memory")
+    world.refusals[claim_uid(world, 2)] = (KILLED, "killed")
+    world.tick()
+    before = pod_uids(world)
+    edit(world, resources=MORE_MEMORY)
+    run(world, 20)
+    assert pod_uids(world) == before
+    world.now += timedelta(minutes=3)
+    run(world, 3)
+    assert len(before - pod_uids(world)) == 1
+
+
+def test_hibernation_waits_for_a_crashed_member_to_drain() -> None:
+    world = settled_on("memory")
+    world.refusals[claim_uid(world, 2)] = (KILLED, "killed")
+    world.tick()
+    edit(world, replicas=0)
+    run(world, 20)
+    assert [pod["metadata"]["name"] for pod in world.of(PODS)] == [f"{NAME}-2-0"]
+    world.refusals.clear()
+    world.tick()
+    world.settle()
+    edit(world, replicas=3)
+    world.settle()
+    check_changed(world)
+
+
+@pytest.mark.parametrize(
+    ("voters", "lost", "subject"), [(1, (1,), "first member, demo-1, was"), (3, (2, 3), "voters demo-2, demo-3 were")]
+)
+def test_a_loss_before_the_cluster_has_opened_stalls(voters: int, lost: tuple[int, ...], subject: str) -> None:
+    world = World({**sample(3), "logBuffer": MEMORY})
+    loop = world.operator()
+    while not any(raft.leader and len(raft_voters(raft)) == voters for raft in world.clusters.values()):
+        world.step(loop)
+    assert world.status["identity"]["phase"] == "Latched"
+    for number in lost:
+        world.end_pod(world.pod_of(number), clean=False)
+    run(world, 15)
+    stalled = world.condition("Stalled")
+    assert stalled["reason"] == "BootstrapFailed"
+    assert f"{subject} lost before bootstrap completed. The cluster never accepted a write" in stalled["message"]

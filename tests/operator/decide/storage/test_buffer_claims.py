@@ -1,0 +1,159 @@
+"""The claims that hold log buffers: their creation, retention and deletion (M10), and the loss of their hosts."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.observe.interfaces import CLAIMS, KubeError
+
+from tests.support.operator.log_buffers import (
+    BUFFERS,
+    buffer_claims,
+    check_changed,
+    edit,
+    numbers,
+    run,
+    settled_on,
+)
+from tests.support.operator.member_faults import claim_uid
+from tests.support.operator.spec_cases import on_claim
+from tests.support.operator.world import NAME, NAMESPACE, World, sample
+
+RETAIN = {"retentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"}}
+
+
+def _owners(world: World) -> list[int]:
+    return [int(claim["metadata"]["labels"][constants.LABEL_BUFFER_OF]) for claim in buffer_claims(world)]
+
+
+def _uids(world: World) -> list[str]:
+    return [claim["metadata"]["uid"] for claim in buffer_claims(world)]
+
+
+def test_a_claim_has_no_owner_and_outlives_its_pod() -> None:
+    world = settled_on("claim")
+    before = _uids(world)
+    assert not any("ownerReferences" in claim["metadata"] for claim in buffer_claims(world))
+    world.end_pod(world.pod_of(1), clean=False)
+    world.tick()
+    world.settle()
+    check_changed(world)
+    assert _uids(world) == before
+
+
+def test_the_protection_from_pruning_is_restored() -> None:
+    world = settled_on("claim")
+    annotations = buffer_claims(world)[0]["metadata"]["annotations"]
+    assert annotations.pop("argocd.argoproj.io/sync-options") == "Prune=false,Delete=false"
+    world.settle()
+    assert annotations["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"
+
+
+@pytest.mark.parametrize(("storage", "left"), [(sample()["storage"], 1), (RETAIN, 3)], ids=["Delete", "Retain"])
+def test_scaling_in_follows_the_retention_policy(storage: dict[str, object], left: int) -> None:
+    world = settled_on("claim")
+    edit(world, storage=storage, replicas=1)
+    world.settle()
+    assert len(buffer_claims(world)) == left
+    assert len(world.of(CLAIMS)) == 2 * left
+
+
+def test_deleting_the_cluster_deletes_the_claims() -> None:
+    world = settled_on("claim")
+    world.end_claim(world.get(CLAIMS, f"data-{NAME}-2"))
+    world.delete_cluster()
+    world.settle()
+    assert not world.of(CLAIMS)
+
+
+def test_a_re_created_cluster_recovers_from_the_retained_claims() -> None:
+    world = settled_on("claim")
+    edit(world, storage=RETAIN)
+    spec, before = world.cluster["spec"], _uids(world)
+    world.delete_cluster()
+    world.settle()
+    del world.objects["raftkvclusters", NAME]
+    world.apply(spec)
+    world.settle()
+    check_changed(world)
+    assert _uids(world) == before
+
+
+def test_the_claim_of_a_corrupt_member_is_kept() -> None:
+    world = settled_on("claim")
+    world.refusals[claim_uid(world, 2)] = (constants.EXIT_CORRUPT, "raftkv: damaged")
+    world.tick()
+    world.settle()
+    assert (numbers(world), _owners(world)) == ([1, 3, 4], [1, 2, 3, 4])
+
+
+@pytest.mark.parametrize(("clean", "expected"), [(True, [1, 2, 3]), (False, [1, 3, 4])], ids=["drained", "undrained"])
+def test_a_deleted_claim_costs_the_member_only_if_it_was_not_drained(clean: bool, expected: list[int]) -> None:
+    world = settled_on("claim")
+    world.end_claim(buffer_claims(world)[1])
+    world.end_pod(world.pod_of(2), clean=clean)
+    world.tick()
+    world.settle()
+    world.check_settled()
+    assert numbers(world) == _owners(world) == expected
+
+
+@pytest.mark.parametrize("fate", ["deleted", "vacated"])
+def test_a_member_is_replaced_when_the_host_of_its_claim_is_given_up(fate: str) -> None:
+    world = settled_on("claim")
+    host = world.host_of(f"{NAME}-2")
+    if fate == "deleted":
+        world.remove_host(host)
+    else:
+        edit(world, scheduling={"leaveHosts": [host]})
+    world.tick()
+    world.settle()
+    world.check_settled()
+    assert numbers(world) == _owners(world) == [1, 3, 4]
+
+
+def test_a_storage_class_that_does_not_exist_can_be_corrected() -> None:
+    world = World({**sample(3), "logBuffer": on_claim(storageClassName="nvmee")})
+    world.unknown_classes.add("nvmee")
+    run(world, 40)
+    assert not world.clusters
+    edit(world, logBuffer=BUFFERS["claim"])
+    world.settle()
+    check_changed(world)
+
+
+def test_no_member_restarts_while_its_claim_cannot_be_created() -> None:
+    world = settled_on("disk")
+    world.refused["create PersistentVolumeClaim buffer-"] = KubeError(403, "Forbidden", "exceeded quota")
+    edit(world, logBuffer=BUFFERS["claim"])
+    run(world, 40)
+    assert "exceeded quota" in world.status["message"]
+    assert not [write for write in world.writes if write.startswith("evict")]
+    world.refused.clear()
+    world.settle()
+    check_changed(world)
+
+
+def test_retain_keeps_the_claims_that_members_have_left() -> None:
+    world = settled_on("claim")
+    edit(world, storage=RETAIN, logBuffer=BUFFERS["disk"])
+    world.settle()
+    assert _owners(world) == [1, 2, 3]
+
+
+def test_a_stale_deletion_fails_once_the_member_has_returned_to_its_claim() -> None:
+    world = settled_on("claim")
+    edit(world, logBuffer=BUFFERS["disk"])
+    loop = world.operator()
+    marked = []
+    while not marked:
+        world.step(loop)
+        marked = [c for c in buffer_claims(world) if constants.ANNOTATION_DRAINED in c["metadata"]["annotations"]]
+    stale = dict(marked[0]["metadata"])
+    edit(world, logBuffer=BUFFERS["claim"])
+    world.settle(loop)
+    check_changed(world)
+    with pytest.raises(KubeError, match=stale["name"]):
+        asyncio.run(world.kube.delete(CLAIMS, NAMESPACE, stale["name"], stale["uid"], stale["resourceVersion"]))
