@@ -94,6 +94,11 @@ def log_buffers(worker: str) -> Path:
     return STATE / "state" / "nodes" / worker / "rootfs/mnt/pmem0/raftkv"
 
 
+def local_disk(worker: str) -> Path:
+    """The directory that a worker has at /mnt/nvme/raftkv, for log buffers of the medium LocalDisk."""
+    return STATE / "state" / "nodes" / worker / "rootfs/mnt/nvme/raftkv"
+
+
 def binaries() -> dict[str, Path]:
     """Directories of binaries from conda-forge, by their mount points on the hosts. The first call downloads them."""
     return {
@@ -143,9 +148,10 @@ def create(host: str, image: str) -> None:
     if host != CONTROL_PLANE:
         script, privileges = "worker.sh", _WORKER_PRIVILEGES
         variables |= {"PODS": _pod_range(host), "ZONE": f"zone-{'abc'[(_number(host) - 1) % 3]}"}
-        log_buffers(host).mkdir(parents=True, exist_ok=True)
-        os.chown(log_buffers(host), MEMBER_UID, MEMBER_UID)
-        writable["/mnt/pmem0"] = log_buffers(host).parent
+        for mount, directory in (("/mnt/pmem0", log_buffers(host)), ("/mnt/nvme", local_disk(host))):
+            directory.mkdir(parents=True, exist_ok=True)
+            os.chown(directory, MEMBER_UID, MEMBER_UID)
+            writable[mount] = directory.parent
     for directory in writable.values():
         directory.mkdir(parents=True, exist_ok=True)
     docker(

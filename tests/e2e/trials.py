@@ -100,8 +100,8 @@ class Trial:
         return settled(self.kubectl, self.replicas, self.name) and len(self.claims()) == self.replicas
 
     def claims(self) -> dict[str, str]:
-        """Those that are not being deleted."""
-        items = self.kubectl.get("pvc", "-l", f"raftkv.dev/cluster={self.name}")["items"]
+        """Returns the name and uid of each claim for a member's disk that is not being deleted."""
+        items = self.kubectl.get("pvc", "-l", f"raftkv.dev/cluster={self.name},raftkv.dev/number")["items"]
         return {
             one["metadata"]["name"]: one["metadata"]["uid"]
             for one in items

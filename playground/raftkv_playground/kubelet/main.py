@@ -36,6 +36,7 @@ SHUTDOWN_GRACE_SECONDS = 3.0
 """Grace period for pods when the kubelet itself shuts down."""
 PMEM_MOUNT = Path("mnt/pmem0")
 PMEM_DIRECTORY = "raftkv"
+LOCAL_DISK_DIRECTORY = Path("mnt/nvme/raftkv")
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,10 +72,11 @@ class Layout:
         return Switch(self.state / "nodes" / node / "off")
 
     def prepare_node(self, node: str) -> None:
-        """Creates a node's directories, including one for RaftKV in ``/mnt/pmem0``.
+        """Creates a node's directories, including one for RaftKV in each of ``/mnt/pmem0`` and ``/mnt/nvme``.
 
-        ``/mnt/pmem0`` simulates persistent memory on tmpfs.
+        ``/mnt/pmem0`` simulates persistent memory on tmpfs. ``/mnt/nvme`` is on the disk of the state directory.
         """
+        (self.root(node) / LOCAL_DISK_DIRECTORY).mkdir(parents=True, exist_ok=True)
         pmem = self.memory / "nodes" / node / "pmem0"
         (pmem / PMEM_DIRECTORY).mkdir(parents=True, exist_ok=True)
         mount = self.root(node) / PMEM_MOUNT
@@ -219,10 +221,12 @@ class Kubelets:
         """Simulates a power failure by killing all of the node's pods immediately, without updating the API."""
         log.info("node %s is powered off", node)
         self._powered_off.add(node)
-        tasks = [task for worker, task in self._workers.values() if worker.kubelet.node == node]
-        for task in tasks:
+        tasks = {uid: task for uid, (worker, task) in self._workers.items() if worker.kubelet.node == node}
+        for task in tasks.values():
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*tasks.values(), return_exceptions=True)
+        for uid in tasks:
+            self._shared[node].mounter.clear_memory(uid)
 
     def _sweep(self) -> None:
         """Deletes the directories of pods that no longer exist."""

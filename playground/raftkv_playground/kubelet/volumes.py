@@ -198,8 +198,12 @@ class VolumeMounter:
     def release(self, pod_uid: str, directory: Path) -> None:
         """Deletes the pod's own directories and detaches its disks."""
         shutil.rmtree(directory, ignore_errors=True)
-        shutil.rmtree(self._memory / "pods" / pod_uid, ignore_errors=True)
+        self.clear_memory(pod_uid)
         self._attachments.release(pod_uid)
+
+    def clear_memory(self, pod_uid: str) -> None:
+        """Deletes the contents of the pod's memory-backed emptyDir volumes."""
+        shutil.rmtree(self._memory / "pods" / pod_uid, ignore_errors=True)
 
     async def _mount(self, context: PodContext, volume: Object, place: Path) -> Path:
         if "hostPath" in volume:

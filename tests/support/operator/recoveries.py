@@ -58,7 +58,7 @@ def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, st
         return 68, "this disk is empty"
     if (old.cluster_id, old.member_id, disk.uuid) == (wish.cluster_id, wish.member_id, wish.disk_uuid.hex()):
         return 0, ""
-    if old.cluster_id != wish.abandoned or old.number != config.number:
+    if old.cluster_id != wish.abandoned_cluster_id or old.number != config.number:
         return 68, "this disk is of another cluster"
     notes = (world.get(CLAIMS, f"data-{NAME}-{config.number}") or claim)["metadata"].get("annotations") or {}
     if notes.get(constants.ANNOTATION_MEMBER_ID) != f"{wish.member_id:016x}":
@@ -75,7 +75,7 @@ def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, st
     disk.identity = NodeIdentity(
         wish.cluster_id, wish.member_id, config.number, disk.uuid, config.name, config.peer_url, config.client_urls
     )
-    before = world.clusters[wish.abandoned]
+    before = world.clusters[wish.abandoned_cluster_id]
     world.found(disk.identity, replace(before.settings, leaving=(), opened=True, zones=()))
     world.clusters[wish.cluster_id].revision = before.revision + 1_000_000_000_000
     world.clusters[wish.cluster_id].removed |= {*before.members, *before.removed}

@@ -1,0 +1,112 @@
+"""Log buffers in memory and on local disks on the real cluster, with hosts that crash."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from tests.cluster import hosts
+from tests.cluster.helpers import APART, crashed, member_hosts
+from tests.cluster.setup import WORKERS, wait_for_operator
+from tests.e2e.host_control import real_hosts
+from tests.e2e.kube import Kubectl, member_pods
+from tests.e2e.load import under_load
+from tests.e2e.media import (
+    LOCAL_CLAIM,
+    LOCAL_DISK,
+    MEMORY,
+    change_buffer,
+    media,
+    recover_as_offered,
+    wait_for_medium,
+    wait_for_replacement,
+)
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import check_writes
+
+NewCluster = Callable[..., Trial]
+
+
+@pytest.fixture
+def kubectl() -> Iterator[Kubectl]:
+    """A namespace for one test. The hosts are repaired afterwards."""
+    with real_hosts(WORKERS) as inside:
+        yield inside
+
+
+def _restrict(kubectl: Kubectl) -> None:
+    label = "pod-security.kubernetes.io/enforce=restricted"
+    kubectl.run("label", "namespace", kubectl.namespace, label)
+
+
+def _reboot(*nodes: str) -> None:
+    """Crashes hosts and starts them again, which empties their pods' memory-backed volumes."""
+    for node in nodes:
+        hosts.kill(node)
+    for node in nodes:
+        hosts.start(node)
+    wait_for_operator()
+
+
+@pytest.mark.parametrize("log_buffer", [LOCAL_DISK, LOCAL_CLAIM], ids=["hostPath", "claim"])
+def test_local_disks_lose_nothing_when_all_hosts_crash(
+    log_buffer: dict[str, Any], kubectl: Kubectl, new_cluster: NewCluster
+) -> None:
+    if log_buffer is LOCAL_CLAIM:
+        _restrict(kubectl)
+    trial = new_cluster("rebooted", logBuffer={**log_buffer, "minimumDurability": "kernel"}, scheduling=APART)
+    with trial.under_writes():
+        assert (media(trial), trial.status()["durability"]) == ({"local-disk"}, "kernel")
+        with crashed(trial, *member_hosts(trial).values()):
+            pass
+        wait_for_operator()
+    trial.check_nobody_given_up()
+
+
+def test_a_crashed_host_costs_only_its_member_with_a_buffer_in_memory(
+    kubectl: Kubectl, new_cluster: NewCluster
+) -> None:
+    _restrict(kubectl)
+    trial = new_cluster("volatile", logBuffer=MEMORY, scheduling=APART)
+    with trial.under_writes():
+        leader = trial.leader()
+        _reboot(trial.host_of(leader))
+        wait_for_replacement(trial, leader)
+
+
+def test_a_drained_host_costs_no_member_with_a_buffer_in_memory(kubectl: Kubectl, new_cluster: NewCluster) -> None:
+    trial = new_cluster("evicted", logBuffer=MEMORY, storage={"storageClassName": "standard"})
+    with trial.under_writes():
+        pod = trial.leader()
+        home = trial.host_of(pod)
+        kubectl.run("drain", home, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=300s")
+        trial.wait("the move", lambda: trial.host_of(pod) != home and trial.as_wished())
+    trial.check_nobody_given_up()
+
+
+def test_a_cluster_in_memory_stops_when_most_hosts_crash_and_recovers_on_request(
+    kubectl: Kubectl, new_cluster: NewCluster
+) -> None:
+    trial = new_cluster("forgetful", logBuffer=MEMORY, scheduling=APART)
+    trial.found()
+    with under_load(kubectl, trial.name) as load:
+        pass
+    history = load.writer.stop()
+    survivor = trial.leader()
+    _reboot(*map(trial.host_of, trial.followers()))
+    assert recover_as_offered(trial) == survivor.removesuffix("-0")
+    check_writes(member_pods(kubectl, trial.name), history)
+
+
+def test_the_medium_changes_although_a_host_crashes(new_cluster: NewCluster) -> None:
+    trial = new_cluster("changing", logBuffer=DISK, scheduling=APART)
+    with trial.under_writes():
+        host = trial.host_of(trial.followers()[0])
+        hosts.kill(host)
+        change_buffer(trial, LOCAL_CLAIM)
+        hosts.start(host)
+        wait_for_operator()
+        wait_for_medium(trial, "local-disk")
+    trial.check_nobody_given_up()
