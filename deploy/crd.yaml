@@ -1627,7 +1627,7 @@ spec:
                       host: {description: Kubernetes node that the member runs on., type: string}
                       version: {description: Version that the member runs., type: string}
                       durability: {description: "Durability level of this member (power, kernel or process).", type: string}
-                      medium: {description: "Medium of the member's log. One of pmem, file or disk.", type: string}
+                      medium: {description: "Medium of the member's log. One of pmem, file, local-disk, memory or disk.", type: string}
                       reason: {description: Machine-readable reason why the member is not ready., type: string}
                       message:
                         description: >-
