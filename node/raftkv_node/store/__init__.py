@@ -12,6 +12,7 @@ The packages are layers, listed from the top. `pyproject.toml` names the few imp
 
 All layers share the remaining modules. `commands` defines the contents of a log entry. `validate` rejects invalid
 requests before they are proposed, with the errors in `errors`. `encoding` and `ranges` encode records and responses.
+`budget` lets long commands pause.
 """
 
 from raftkv_node.store.apply.state_machine import ApplyResult

@@ -43,3 +43,15 @@ class IntervalSet:
             return False
         last = self._ends[i]
         return last is None or (end is not None and start < last and end <= last)
+
+    def gaps(self) -> list[Interval]:
+        """Returns the intervals of all keys that are not in the union. The first one may be empty."""
+        gaps: list[Interval] = []
+        start = b""
+        for covered_start, covered_end in zip(self._starts, self._ends, strict=True):
+            gaps.append((start, covered_start))
+            if covered_end is None:
+                return gaps
+            start = covered_end
+        gaps.append((start, None))
+        return gaps

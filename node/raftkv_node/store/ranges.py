@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from itertools import chain
+from heapq import merge
+from itertools import chain, islice
+from operator import attrgetter, itemgetter
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
@@ -19,11 +21,16 @@ from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION
 
 RangeRequest = rpc_pb2.RangeRequest
 _KEY = RangeRequest.KEY
-_VERSION = RangeRequest.VERSION
-_CREATE = RangeRequest.CREATE
-_MOD = RangeRequest.MOD
 _NONE = RangeRequest.NONE
 _DESCEND = RangeRequest.DESCEND
+_SORT_FIELDS = {
+    RangeRequest.VERSION: "version",
+    RangeRequest.CREATE: "create_revision",
+    RangeRequest.MOD: "mod_revision",
+}
+_first = itemgetter(0)
+SLICE_RECORDS = 4096
+"""Maximum records that are sorted or framed in one call. Such a call holds the GIL, and thus blocks the event loop."""
 
 
 def interval_end(range_end: bytes, key: bytes) -> bytes | None:
@@ -94,19 +101,22 @@ def _filter(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:
     return kept
 
 
-def _sort(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:
-    """Sorts records, given in key order, as the request specifies. Ties stay in key order."""
+def _sort(records: Sequence[bytes], request: RangeRequest, limit: int) -> list[bytes]:
+    """Sorts records, given in key order, as the request specifies. Ties stay in key order.
+
+    Records after the first `limit` may be omitted, unless it is 0.
+    """
     descend = request.sort_order == _DESCEND
     target = request.sort_target
     if target == _KEY:
         return list(reversed(records)) if descend else list(records)
-    if target == _VERSION:
-        return sorted(records, key=lambda record: KeyValue.FromString(record).version, reverse=descend)
-    if target == _CREATE:
-        return sorted(records, key=lambda record: KeyValue.FromString(record).create_revision, reverse=descend)
-    if target == _MOD:
-        return sorted(records, key=lambda record: KeyValue.FromString(record).mod_revision, reverse=descend)
-    return sorted(records, key=lambda record: KeyValue.FromString(record).value, reverse=descend)
+    sort_key = attrgetter(_SORT_FIELDS.get(target, "value"))
+    runs = []
+    for start in range(0, len(records), SLICE_RECORDS):
+        run = [(sort_key(KeyValue.FromString(record)), record) for record in records[start : start + SLICE_RECORDS]]
+        run.sort(key=_first, reverse=descend)
+        runs.append(run[:limit] if limit else run)
+    return [record for _, record in islice(merge(*runs, key=_first, reverse=descend), limit or None)]
 
 
 @lru_cache(maxsize=1 << 14)
@@ -130,9 +140,9 @@ def range_response(request: RangeRequest, header: bytes, records: Sequence[bytes
     if needs_all(request):
         if has_filters(request):
             records = _filter(records, request)
-        if request.sort_target != _KEY or request.sort_order != _NONE:
-            records = _sort(records, request)
         more = 0 < limit < len(records)
+        if request.sort_target != _KEY or request.sort_order != _NONE:
+            records = _sort(records, request, max(limit, 0))
         if more:
             records = records[:limit]
     else:
@@ -154,7 +164,10 @@ def range_piece(header: bytes, records: Sequence[bytes], *, more: bool, total: i
 
 
 def _response_parts(header: bytes, records: Sequence[bytes], more: bool, total: int) -> list[bytes]:
-    parts = [header, *chain.from_iterable(zip(map(_record_head, map(len, records)), records, strict=True))]
+    parts = [header]
+    for start in range(0, len(records), SLICE_RECORDS):
+        piece = records[start : start + SLICE_RECORDS]
+        parts += chain.from_iterable(zip(map(_record_head, map(len, piece)), piece, strict=True))
     if more:
         parts.append(b"\x18\x01")
     if total:

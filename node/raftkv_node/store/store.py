@@ -21,6 +21,7 @@ from raftkv_node.adr import os_errors
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply import prefetch
+from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.apply.state_machine import StateMachine
 from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.backend.database import Backend
@@ -148,7 +149,7 @@ class Store(StateMachine):
         self._view, self._pins, self._reader = other._view, other._pins, other._reader
         self._compactor = other._compactor
         self._compactor.inherit(compactor)
-        self._deletion, self._planned_index = None, 0
+        self._paused, self._steps = None, None  # The snapshot includes the paused entry.
         self.set_term(other.applied_term)
         before.retire(compactor.sweep)
         if old.started:
@@ -321,9 +322,9 @@ class Store(StateMachine):
         """Runs one step of compaction. Returns whether another step can run immediately.
 
         A step removes the unreachable records of up to `keys` keys from the index. Once all keys are swept, a step
-        instead queues some of those records for deletion from disk.
+        instead queues some of those records for deletion from disk. Compaction waits while an entry is paused.
         """
-        return self._compactor.step(keys, self.applied_index, self.applied_term, self._deletion is not None)
+        return not self.paused and self._compactor.step(keys, self.applied_index, self.applied_term)
 
     @property
     def compacting(self) -> bool:
@@ -332,7 +333,7 @@ class Store(StateMachine):
 
     def finished_compactions(self) -> list[PendingCompaction]:
         """Returns the physical compactions whose purge is committed. Each is returned only once."""
-        return self._compactor.take_finished()
+        return [] if self.paused else self._compactor.take_finished()
 
     # Reading.
 
@@ -360,7 +361,7 @@ class Store(StateMachine):
         if not request.range_end and request.revision <= 0 and not (request.keys_only or request.count_only):
             # Fast path for nearly every read: one key at the current revision.
             entry = mvcc.index.entries.get(request.key)
-            if entry is not None and entry.version and not has_filters(request):
+            if entry is not None and entry.version and entry.main <= mvcc.revision and not has_filters(request):
                 record = entry.record
                 return entry if record is None else one_record_response(self._header.field(mvcc.revision), record)
         return self._reader.start_range(request, self.header())
@@ -393,6 +394,10 @@ class Store(StateMachine):
             raise ValueError("a transaction that writes must go through the log")
         self.txns_total += 1
         return self._reader.start_txn(request, self.header())
+
+    def start_deferred(self, response: DeferredRange | DeferredMessage) -> ColdRead:
+        """Returns a worker job that completes a deferred result of `apply`. Call it before `background` runs again."""
+        return self._reader.start_deferred(response)
 
     def start_hash(self, revision: int = 0, rest: Callable[[float], object] = no_pause) -> ColdRead:
         """Returns a worker job that computes HashKV at `revision` (0 means the current revision).

@@ -12,12 +12,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store import CommandError, UnknownCommand, commands, validate
+from raftkv_node.store import CommandError, UnknownCommand, commands, sorted_keys, validate
 from raftkv_node.store import encoding as enc
 from raftkv_node.store import errors as e
-from raftkv_node.store.mvcc import sorted_keys
-from raftkv_node.store.mvcc.sorted_keys import SortedKeys
 from raftkv_node.store.ranges import without_value
+from raftkv_node.store.sorted_keys import SortedKeys
 
 from tests.support.store.strategies import any_txns, deletes, puts, ranges
 

@@ -24,12 +24,13 @@ from raftkv_node.store import (
     UnknownCommand,
     commands,
     recovery,
+    sorted_keys,
 )
 from raftkv_node.store import errors as e
 from raftkv_node.store.backend import database as backend
 from raftkv_node.store.backend import install
 from raftkv_node.store.encoding import record_id
-from raftkv_node.store.mvcc import compaction, range_counts, sorted_keys
+from raftkv_node.store.mvcc import compaction, range_counts
 from raftkv_node.store.reads import views
 from raftkv_node.util.threads import NICE
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -128,10 +128,12 @@ class Driver:
     def apply(self, *requests: Request, want: bool = True) -> list[Any]:
         """Applies requests as one entry; parsed responses and errors."""
         result = self.store.apply(self.index + 1, TERM, batch_of(*requests), None, want)
-        if result.results is None:
-            return []
+        return [] if result.results is None else self.parse(requests, result.results)
+
+    def parse(self, requests: Sequence[Request], results: Sequence[Any]) -> list[Any]:
+        """Parses the responses among the results of `requests`."""
         answers: list[Any] = []
-        for request, answer in zip(requests, result.results, strict=True):
+        for request, answer in zip(requests, results, strict=True):
             response_type = KINDS[type(request)][1]
             if isinstance(answer, EtcdError | PendingCompaction) or response_type is None:
                 answers.append(answer)

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import islice
+from queue import Full
 from time import monotonic
 from typing import Final
 
+from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Configuration, Entry
 from raftkv_node.raft.types import CONFIG
@@ -14,12 +17,15 @@ from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetch
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Proposal, Writes
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
-from raftkv_node.store.apply.state_machine import Result
+from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
+from raftkv_node.store.apply.state_machine import ApplyResult, Result
 from raftkv_node.store.errors import EtcdError, UnknownCommand
 from raftkv_node.store.mvcc.compaction import PendingCompaction
-from raftkv_node.store.mvcc.state import RevisionEvents
+from raftkv_node.store.mvcc.state import RevisionEvents, SkippedRevision
 from raftkv_node.store.store import Store
 
 METHOD_OF_KIND: Final = {
@@ -69,7 +75,10 @@ def apply_offline(store: Store, entry: Entry) -> None:
 
 
 class Applier:
-    """Applies committed entries in order, within the time budget of a turn."""
+    """Applies committed entries in order, within the time budget of a turn.
+
+    A long entry pauses at the end of the budget. It stays at the front of `Replica.committed` until it is applied.
+    """
 
     def __init__(
         self,
@@ -81,7 +90,9 @@ class Applier:
         answers: Responses,
         metrics: Metrics,
         prefetcher: Prefetcher,
+        workers: Workers,
         notify: Callable[[Sequence[RevisionEvents]], None],
+        notify_skipped: Callable[[SkippedRevision], None],
         count_origin: Callable[[int, int], None],
         on_new_term: Callable[[int], None],
         clock: Callable[[], float] = monotonic,
@@ -96,13 +107,17 @@ class Applier:
         self._queue, self._append, self._replicate = stages["queue"], stages["append"], stages["replicate"]
         self._quorum, self._applied, self._reply = stages["quorum"], stages["apply"], stages["reply"]
         self._prefetcher = prefetcher
+        self._workers = workers
         self._clock = clock
         self._notify = notify
+        self._notify_skipped = notify_skipped
         self._count_origin = count_origin
         self._on_new_term = on_new_term
         self._compactions: list[tuple[PendingCompaction, int]] = []
-        self._preparing = 0
-        """Index of the entry that is being prepared. Its prefetch has already finished."""
+        self._first_seq = 0
+        """The first sequence number of the entry that is being applied."""
+        self._deadline = 0.0
+        self._must_pause: Callable[[], bool] = self._is_past_deadline
 
     def run(self, deadline: float) -> bool:
         """Applies entries until none is left, `deadline` passes, or an entry has to wait for a prefetch.
@@ -114,43 +129,40 @@ class Applier:
         if not committed or self._replica.installing:
             return False
         started = now = self._clock()
+        self._deadline = deadline
         blocked = False
-        while committed and not store.backpressure:
+        # A paused entry continues despite backpressure, because the backend cannot commit any of it before its end.
+        while committed and (store.paused or not store.backpressure):
             entry, committed_at = committed[0]
             if entry.type > CONFIG:
                 raise UnknownCommand("an entry of the log", f"type {entry.type}")
-            if entry.index != self._preparing and not self._prefetcher.ready(entry):
+            resumes = store.paused
+            if resumes:
+                self._handle_result(store.resume(), committed_at)
+            elif self._prefetcher.ready(entry):
+                self._apply(entry, committed_at)
+            else:
                 # Prefetch for the following entries during the wait, so that their fetches overlap.
                 self._prefetcher.examine([item for item, _ in islice(committed, 1, MAX_PREFETCH_ENTRIES)], waiting=True)
                 blocked = True
                 break
-            if commands.contains_kind(entry.data, commands.DELETE_RANGE) and not self._prepare(entry, deadline):
+            now = self._clock()
+            if store.applied_index < entry.index:
                 break
             committed.popleft()
-            self._apply(entry, committed_at)
             for call_id, error in self._writes.passed(entry.index, entry.term):
                 self._metrics.proposals_failed += 1
                 if call_id != NO_CALL:
                     self._answers.error(call_id, error)
-            now = self._clock()
-            if now >= deadline:
+            # Linearizable reads wait during a pause, so they must be served before the next entry can pause.
+            if resumes or now >= deadline:
                 break
         self._metrics.apply_duration.add(now - started)
         self._replica.applied(store.applied_index)
-        return bool(committed) and not blocked and not store.backpressure
+        return bool(committed) and not blocked and (store.paused or not store.backpressure)
 
-    def _prepare(self, entry: Entry, deadline: float) -> bool:
-        """Does an entry's preparatory work until `deadline`. Returns True once the entry can be applied in one step."""
-        if entry.type == CONFIG:
-            return True
-        self._preparing = entry.index
-        origin, first_seq = commands.origin_of(entry.data)
-        wants_results = origin == self._own_id and self._writes.find(first_seq) is not None
-        fetched = self._prefetcher.fetched(entry)
-        while not self._store.prepare(entry.index, entry.data, wants_results, fetched):
-            if self._clock() >= deadline:
-                return False
-        return True
+    def _is_past_deadline(self) -> bool:
+        return self._clock() >= self._deadline
 
     def _apply(self, entry: Entry, committed_at: float) -> None:
         store = self._store
@@ -165,18 +177,26 @@ class Applier:
         needs, fetched = self._prefetcher.take(entry)
         decoded = needs.decoded if needs is not None else None
         origin, first_seq = commands.origin_of(entry.data)
-        proposal = self._writes.settle(first_seq) if origin == self._own_id else None
+        proposal = self._writes.find(first_seq) if origin == self._own_id else None
         if proposal is None:
             batch = commands.decode_batch(entry.data)
-            applied = store.apply(entry.index, entry.term, batch, decoded, False, fetched)
         else:
             batch = commands.Batch(origin, first_seq, proposal.kinds, proposal.payloads)
-            applied = store.apply(entry.index, entry.term, batch, decoded, fetched=fetched)
+        self._first_seq = first_seq
+        applied = store.apply(entry.index, entry.term, batch, decoded, proposal is not None, fetched, self._must_pause)
         self._count_origin(origin, len(batch.kinds))
+        self._handle_result(applied, committed_at)
+
+    def _handle_result(self, applied: ApplyResult, committed_at: float) -> None:
+        """Notifies the watchers, and responds to the entry's clients unless it has paused."""
+        if applied.skipped is not None:
+            self._notify_skipped(applied.skipped)
         if applied.events:
             self._notify(applied.events)
-        if proposal is not None and applied.results is not None:
-            self._answer(proposal, applied.results, committed_at)
+        if applied.results is not None:
+            proposal = self._writes.settle(self._first_seq)
+            if proposal is not None:  # Otherwise its requests have timed out during a pause.
+                self._answer(proposal, applied.results, committed_at)
 
     def _answer(self, proposal: Proposal, results: list[Result], committed_at: float) -> None:
         """Responds to the clients of an applied entry. The entry's stage timings are recorded once per request."""
@@ -209,8 +229,24 @@ class Applier:
             if kind in METHOD_OF_KIND:
                 self._metrics.handled(METHOD_OF_KIND[kind], 0, -1)
                 self._metrics.handled(METHOD_OF_KIND[kind], result.grpc_code)
-        else:
+        elif isinstance(result, PendingCompaction):
             self._compactions.append((result, call_id))
+        else:
+            self._answer_deferred(call_id, METHOD_OF_KIND[kind], result)
+
+    def _answer_deferred(self, call_id: int, method: int, response: DeferredRange | DeferredMessage) -> None:
+        """Submits a worker job that reads the large ranges of a write's response, and sends it."""
+        read, answers = self._store.start_deferred(response), self._answers
+
+        def job() -> None:
+            with fault_guard(method, partial(answers.error_now, call_id)):
+                answers.ok_now(call_id, read.run())
+
+        try:
+            self._workers.submit(job)
+        except Full:
+            read.close()
+            answers.error(call_id, TIMEOUT)  # The write is applied, so the error must not suggest that it was rejected.
 
     def _record_latency(self, proposal: Proposal, committed_at: float, applied_at: float) -> None:
         """Records the entry's latency for each stage. A stage that it did not pass on this member counts as zero."""

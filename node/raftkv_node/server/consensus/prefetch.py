@@ -126,11 +126,6 @@ class Prefetcher:
             self._fetch(plan)
         return not plan.fetching
 
-    def fetched(self, entry: Entry) -> dict[bytes, bytes]:
-        """Returns the records prefetched for `entry`, which is the next to apply."""
-        plan = self._plans.get(entry.index)
-        return plan.records if plan is not None and plan.term == entry.term else {}
-
     def take(self, entry: Entry) -> tuple[ReadSet | None, dict[bytes, bytes] | None]:
         """Removes the plan of an entry that is being applied, and returns its needs and prefetched records.
 

@@ -14,7 +14,7 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from heapq import heappop, heappush
+from heapq import heapify, heappop, heappush
 from typing import Final
 
 from raftkv_node.api.errors import TIMEOUT, TIMEOUT_WAITING_FOR_APPLIED_INDEX
@@ -117,6 +117,23 @@ class Reads:
             self.waiting -= len(group.resumes)
             for resume in group.resumes:
                 resume(None)
+
+    def serve_ahead(self, last_index: int, is_independent: Callable[[Resume], bool]) -> None:
+        """Resumes confirmed reads before their read index is applied.
+
+        `is_independent` must select only reads whose result no unapplied entry up to `last_index` can change.
+        """
+        ready: list[Resume] = []
+        for index, _, group in self._confirmed:
+            if index <= last_index:
+                resumes, group.resumes = group.resumes, []
+                for resume in resumes:
+                    (ready if is_independent(resume) else group.resumes).append(resume)
+        self._confirmed = [item for item in self._confirmed if item[2].resumes]
+        heapify(self._confirmed)
+        self.waiting -= len(ready)
+        for resume in ready:
+            resume(None)
 
     def expire(self, now: float) -> None:
         """Fails reads that have exceeded the request timeout, and retries attempts whose response is overdue."""

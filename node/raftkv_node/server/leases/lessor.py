@@ -10,7 +10,8 @@ confirmed the leader at a point in time, the slots before that point have elapse
 through the log at a limited rate, starting with the latest slot. A lock's lease thus does not wait behind a backlog of
 a million overdue leases. A lease can still be renewed until its expiry is proposed.
 
-A keep-alive needs no log entry, except for a long lease whose remaining TTL has been checkpointed (E6).
+A keep-alive needs no log entry, except for a long lease whose remaining TTL has been checkpointed (E6). It does
+not wait for a long request either, unless an unapplied command names its lease (`Lessor.renew_ahead_of`).
 """
 
 from __future__ import annotations
@@ -19,17 +20,18 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from math import ceil
-from typing import Final
+from typing import Final, final
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft import Raft
-from raftkv_node.server.consensus.reads import Reads
+from raftkv_node.raft import Entry, Raft
+from raftkv_node.raft.types import CONFIG
+from raftkv_node.server.consensus.reads import Reads, Resume
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.leases.rules import LeaseRuleViolation, Rule
 from raftkv_node.server.runtime.responses import Responses, Result
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
-from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
+from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID, named_leases
 from raftkv_node.store.store import Store
 
 SLOT_SECONDS: Final = 0.5
@@ -49,11 +51,45 @@ CHECKPOINT_SCAN_PER_TICK: Final = 2000
 """Number of leases per heartbeat interval that are examined for a due checkpoint."""
 PENDING_RENEWAL_SECONDS: Final = 0.5
 """Maximum time that a keep-alive waits for an expiry or a checkpoint to be applied. After that it must be retried."""
+MAX_UNAPPLIED_ITEMS: Final = 5000
+"""Maximum number of unapplied entries and commands that are searched for leases. With more, keep-alives wait."""
 
 Done = Callable[[], None]
 Renewed = Callable[[list[int] | None], None]
 """Callback that receives each lease's granted TTL in seconds, or 0 for a lease that does not exist. It receives None if
 the renewal must be retried, for example because this member is no longer the leader."""
+
+
+@final
+class _Renewal:
+    """Keep-alives that wait for the quorum's confirmation. It is called like any read that waits."""
+
+    def __init__(self, leases: Sequence[int], resume: Resume) -> None:
+        self.leases: Final = leases
+        self._resume: Final = resume
+
+    def __call__(self, error: EtcdError | None) -> None:
+        self._resume(error)
+
+
+def _is_renewal_without(named: set[int], resume: object) -> bool:
+    return isinstance(resume, _Renewal) and named.isdisjoint(resume.leases)
+
+
+def _leases_named_in(entries: Sequence[tuple[Entry, float]]) -> set[int] | None:
+    """Returns the leases that the entries may grant, delete or checkpoint, or None if there is too much to search."""
+    named: set[int] = set()
+    searched = len(entries)
+    for entry, _ in entries:
+        if searched + len(named) > MAX_UNAPPLIED_ITEMS:
+            return None
+        if entry.type != CONFIG and any(commands.contains_kind(entry.data, kind) for kind in commands.LEASE_KINDS):
+            batch = commands.decode_batch(entry.data)
+            searched += len(batch.kinds)
+            for kind, payload in zip(batch.kinds, batch.payloads, strict=True):
+                if kind in commands.LEASE_KINDS:
+                    named.update(named_leases(kind, payload))
+    return named
 
 
 class Lessor:
@@ -219,15 +255,16 @@ class Lessor:
         return int(max(0.0, self.remaining_seconds(lease, now) - SLOT_SECONDS / 2))
 
     def by_expiry(self, now: float) -> list[int]:
-        """Returns all lease IDs in order of expiry, earliest first."""
+        """Returns all lease IDs in order of expiry, earliest first. It only copies lists, which is fast."""
         self._sync_with_store(now)
-        ordered = list(self._expiring)
+        ttls = self._store.leases.ttls
+        if not self._term or self._unplaced:
+            return list(ttls)  # The order is unknown in a replica cluster, and for a moment after an election.
+        ordered = [lease for lease in self._expiring if lease in ttls]
         for slot in sorted(self._slots):
             ordered += self._slots[slot]
-        ttls, placed = self._store.leases.ttls, self._slot_of
-        if len(ordered) < len(ttls):
-            ordered += [lease for lease in ttls if lease not in placed]
-        return [lease for lease in ordered if lease in ttls]
+        # The counts differ only in rare cases, for example after an expiry that had no effect.
+        return ordered if len(ordered) == len(ttls) else list(ttls)
 
     # -- event loop ----------------------------------------------------------------------------------------------------
 
@@ -392,7 +429,18 @@ class Lessor:
             ttl = ttls.get(lease)
             if ttl is not None and lease not in expiring:
                 self._place(lease, begin + ttl)
-        self._reads.add(partial(self._renewed, self._term, leases, answer), now)
+        self._reads.add(_Renewal(leases, partial(self._renewed, self._term, leases, answer)), now)
+
+    def renew_ahead_of(self, unapplied: Sequence[tuple[Entry, float]]) -> None:
+        """Answers the confirmed keep-alives whose leases are not named in the committed entries that await apply.
+
+        Applying those entries would not change the responses, so a long request does not have to delay them.
+        """
+        if not (self._term and self._reads.waiting):
+            return
+        named = _leases_named_in(unapplied)
+        if named is not None:
+            self._reads.serve_ahead(unapplied[-1][0].index, partial(_is_renewal_without, named))
 
     def _renewed(self, term: int, leases: Sequence[int], answer: Renewed, error: EtcdError | None) -> None:
         if error is not None or not self._still_leads(term):

@@ -6,8 +6,8 @@ The design depends on this order within a turn:
 2. Client writes are proposed as one entry.
 3. The core's output is persisted with one fence.
 4. Messages and replies that waited for durability are sent.
-5. Committed entries are applied as one batch.
-6. Reads whose read index has been applied are served.
+5. Committed entries are applied. A long entry pauses, and continues in the next turn.
+6. Reads whose read index has been applied are served, unless an entry is paused.
 7. Watchers are notified.
 """
 
@@ -272,7 +272,9 @@ class Member:
             answers=self._answers,
             metrics=metrics,
             prefetcher=self.prefetcher,
+            workers=self._workers,
             notify=self.watches.notify,
+            notify_skipped=self.watches.hub.skip,
             count_origin=self.transfers.origins.add,
             on_new_term=self._on_new_term,
             clock=self._clock,
@@ -431,12 +433,15 @@ class Member:
         self.reads.expire(now)
         self.pending_requests.tick(now)
         self.lessor.tick(now)
+        if self.replica.committed:
+            self.lessor.renew_ahead_of(self.replica.committed)
         self.keep_alives.tick(now)
         if self.store.accounts.enabled:
             self.store.accounts.sessions.tick(now, self.config.auth_token_ttl)
         self.applier.finish_compactions()
         self._compact(now)
         self.watches.tick(now)
+        self.range_streams.advance()
         self.chunked_ranges.advance()
         self._publish(now)
         self.storage.log_alarm_changes()
@@ -512,7 +517,7 @@ class Member:
             self.send_commit_at = None
         elif self.send_commit_at is None:
             self.send_commit_at = now + COMMIT_NOTICE_SECONDS
-        if self.reads.waiting:
+        if self.reads.waiting and not self.store.paused:
             self.reads.serve(self.store.applied_index)
         self.changes.settle(now)
         self.history_purge.run(self.store)

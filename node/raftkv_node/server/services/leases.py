@@ -13,7 +13,7 @@ from queue import Full
 from time import monotonic, sleep
 from typing import Any
 
-from raftkv_node.api.errors import NO_LEADER, NOT_LEADER
+from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import LEASE
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
@@ -28,6 +28,8 @@ from raftkv_node.store.errors import PERMISSION, TOO_MANY_REQUESTS, EtcdError
 
 MAX_INLINE_ITEMS = 1000
 """Maximum number of leases and keys that the event loop lists itself. A worker thread builds larger responses."""
+MAX_WAITING_QUERIES = 1000
+"""Maximum number of large queries that wait for the running one. Further ones fail with "too many requests"."""
 
 
 @dataclass(slots=True)
@@ -36,7 +38,7 @@ class _Query:
 
     call: Call
     request: Any
-    handler: Callable[[Call, Any, float], None]
+    handler: Callable[[_Query, float], None]
     """Handler that answers the query on the member that manages the leases."""
     deadline: float
 
@@ -48,6 +50,8 @@ class LeaseService(UnaryService):
         self._config = config
         self._member = member
         self._workers = workers
+        self._waiting: list[_Query] | None = None
+        """The large queries that wait for the running one, or None if none is running."""
         super().__init__((LEASE,))
 
     def _submit(self, query: _Query, now: float) -> None:
@@ -60,7 +64,7 @@ class LeaseService(UnaryService):
             call.error(error)
         # In a replica cluster, leases do not age and every member knows all of them.
         elif member.lessor.leads(now) or member.store.follows:
-            query.handler(call, query.request, now)
+            query.handler(query, now)
         elif call.forwarded:
             call.error(NOT_LEADER)
         else:
@@ -86,7 +90,8 @@ class LeaseService(UnaryService):
     def _lease_time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, now: float) -> None:
         self._submit(_Query(call, request, self._time_to_live, now + self._config.request_timeout_seconds), now)
 
-    def _time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, now: float) -> None:
+    def _time_to_live(self, query: _Query, now: float) -> None:
+        call, request = query.call, query.request
         leases, lease = self._member.store.leases, request.ID
         try:
             permissions = self._permits(call)
@@ -99,9 +104,51 @@ class LeaseService(UnaryService):
         if lease in leases:
             response.TTL = self._member.lessor.remaining_ttl(lease, now)
             response.grantedTTL = leases.ttls[lease]
-            if request.keys:
-                response.keys.extend(leases.keys(lease))
-        self._ok(call, response.SerializeToString())
+        head = response.SerializeToString()
+        if request.keys:
+            self._list(query, leases.count_keys(lease), lambda: partial(_encode_keys, head, leases.copy_keys(lease)))
+        else:
+            self._ok(call, head)
+
+    def _list(self, query: _Query, items: int, copy_state: Callable[[], Callable[[], bytes | EtcdError]]) -> None:
+        """Answers a query that lists `items` leases or keys. `copy_state` returns a function that builds the response.
+
+        A large response is built on a worker. Only one is built at a time, because copying the state takes the event
+        loop several milliseconds per million items.
+        """
+        if items <= MAX_INLINE_ITEMS:
+            self._respond(query.call, copy_state()())
+        elif self._waiting is None:
+            try:
+                self._workers.submit(partial(self._build, query.call, copy_state()))
+            except Full:
+                query.call.error(TOO_MANY_REQUESTS)
+            else:
+                self._waiting = []
+        elif len(self._waiting) < MAX_WAITING_QUERIES:
+            self._waiting.append(query)
+        else:
+            query.call.error(TOO_MANY_REQUESTS)
+
+    def _build(self, call: Call, build: Callable[[], bytes | EtcdError]) -> None:
+        """Builds a large response. Runs on a worker thread."""
+        self._workers.done.append(partial(self._built, call, build()))
+
+    def _built(self, call: Call, response: bytes | EtcdError) -> None:
+        self._respond(call, response)
+        waiting, self._waiting = self._waiting or [], None
+        now = monotonic()
+        for query in waiting:
+            if now < query.deadline:
+                self._submit(query, now)
+            else:
+                query.call.error(TIMEOUT)
+
+    def _respond(self, call: Call, response: bytes | EtcdError) -> None:
+        if isinstance(response, bytes):
+            self._ok(call, response)
+        else:
+            call.error(response)
 
     def _permits(self, call: Call) -> UserPermissions | None:
         """Returns the caller's permissions, or None if it is unrestricted. Raises `EtcdError` if it is not logged
@@ -115,32 +162,33 @@ class LeaseService(UnaryService):
     def _lease_leases(self, call: Call, request: rpc_pb2.LeaseLeasesRequest, now: float) -> None:
         self._submit(_Query(call, request, self._leases, now + self._config.request_timeout_seconds), now)
 
-    def _leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, now: float) -> None:
+    def _leases(self, query: _Query, now: float) -> None:
         try:
-            permissions = self._permits(call)
+            permissions = self._permits(query.call)
         except EtcdError as denied:
-            call.error(denied)
+            query.call.error(denied)
             return
-        leases = self._member.lessor.by_expiry(now)
-        keys = [] if permissions is None else list(self._member.store.leases.lease_of)
-        if len(leases) + len(keys) <= MAX_INLINE_ITEMS:
-            if _may_read_all(permissions, keys):
-                self._ok(call, _encode_leases(leases))
-            else:
-                call.error(PERMISSION)
-            return
+        leases = self._member.store.leases
+        checked_keys = {} if permissions is None else leases.lease_of
+        self._list(
+            query,
+            len(leases) + len(checked_keys),
+            lambda: partial(_list_leases, self._member.lessor.by_expiry(now), permissions, list(checked_keys)),
+        )
 
-        def work() -> None:
-            if _may_read_all(permissions, keys):
-                response = _encode_leases(leases)
-                self._workers.done.append(lambda: self._ok(call, response))
-            else:
-                self._workers.done.append(lambda: call.error(PERMISSION))
 
-        try:
-            self._workers.submit(work)
-        except Full:
-            call.error(TOO_MANY_REQUESTS)
+def _encode_keys(head: bytes, key_lists: list[list[bytes]]) -> bytes:
+    """Appends the result of `Leases.copy_keys` to an encoded LeaseTimeToLiveResponse."""
+    parts = [head]
+    for keys in key_lists:
+        parts.append(b"".join([field(b"\x2a", key) for key in sorted(keys)]))
+    return b"".join(parts)
+
+
+def _list_leases(
+    leases: Sequence[int], permissions: UserPermissions | None, keys: Sequence[bytes]
+) -> bytes | EtcdError:
+    return _encode_leases(leases) if _may_read_all(permissions, keys) else PERMISSION
 
 
 def _may_read_all(permissions: UserPermissions | None, keys: Sequence[bytes]) -> bool:

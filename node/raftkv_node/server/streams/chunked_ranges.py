@@ -89,7 +89,7 @@ class ChunkedRanges(RangeStreams):
 
     def advance(self) -> None:
         """Starts queued calls while slots are available."""
-        while self._queue and self._free_slot(MAX_CHUNKED_RESPONSES):
+        while self._queue and self._evict_if_full(self._served, MAX_CHUNKED_RESPONSES):
             call_id = next(iter(self._queue))
             self._measure(call_id, *self._queue.pop(call_id))
 
@@ -118,6 +118,7 @@ class ChunkedRanges(RangeStreams):
             return
         stream = Stream(self._clock())
         self._register(call_id, stream, needs_leader=False)
+        self._served[call_id] = stream
         mvcc, release = store.mvcc, store.pin(cursor.revision)
 
         def job() -> None:

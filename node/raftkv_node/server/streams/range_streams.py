@@ -5,8 +5,9 @@ and passes it to the engine. The event loop requests the next chunk when less th
 queued. A stream therefore uses that much memory plus one chunk, whatever the size of its range, and almost no event
 loop time. Chunks get smaller as the number of streams grows, so that their total stays within `TOTAL_CHUNK_BYTES`.
 
-As in etcd, a client may stall indefinitely, as long as no other client needs its slot. When all slots are taken, a new
-stream evicts the one that has been stalled for longest.
+`MAX_RANGE_STREAMS` streams are served at a time. The others wait for a slot in order of arrival, and read the state of
+the moment at which they get it. As in etcd, a client may stall indefinitely, as long as no other client needs its slot.
+A waiting stream evicts the one that has been stalled for longest.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.store import Store
 
 MAX_RANGE_STREAMS = 128
-"""Maximum number of open streams. A further one evicts a stalled stream or is rejected."""
+"""Maximum number of streams that are served at a time. Further ones wait."""
+MAX_OPEN_STREAMS = 4096
+"""Maximum number of streams, including those that wait. A further one evicts a stalled stream or is rejected."""
 STALL_SECONDS = 30.0
 """Time after which a stream may be evicted if its client has read too little to get another chunk."""
 ACTIVE_SECONDS = 1.0
@@ -85,6 +88,10 @@ class RangeStreams(ClientStreams[Stream]):
         self._workers = workers
         self._metrics = metrics
         self._max_request_bytes = max_request_bytes
+        self._waiting: dict[int, rpc_pb2.RangeRequest] = {}
+        """The requests of the streams that wait for a slot, in order of arrival."""
+        self._served: dict[int, Stream] = {}
+        """The streams that hold a slot."""
 
     @property
     def active(self) -> bool:
@@ -93,20 +100,31 @@ class RangeStreams(ClientStreams[Stream]):
         return any(stream.reading or stream.progressed_at >= since for stream in self._streams.values())
 
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
-        """Registers a stream that a client has opened, or rejects it if no slot is free. The request arrives later."""
-        has_slot = self._free_slot(MAX_RANGE_STREAMS)
+        """Registers a stream that a client has opened, unless there are too many. The request arrives later."""
+        has_space = self._evict_if_full(self._streams, MAX_OPEN_STREAMS)
         self._register(call_id, Stream(self._clock(), token), needs_leader)
-        if not has_slot:
+        if not has_space:
             self.end(call_id, TOO_MANY_REQUESTS)
 
-    def _free_slot(self, slots: int) -> bool:
-        """Returns True if fewer than `slots` streams are open, after evicting a stalled one if necessary."""
-        if len(self._streams) >= slots:
-            waiting = [other_id for other_id, stream in self._streams.items() if not stream.reading]
-            most_stalled = min(waiting, key=lambda other_id: self._streams[other_id].progressed_at, default=None)
-            if most_stalled is not None and self._streams[most_stalled].progressed_at <= self._clock() - STALL_SECONDS:
+    def _evict_if_full(self, streams: dict[int, Stream], limit: int) -> bool:
+        """Returns True if there are fewer than `limit` of `streams`, after evicting a stalled one if necessary."""
+        if len(streams) >= limit:
+            idle = [call_id for call_id, stream in streams.items() if not (stream.reading or call_id in self._waiting)]
+            most_stalled = min(idle, key=lambda call_id: streams[call_id].progressed_at, default=None)
+            if most_stalled is not None and streams[most_stalled].progressed_at <= self._clock() - STALL_SECONDS:
                 self.end(most_stalled, TOO_MANY_REQUESTS)
-        return len(self._streams) < slots
+        return len(streams) < limit
+
+    def _unregister(self, call_id: int) -> Stream | None:
+        self._waiting.pop(call_id, None)
+        self._served.pop(call_id, None)
+        return super()._unregister(call_id)
+
+    def advance(self) -> None:
+        """Starts waiting streams while slots are available. It also runs in each tick, to evict stalled streams."""
+        while self._waiting and self._evict_if_full(self._served, MAX_RANGE_STREAMS):
+            call_id = next(iter(self._waiting))
+            self._start(call_id, self._streams[call_id], self._waiting.pop(call_id))
 
     def receive(self, call_id: int, message: bytes, now: float) -> None:
         """Handles the client's request. Any further messages on the stream are ignored."""
@@ -119,9 +137,9 @@ class RangeStreams(ClientStreams[Stream]):
         if isinstance(request, EtcdError):
             self.end(call_id, request)
         elif request.serializable:
-            self._start(call_id, stream, request, None)
+            self._enqueue(call_id, stream, request, None)
         else:
-            self._reads.add(partial(self._start, call_id, stream, request), now)
+            self._reads.add(partial(self._enqueue, call_id, stream, request), now)
 
     def half_closed(self, call_id: int) -> None:
         """Handles a half-close by the client, which is an error if it has not sent a request."""
@@ -142,13 +160,20 @@ class RangeStreams(ClientStreams[Stream]):
     def _ended_by_server(self, call_id: int, stream: Stream, error: EtcdError | None) -> None:
         send_status(self._transport, self._metrics, Method.RANGE_STREAM, call_id, error)
 
-    def _start(self, call_id: int, stream: Stream, request: rpc_pb2.RangeRequest, error: EtcdError | None) -> None:
-        """Authorizes the request and starts to read the applied state, or fails the stream if `error` is set."""
+    def _enqueue(self, call_id: int, stream: Stream, request: rpc_pb2.RangeRequest, error: EtcdError | None) -> None:
+        """Lets a stream that may read the applied state wait for a slot, or fails it if `error` is set."""
         if self._streams.get(call_id) is not stream:
             return
         if error is not None:
             self.end(call_id, error)
             return
+        self._waiting[call_id] = request
+        if len(self._served) < MAX_RANGE_STREAMS or len(self._waiting) == 1:  # Otherwise the next tick evicts a stream.
+            self.advance()
+
+    def _start(self, call_id: int, stream: Stream, request: rpc_pb2.RangeRequest) -> None:
+        """Gives a stream a slot, authorizes its request, and starts to read the applied state."""
+        self._served[call_id] = stream
         store = self._store
         try:
             if store.accounts.enabled:
@@ -161,8 +186,8 @@ class RangeStreams(ClientStreams[Stream]):
             self._read_next_chunk(call_id, stream, stream.cursor)
 
     def _chunk_bytes(self) -> int:
-        """Returns the maximum size of the next chunk, which depends on the number of open streams."""
-        return min(self._max_request_bytes, max(MIN_CHUNK_BYTES, TOTAL_CHUNK_BYTES // len(self._streams)))
+        """Returns the maximum size of the next chunk, which depends on the number of streams that are served."""
+        return min(self._max_request_bytes, max(MIN_CHUNK_BYTES, TOTAL_CHUNK_BYTES // len(self._served)))
 
     def _read_next_chunk(self, call_id: int, stream: Stream, cursor: RangeCursor) -> None:
         """Submits a worker job that reads the next chunk and passes it to the engine."""
@@ -203,5 +228,6 @@ class RangeStreams(ClientStreams[Stream]):
         self._metrics.method(Method.RANGE_STREAM).sent += 1
         if cursor.finished:
             self.end(call_id)
+            self.advance()
         elif queued_bytes < STREAM_QUEUE_HIGH_BYTES or stream.drained:
             self._read_next_chunk(call_id, stream, cursor)

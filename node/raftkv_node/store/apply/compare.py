@@ -6,8 +6,13 @@ acquire the GIL between interpreted instructions.
 
 from __future__ import annotations
 
+from collections.abc import Generator
+
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
+from raftkv_node.store.budget import BYTES_PER_KEY, Budget
+from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.mvcc.view import View
 from raftkv_node.store.ranges import interval_end
 
@@ -30,8 +35,48 @@ def compare_holds(compare: Compare, view: View) -> bool:
     end = interval_end(compare.range_end, compare.key)
     records, _ = view.rows(compare.key, end, view.read_revision, 0)
     if not records:
-        return target != Compare.VALUE and _compare_kv(compare, KeyValue())
+        return _holds_without_keys(compare)
     return all(_compare_kv(compare, KeyValue.FromString(record)) for record in records)
+
+
+def range_compare_holds(compare: Compare, mvcc: Mvcc, budget: Budget) -> Generator[None, None, bool]:
+    """Like `compare_holds`, for a range on the apply thread. It pauses, and reads records only to compare values."""
+    end = interval_end(compare.range_end, compare.key)
+    keys = mvcc.index.live.slice(compare.key, end, budget.slice_keys)
+    if not keys:
+        return _holds_without_keys(compare)
+    while keys:
+        for key in keys:
+            entry, cost = mvcc.index.entries[key], 1
+            if compare.target == Compare.VALUE:
+                record = mvcc.record_of(entry)
+                holds = _compare_kv(compare, KeyValue.FromString(record))
+                cost += len(record) // BYTES_PER_KEY
+            else:
+                holds = _compare_entry(compare, entry, mvcc)
+            if budget.spend(cost):
+                yield
+            if not holds:
+                return False
+        keys = mvcc.index.live.slice(keys[-1] + b"\0", end, budget.slice_keys)
+    return True
+
+
+def _holds_without_keys(compare: Compare) -> bool:
+    return compare.target != Compare.VALUE and _compare_kv(compare, KeyValue())
+
+
+def _compare_entry(compare: Compare, entry: Entry, mvcc: Mvcc) -> bool:
+    target = compare.target
+    if target == Compare.VERSION:
+        return _holds(compare.result, entry.version, compare.version)
+    if target == Compare.CREATE:
+        return _holds(compare.result, entry.create, compare.create_revision)
+    if target == Compare.MOD:
+        return _holds(compare.result, entry.main, compare.mod_revision)
+    if target == Compare.LEASE:
+        return _holds(compare.result, mvcc.leases.lease_of.get(entry.key, 0), compare.lease)
+    return _holds(compare.result, 0, 0)
 
 
 def _compare_kv(compare: Compare, kv: KeyValue) -> bool:

@@ -1,7 +1,7 @@
 """Prefetching: determines which records an entry will read, before the entry is applied (D17).
 
 Applying an entry reads previous records (for `prev_kv` and for watchers that request them), values that a transaction
-compares, values that a put keeps (`ignore_value`), and the results of a transaction's ranges if a client is waiting.
+compares, values that a put keeps (`ignore_value`), and a transaction's small ranges if a client is waiting.
 Most of these are in memory. This module lists the others by record id, so that a worker can read them in advance.
 
 **Records are immutable**, and an id always refers to the same record. The worker's results are passed to apply as a
@@ -30,6 +30,7 @@ from raftkv_node.store.apply.compare_and_put import (
     match_compare_and_put,
     match_compare_and_put_at,
 )
+from raftkv_node.store.apply.deferred import is_large
 from raftkv_node.store.backend.database import find
 from raftkv_node.store.commands import Batch
 from raftkv_node.store.encoding import simple_put
@@ -40,6 +41,8 @@ from raftkv_node.store.ranges import interval_end, scan_limit
 
 MAX_PREFETCH_RECORDS = 10_000
 """Maximum records prefetched for one entry. Any others are read synchronously and counted as cache misses."""
+MAX_EXAMINED_KEYS = 20_000
+"""Maximum keys and operations that are examined for one entry, whether or not their records are in memory."""
 MAX_PREFETCH_BYTES = 16 << 20
 """A prefetch stops after the record that reaches this many bytes. The remaining records are read synchronously."""
 _SLICE_RECORDS = 64
@@ -55,7 +58,7 @@ _INDEX_TARGETS = frozenset({_Compare.VERSION, _Compare.CREATE, _Compare.MOD})
 class ReadSet:
     """The requests of one entry that may read records."""
 
-    __slots__ = ("decoded", "keys", "leases", "prev", "spans", "txns", "want_results")
+    __slots__ = ("decoded", "deletes", "keys", "leases", "prev", "txns", "want_results")
 
     def __init__(self, want_results: bool, prev: bool) -> None:
         self.want_results = want_results
@@ -63,7 +66,7 @@ class ReadSet:
         self.prev = prev
         """Whether any watcher requested the previous record of each change."""
         self.keys: list[bytes] = []
-        self.spans: list[tuple[bytes, bytes | None]] = []
+        self.deletes: list[rpc_pb2.DeleteRangeRequest] = []
         self.txns: list[rpc_pb2.TxnRequest] = []
         self.leases: list[int] = []
         """Leases that the entry revokes or expires, which deletes all their keys."""
@@ -116,7 +119,7 @@ def needs_of(batch: Batch, want_results: bool, mvcc: Mvcc) -> ReadSet | None:
             if needs.decoded is None:
                 needs.decoded = [None] * len(payloads)
             needs.decoded[at] = request
-    return needs if needs.keys or needs.spans or needs.txns or needs.leases else None
+    return needs if needs.keys or needs.deletes or needs.txns or needs.leases else None
 
 
 def _ends_in_flag(data: bytes, start: i64, end: i64) -> bool:
@@ -138,7 +141,7 @@ def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Messa
     if kind == commands.DELETE_RANGE:
         delete = rpc_pb2.DeleteRangeRequest.FromString(payload)
         if needs.prev or (needs.want_results and delete.prev_kv):
-            needs.spans.append((delete.key, interval_end(delete.range_end, delete.key)))
+            needs.deletes.append(delete)
         return delete
     if kind == commands.TXN:
         cas = match_compare_and_put(payload)
@@ -162,16 +165,18 @@ def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Messa
 class _UncachedIds:
     """Collects the ids of records that are not in memory, up to `MAX_PREFETCH_RECORDS`."""
 
-    __slots__ = ("_have", "_mvcc", "ids")
+    __slots__ = ("_have", "_mvcc", "examined", "ids")
 
     def __init__(self, mvcc: Mvcc, have: dict[bytes, bytes]) -> None:
         self._mvcc = mvcc
         self._have = have
         self.ids: dict[bytes, None] = {}
+        self.examined = 0
 
     @property
     def remaining(self) -> int:
-        return MAX_PREFETCH_RECORDS - len(self.ids) - len(self._have)
+        """The number of keys that may still be examined and added."""
+        return min(MAX_PREFETCH_RECORDS - len(self.ids) - len(self._have), MAX_EXAMINED_KEYS - self.examined)
 
     def add(self, rid: bytes) -> None:
         """Adds one uncached record. If it is still in the commit queue, it is copied to `have` instead."""
@@ -188,15 +193,17 @@ class _UncachedIds:
         entry = self._mvcc.index.entries.get(key)
         if entry is not None and entry.version and entry.record is None:
             self.add(entry.rid)
+        self.examined += 1
 
     def span(self, key: bytes, end: bytes | None, limit: int = 0) -> None:
         """Adds the uncached newest records of the first `limit` keys (0 means all) in [key, end)."""
         if end == key + b"\0":
             self.key(key)
             return
-        # Cached keys also count towards the bound, to limit the time spent searching for uncached ones.
-        bound = max(1, min(limit or MAX_PREFETCH_RECORDS, self.remaining))
-        for found_key in self._mvcc.index.live.slice(key, end, bound):
+        if self.remaining <= 0:
+            return
+        self.examined += 1
+        for found_key in self._mvcc.index.live.slice(key, end, max(1, min(limit or self.remaining, self.remaining))):
             self.key(found_key)
 
     def span_at(self, key: bytes, end: bytes | None, revision: int, limit: int) -> None:
@@ -208,6 +215,7 @@ class _UncachedIds:
         for found_key, rid in rows[: limit or None]:
             if mvcc.cached_record(found_key, rid) is None:
                 self.add(rid)
+        self.examined += len(keys)
 
 
 def cold_records(needs: ReadSet, mvcc: Mvcc, view: View, have: dict[bytes, bytes]) -> list[bytes]:
@@ -220,20 +228,27 @@ def cold_records(needs: ReadSet, mvcc: Mvcc, view: View, have: dict[bytes, bytes
     with mvcc.lock:
         for key in needs.keys:
             cold.key(key)
-        for start, end in needs.spans:
-            cold.span(start, end)
+        for delete in needs.deletes:
+            _add_delete(delete, needs, cold, mvcc)
         for txn in needs.txns:
             _add_txn(txn, needs, cold, mvcc, view)
         for lease in needs.leases:
-            for key in mvcc.leases.keys(lease):
+            if cold.remaining <= 0:
+                break
+            for key in mvcc.leases.keys(lease, cold.remaining):
                 cold.key(key)
     return list(cold.ids)
 
 
 def _add_txn(txn: rpc_pb2.TxnRequest, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc, view: View) -> None:
+    if cold.remaining <= 0:
+        return
+    cold.examined += len(txn.compare) + len(txn.success) + len(txn.failure)
     index_only = True
     for compare in txn.compare:
-        if compare.range_end or compare.target not in _INDEX_TARGETS:
+        if compare.range_end and compare.target != _Compare.VALUE:
+            index_only = False  # It reads no records, but predicting it would visit every key.
+        elif compare.target not in _INDEX_TARGETS:
             index_only = False
             cold.span(compare.key, interval_end(compare.range_end, compare.key))
     succeeds = index_only and all(compare_holds(compare, view) for compare in txn.compare)
@@ -245,6 +260,11 @@ def _add_txn(txn: rpc_pb2.TxnRequest, needs: ReadSet, cold: _UncachedIds, mvcc: 
             _add_op(op, needs, cold, mvcc, view)
 
 
+def _add_delete(delete: rpc_pb2.DeleteRangeRequest, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc) -> None:
+    if cold.remaining > 0 and (needs.prev or (needs.want_results and delete.prev_kv and not is_large(delete, mvcc))):
+        cold.span(delete.key, interval_end(delete.range_end, delete.key))
+
+
 def _add_op(op: rpc_pb2.RequestOp, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc, view: View) -> None:
     kind = op.WhichOneof("request")
     if kind == "request_put":
@@ -252,13 +272,11 @@ def _add_op(op: rpc_pb2.RequestOp, needs: ReadSet, cold: _UncachedIds, mvcc: Mvc
         if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value or put.ignore_lease:
             cold.key(put.key)
     elif kind == "request_delete_range":
-        delete = op.request_delete_range
-        if needs.prev or (needs.want_results and delete.prev_kv):
-            cold.span(delete.key, interval_end(delete.range_end, delete.key))
+        _add_delete(op.request_delete_range, needs, cold, mvcc)
     elif kind == "request_range" and needs.want_results:
         range_request = op.request_range
         end = interval_end(range_request.range_end, range_request.key)
-        if range_request.count_only:
+        if range_request.count_only or is_large(range_request, mvcc):
             return
         if range_request.revision in {0, mvcc.revision}:
             cold.span(range_request.key, end, scan_limit(range_request))

@@ -14,7 +14,7 @@ Never compiled (`docs/internals/map.md`): only replica clusters run this code.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from struct import Struct
 from struct import error as StructError
 from time import monotonic
@@ -25,6 +25,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node.pb import admin_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.auth.state import AuthState
+from raftkv_node.store.budget import Budget
 from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, record_key, record_numbers
 from raftkv_node.store.errors import (
     FAILED_PRECONDITION,
@@ -34,7 +35,6 @@ from raftkv_node.store.errors import (
     EtcdError,
 )
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
 _STORED: Final = Struct(">BQ12sqQ")
 """The stored state: the phase, the source's cluster id, the id of the last imported record, the source's newest known
@@ -113,8 +113,10 @@ class ReplicaState:
             silent_seconds=int(monotonic() - self.last_step_at),
         ).SerializeToString()
 
-    def apply(self, payload: bytes, mvcc: Mvcc) -> tuple[bytes, int, list[bytes]]:
-        """Applies one step.
+    def apply(
+        self, payload: bytes, mvcc: Mvcc, budget: Budget
+    ) -> Generator[None, None, tuple[bytes, int, list[bytes]]]:
+        """Applies one step, and yields to pause.
 
         Returns the encoded response, the revision to compact to (0 for none), and the ids of records to delete. A
         rejected step raises `EtcdError` or `DecodeError` before anything has changed.
@@ -129,7 +131,7 @@ class ReplicaState:
         if step.phase in (OPENED, TAKING_OVER):
             ids = self._promote(mvcc)
         else:
-            ids = self._import_step(step, records, mvcc)
+            ids = yield from self._import_step(step, records, mvcc, budget)
         if accounts is not None:
             _replace_auth_state(step.accounts, accounts, mvcc)
         self.phase, self.source = step.phase, step.source_cluster_id
@@ -206,7 +208,9 @@ class ReplicaState:
 
     # Changes.
 
-    def _import_step(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> list[bytes]:
+    def _import_step(
+        self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc, budget: Budget
+    ) -> Generator[None, None, list[bytes]]:
         """Imports the records and leases of a step. Returns the ids of records to delete."""
         chunk = mvcc.chunk
         chunk.records.update(records)
@@ -222,31 +226,35 @@ class ReplicaState:
         if LOADING in (step.phase, self.phase):
             self._load(mvcc, step.revision if step.phase == FOLLOWING else 0)
         elif step.revision:
-            self._index_staged(mvcc)
+            yield from self._index_staged(mvcc, budget)
         for lease_id in step.ended_leases:
             if lease_id in mvcc.leases.ttls and not mvcc.leases.count_keys(lease_id):
-                mvcc.leases.delete(lease_id, chunk)
+                mvcc.leases.delete(lease_id, mvcc.chunk)  # A pause may have replaced the chunk.
         return ids
 
     def _load(self, mvcc: Mvcc, revision: int) -> None:
         """Indexes the staged snapshot records without generating watch events, and sets the store's revision.
 
         No client reads or watches during loading. Until `revision` marks the end of the snapshot, the store stays below
-        the last record's revision, because the next step may continue that revision.
+        the last record's revision, because the next step may continue that revision. Loading never pauses, because
+        the size of a step limits its work.
         """
         before, collects = mvcc.revision, mvcc.collect_events
         mvcc.collect_events = False
-        self._index_staged(mvcc)
+        for _ in self._index_staged(mvcc, Budget()):
+            pass
         mvcc.collect_events = collects
         mvcc.revision = revision or max(before, main_of(self.position) - 1)
 
-    def _index_staged(self, mvcc: Mvcc) -> None:
+    def _index_staged(self, mvcc: Mvcc, budget: Budget) -> Iterator[None]:
         """Indexes the staged records, which makes them visible, one revision at a time."""
         staged, self.staged = self.staged, []
+        staged.reverse()  # Popping frees the records one by one, instead of all at the end.
         mvcc.sub = 0
-        for i, (rid, data) in enumerate(staged):
-            if not i % YIELD_EVERY:
-                yield_gil()
+        while staged:
+            if budget.spend(1):
+                yield
+            rid, data = staged.pop()
             if main_of(rid) != mvcc.main or not mvcc.sub:
                 mvcc.end()
                 mvcc.main, mvcc.sub = main_of(rid), 0

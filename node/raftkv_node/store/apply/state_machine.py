@@ -3,11 +3,20 @@
 The effects of an entry (results, errors, record bytes) must be determined by the log alone. They must never depend on
 timing, caches or which member has a waiting client, because every member applies the entry, and applies it again after
 a crash.
+
+An entry whose cost grows with the data *pauses* between slices of its work (`budget`), so that the event loop keeps
+handling heartbeats, votes, keep-alives and serializable reads. Members pause at different points, which changes no
+result. During a pause:
+
+- No other entry is applied, compaction waits, and `applied_index` is still the index of the previous entry.
+- The commands that have finished are visible, and their events have been returned.
+- A revision that is still open is invisible, because readers treat the last closed revision as a past one.
+- The backend commits nothing of the entry, because its chunks are marked as continued (D13).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, final
 
 from google.protobuf.message import DecodeError, Message
@@ -17,15 +26,14 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.apply.compare_and_put import apply_compare_and_put, match_compare_and_put
-from raftkv_node.store.apply.delete_range import Deletion, plan_deletion
+from raftkv_node.store.apply.deferred import Part, concatenate
 from raftkv_node.store.apply.replica_cluster import ReplicaState
 from raftkv_node.store.apply.txn import (
-    TxnPath,
     apply_path,
     check_puts,
     check_ranges,
+    choose_path,
     delete_in_revision,
-    delete_response,
     put_in_revision,
     txn_response,
 )
@@ -33,7 +41,8 @@ from raftkv_node.store.auth.apply import apply_auth
 from raftkv_node.store.auth.checks import Caller, authorize_command, decode_caller, may_put
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.database import Backend
-from raftkv_node.store.encoding import HeaderEncoder, simple_put
+from raftkv_node.store.budget import BYTES_PER_KEY, Budget
+from raftkv_node.store.encoding import HeaderEncoder, main_of, simple_put
 from raftkv_node.store.encoding import field as encode_field
 from raftkv_node.store.errors import (
     COMPACTED,
@@ -48,7 +57,7 @@ from raftkv_node.store.errors import (
 from raftkv_node.store.lease.apply import apply_lease
 from raftkv_node.store.mvcc.compaction import Compactor, PendingCompaction
 from raftkv_node.store.mvcc.pins import Pins
-from raftkv_node.store.mvcc.state import Mvcc, RevisionEvents
+from raftkv_node.store.mvcc.state import Mvcc, RevisionEvents, SkippedRevision
 from raftkv_node.store.mvcc.view import ApplyView
 from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
@@ -61,23 +70,56 @@ _REQUEST_TYPES: dict[int, Callable[[bytes], Message]] = {
 }
 
 
-Result = bytes | EtcdError | PendingCompaction
+MAX_PAUSED_CHUNK_RECORDS: Final = 16_384
+"""A paused entry starts a new chunk at this size. Growing or freeing a much larger table would block the event loop."""
+
+Result = Part | EtcdError | PendingCompaction
+Steps = Iterator[Result | None]
+"""A command in progress. It yields None for each pause, and then its result."""
 
 
 @final
 @mypyc_attr(acyclic=True)
 class ApplyResult:
-    """The result of applying a command batch."""
+    """The result of applying a command batch, or of applying it up to a pause."""
 
-    __slots__ = ("events", "results", "revision")
+    __slots__ = ("events", "results", "revision", "skipped")
 
-    def __init__(self, revision: int, results: list[Result] | None, events: list[RevisionEvents]) -> None:
+    def __init__(
+        self,
+        revision: int,
+        results: list[Result] | None,
+        events: list[RevisionEvents],
+        skipped: SkippedRevision | None = None,
+    ) -> None:
         self.revision: Final = revision
         """The store's revision after the batch."""
         self.results: Final = results
-        """One result per request in the batch, or None if results were not requested."""
+        """One result per request in the batch, or None if results were not requested or the entry has paused."""
         self.events: Final = events
         """The watch events by revision. Empty while there are no watchers (`Store.watching`)."""
+        self.skipped: Final = skipped
+        """A revision before those in `events`, whose events watchers must read from the history."""
+
+
+@final
+class _PausedEntry:
+    """The progress of an entry that has paused."""
+
+    __slots__ = ("batch", "collected", "decoded", "next_command", "results", "was_split")
+
+    def __init__(
+        self, batch: commands.Batch, decoded: Sequence[Message | None] | None, results: list[Result] | None
+    ) -> None:
+        self.batch: Final = batch
+        self.decoded: Final = decoded
+        self.results: Final = results
+        self.next_command = 0
+        """The position in the batch of the first command that has not started."""
+        self.collected = (False, False)
+        """The values of `Mvcc.collect_events` and `Mvcc.collect_prev` at the start of the pause."""
+        self.was_split = False
+        """Whether a chunk of the entry has been queued."""
 
 
 class StateMachine:
@@ -111,12 +153,10 @@ class StateMachine:
         """The caller of the requests that are currently being applied."""
         self._pins = Pins()
         self._compactor = Compactor(self.mvcc, self._pins)
-        self._deletion: Deletion | None = None
-        """The large deletion that is being prepared for the next entry."""
-        self._planned_index = 0
-        self._replanned = False
-        """Whether the deletion for entry `_planned_index`, the last one that `prepare` examined, was already restarted
-        once."""
+        self.budget: Final = Budget()
+        self._paused: _PausedEntry | None = None
+        self._steps: Steps | None = None
+        """The command within which the entry has paused, if any."""
         self._apply_error: BaseException | None = None
 
     @property
@@ -137,27 +177,10 @@ class StateMachine:
 
     # Entries.
 
-    def prepare(self, index: int, data: bytes, want_results: bool, fetched: dict[bytes, bytes] | None = None) -> bool:
-        """Returns whether the next entry is ready to be applied without a long pause.
-
-        If the entry deletes very many keys, each call prepares one slice of the deletion, invisibly to readers, and
-        returns False until it is complete. `data` is the encoded batch. The other arguments are as for `apply`.
-        """
-        mvcc = self.mvcc
-        with mvcc.lock:
-            if index != self._planned_index:
-                self._planned_index, self._replanned = index, False
-                self._deletion = plan_deletion(mvcc, data, want_results)
-            elif self._deletion is not None and not self._deletion.is_current:
-                # Watchers may keep changing which events are needed. Restart only once, then delete in a single turn.
-                self._deletion = None if self._replanned else plan_deletion(mvcc, data, want_results)
-                self._replanned = True
-            if self._deletion is None:
-                return True
-            mvcc.fetched = fetched or {}
-            done = self._deletion.prepare_slice()
-            mvcc.fetched = {}
-            return done
+    @property
+    def paused(self) -> bool:
+        """Whether an entry is partly applied. Only `resume` may then change the store."""
+        return self._paused is not None
 
     def apply(
         self,
@@ -167,36 +190,92 @@ class StateMachine:
         decoded: Sequence[Message | None] | None = None,
         want_results: bool = True,
         fetched: dict[bytes, bytes] | None = None,
+        must_pause: Callable[[], bool] | None = None,
     ) -> ApplyResult:
         """Applies the requests of one log entry.
 
         `index` must directly follow the last applied index. `decoded[i]`, if not None, is the parsed `payloads[i]`.
         `fetched` holds prefetched records by id.
 
+        If `must_pause` is given, it is called after each slice of work, and the entry pauses when it returns True (see
+        `paused`). Results may then also be deferred (see `Store.start_deferred`).
+
         Raises `UnknownCommand` before any change if this release does not know a command, and the member must then
         stop. Raises `StoreError` if the store has failed.
         """
         commands.check_known(batch.kinds)
-        mvcc = self.mvcc
+        mvcc, budget = self.mvcc, self.budget
+        results: list[Result] | None = [] if want_results else None
         with mvcc.lock:
             self._open_chunk(index, term)
             if fetched:
                 mvcc.fetched = fetched
+            budget.must_pause, budget.spent_keys, budget.response_bytes = must_pause, 0, 0
+            # Equivalent to None. With a literal None, the compiler would treat the attribute as constant.
+            self._caller = decode_caller(b"")
             try:
-                results = self._apply_batch(batch, decoded, want_results)
-                self._deletion = None
-                mvcc.finish_batch()
-                self._close_chunk()
+                next_command = self._apply_batch(batch, decoded, results, 0)
+                if self._steps is None and next_command == len(batch.kinds):
+                    self._finish_entry()
+                else:
+                    self._pause(_PausedEntry(batch, decoded, results), next_command)
             except BaseException as error:
                 # The batch may be partly applied in memory and will never be committed, so the store must stop.
                 self._apply_error = error
                 raise
-            if fetched:
-                mvcc.fetched = {}
-        events = mvcc.events
+        return self._take_result(results)
+
+    def resume(self) -> ApplyResult:
+        """Continues the paused entry until it is applied or pauses again. Raises `StoreError` like `apply`."""
+        mvcc, entry = self.mvcc, self._paused
+        assert entry is not None
+        self._check_usable()
+        with mvcc.lock:
+            try:
+                mvcc.resume(entry.collected[0], entry.collected[1])
+                next_command = entry.next_command
+                if self._resume_command(entry.results):
+                    next_command = self._apply_batch(entry.batch, entry.decoded, entry.results, next_command)
+                if self._steps is None and next_command == len(entry.batch.kinds):
+                    if entry.was_split:  # The last revision may have been closed after its last record was queued.
+                        mvcc.chunk.revision, mvcc.chunk.compact_revision = mvcc.revision, mvcc.compact_revision
+                    self._finish_entry()
+                else:
+                    self._pause(entry, next_command)
+            except BaseException as error:
+                self._apply_error = error
+                raise
+        return self._take_result(entry.results)
+
+    def _finish_entry(self) -> None:
+        mvcc = self.mvcc
+        mvcc.finish_batch()
+        self._close_chunk()
+        self._paused = None
+        if mvcc.fetched:
+            mvcc.fetched = {}
+
+    def _pause(self, entry: _PausedEntry, next_command: int) -> None:
+        """Saves the entry's progress. Queues its chunk if it is large, or if readers may need its records."""
+        mvcc = self.mvcc
+        self._paused = entry
+        entry.next_command, entry.collected = next_command, (mvcc.collect_events, mvcc.collect_prev)
+        mvcc.finish_batch()
+        chunk = mvcc.chunk
+        if chunk.records and (chunk.first <= mvcc.revision or len(chunk.records) >= MAX_PAUSED_CHUNK_RECORDS):
+            entry.was_split = chunk.continued = True
+            # A replica cluster writes the records of a step before it indexes them, so they may be of later revisions.
+            first = max(mvcc.revision + 1, main_of(next(reversed(chunk.records))))
+            self._queue_chunk()
+            mvcc.chunk = Chunk(chunk.index, chunk.term, first)
+
+    def _take_result(self, results: list[Result] | None) -> ApplyResult:
+        mvcc = self.mvcc
+        events, skipped = mvcc.events, mvcc.skipped
         if events:
             mvcc.events = []
-        return ApplyResult(mvcc.revision, results if want_results else None, events)
+        mvcc.skipped = None
+        return ApplyResult(mvcc.revision, results if self._paused is None else None, events, skipped)
 
     def apply_configuration(
         self, index: int, term: int, configuration: bytes, removed_members: Collection[int] = ()
@@ -238,9 +317,14 @@ class StateMachine:
             self._open_chunk(index, term)
             self._close_chunk()
 
-    def _open_chunk(self, index: int, term: int) -> Chunk:
+    def _check_usable(self) -> None:
         if self.failed is not None:
             raise StoreError(f"the store has failed: {self.failed}") from self.failed
+
+    def _open_chunk(self, index: int, term: int) -> Chunk:
+        self._check_usable()
+        if self._paused is not None:
+            raise StoreError(f"internal error: log entry {index} was started while another entry was paused")
         if index != self.applied_index + 1 or term < self.applied_term:
             raise StoreError(
                 f"log entry {index} of term {term} does not follow the last applied entry {self.applied_index} "
@@ -249,7 +333,6 @@ class StateMachine:
         mvcc = self.mvcc
         if not mvcc.no_chunk.is_empty:
             raise StoreError("internal error: the store was modified while no log entry was being applied")
-        self.applied_index, self.applied_term = index, term
         if term > self._header.term:
             self.set_term(term)
         chunk = Chunk(index, term, mvcc.revision + 1)
@@ -257,6 +340,12 @@ class StateMachine:
         return chunk
 
     def _close_chunk(self) -> None:
+        """Queues the entry's last chunk, and marks the entry as applied."""
+        chunk = self.mvcc.chunk
+        self.applied_index, self.applied_term = chunk.index, chunk.term
+        self._queue_chunk()
+
+    def _queue_chunk(self) -> None:
         mvcc = self.mvcc
         chunk = mvcc.chunk
         if chunk.record_bytes:
@@ -269,33 +358,34 @@ class StateMachine:
     # Commands.
 
     def _apply_batch(
-        self, batch: commands.Batch, decoded: Sequence[Message | None] | None, want_results: bool
-    ) -> list[Result]:
-        results: list[Result] = []
+        self, batch: commands.Batch, decoded: Sequence[Message | None] | None, results: list[Result] | None, start: int
+    ) -> int:
+        """Applies the commands from position `start` on, until the batch ends or pauses, and appends their results.
+
+        Returns the position of the first command that has not started.
+        """
+        want_results = results is not None
         put_as_revision = self.mvcc.put_as_revision
         header = self._header
         heads, suffix = header.field_heads, header.field_suffix
-        payloads = batch.payloads
+        kinds, payloads = batch.kinds, batch.payloads
         guarded = self.follows or len(self.alarms.raised) > 0
         accounts = self.mvcc.accounts
-        # Equivalent to None. With a literal None, the compiler would treat the attribute as constant.
-        self._caller = decode_caller(b"")
-        for i, kind in enumerate(batch.kinds):
+        for i in range(start, len(kinds)):
             if not i % YIELD_EVERY:
                 yield_gil()
-            payload = payloads[i]
+            kind, payload = kinds[i], payloads[i]
             if guarded:
                 rejection_error = self.following.rejection(kind) or self.alarms.rejection(kind, payload)
                 if rejection_error is not None:
-                    self._discard_deletion(kind)
-                    if want_results:
+                    if results is not None:
                         results.append(rejection_error)
                     continue
             if kind == commands.PUT:
                 end = simple_put(payload)
                 if end and (not accounts.enabled or may_put(accounts, self._caller, payload[2:end])):
                     encoded = put_as_revision(payload[2:end], payload[:end], payload[end + 1 :])
-                    if want_results:
+                    if results is not None:
                         results.append(heads[len(encoded)] + encoded + suffix)
                     continue
             request = decoded[i] if decoded is not None else None
@@ -304,7 +394,7 @@ class StateMachine:
                 if kind == commands.TXN and request is None and not accounts.enabled
                 else None
             )
-            result: Result
+            result: Result | None
             try:
                 if cas is not None:
                     self.txns_total += 1
@@ -313,23 +403,45 @@ class StateMachine:
                     result = self._apply_command(kind, payload, request, want_results)
             except EtcdError as error:
                 result = error
-                self._discard_deletion(kind)
             except DecodeError:
                 result = MALFORMED_REQUEST
+            if result is None:
+                return i + 1
             guarded = self.follows or len(self.alarms.raised) > 0
             accounts = self.mvcc.accounts
-            if want_results:
+            if results is not None:
                 results.append(result)
-        return results
+            # The size of the entry already limits the work of its compare-and-puts, except for large responses.
+            cost = len(result) // BYTES_PER_KEY if isinstance(result, bytes) else 0
+            if cas is None:
+                cost += self.budget.slice_keys if kind in commands.AUTH_KINDS else 1  # A role may have many users.
+            if cost and self.budget.spend(cost):
+                return i + 1
+        return len(kinds)
 
-    def _discard_deletion(self, kind: int) -> None:
-        """Discards the prepared deletion if the rejected command is a DeleteRange, so that a later one cannot use
-        it."""
-        if kind == commands.DELETE_RANGE:
-            self._deletion = None
+    def _run(self, steps: Steps) -> Result | None:
+        """Runs a command until it ends or pauses. Returns its result, or None if it has paused."""
+        result = next(steps)
+        if result is None:
+            self._steps = steps
+        return result
 
-    def _apply_command(self, kind: int, payload: bytes, request: Message | None, want_response: bool) -> Result:
-        """Checks the caller's permissions and applies one command of any kind.
+    def _resume_command(self, results: list[Result] | None) -> bool:
+        """Continues the paused command, if there is one, and appends its result. Returns False if it pauses again."""
+        steps, self._steps = self._steps, None
+        if steps is None:
+            return True
+        result: Result | None
+        try:
+            result = self._run(steps)
+        except EtcdError as error:
+            result = error
+        if result is not None and results is not None:
+            results.append(result)
+        return result is not None
+
+    def _apply_command(self, kind: int, payload: bytes, request: Message | None, want_response: bool) -> Result | None:
+        """Checks the caller's permissions and applies one command of any kind. Returns None if it has paused.
 
         Raises `EtcdError` as the response for the client, or `DecodeError` if the payload is malformed.
         """
@@ -346,23 +458,23 @@ class StateMachine:
         if mvcc.accounts.enabled:
             authorize_command(kind, request, payload, self._caller, mvcc.accounts, mvcc.leases)
         if kind in commands.LEASE_KINDS:
-            return apply_lease(kind, payload, self.applied_term, mvcc, self._header)
+            return self._run(apply_lease(kind, payload, mvcc.chunk.term, mvcc, self._header, self.budget))
         if kind in commands.AUTH_KINDS:
             return apply_auth(kind, payload, mvcc.accounts, mvcc.chunk) or self._header.field(mvcc.revision)
         if kind in commands.ALARM_KINDS:
             return self._header.field(mvcc.revision) + self.alarms.apply(kind, payload, mvcc.chunk)
         if kind == commands.FOLLOW:
-            return self._apply_follow(payload)
+            return self._run(self._apply_follow(payload))
         assert request is not None
         return self._apply_request(kind, request, want_response)
 
-    def _apply_request(self, kind: int, request: Message, want_response: bool) -> Result:
+    def _apply_request(self, kind: int, request: Message, want_response: bool) -> Result | None:
         if isinstance(request, rpc_pb2.PutRequest):
             return self._apply_put(request, want_response)
         if isinstance(request, rpc_pb2.TxnRequest):
-            return self._apply_txn(request, want_response)
+            return self._run(self._apply_txn(request, want_response))
         if isinstance(request, rpc_pb2.DeleteRangeRequest):
-            return self._apply_delete(request, want_response)
+            return self._run(self._apply_delete(request, want_response))
         if isinstance(request, rpc_pb2.CompactionRequest):
             return self._apply_compact(request, want_response)
         if isinstance(request, rpc_pb2.Member):
@@ -381,31 +493,22 @@ class StateMachine:
         header = self._header.field(mvcc.end())
         return header if prev is None else header + encode_field(b"\x12", prev)
 
-    def _apply_delete(self, request: rpc_pb2.DeleteRangeRequest, want_response: bool) -> bytes:
+    def _apply_delete(self, request: rpc_pb2.DeleteRangeRequest, want_response: bool) -> Steps:
         mvcc = self.mvcc
         mvcc.begin()
-        want_prev = want_response and request.prev_kv
-        # The prepared deletion belongs to the entry's first DeleteRange. Always clear it, or it might fit a later one
-        # and delete the wrong keys.
-        prepared, self._deletion = self._deletion, None
-        if prepared is not None and prepared.is_applicable(want_prev):
-            mvcc.delete_ranges_total += 1
-            prepared.apply()
-            deleted, prev = len(prepared.keys), prepared.prev
-        else:
-            deleted, prev = delete_in_revision(mvcc, request, want_prev)
-        return delete_response(self._header.field(mvcc.end()), deleted, prev)
+        deleted = yield from delete_in_revision(mvcc, request, want_response and request.prev_kv, self.budget)
+        yield concatenate([self._header.field(mvcc.end()), deleted])
 
-    def _apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> bytes:
+    def _apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> Steps:
         mvcc, view = self.mvcc, self._view
         self.txns_total += 1
-        path = TxnPath(request, view)
+        path = yield from choose_path(request, mvcc, view, self.budget)
         check_puts(path, view, mvcc.leases.ttls)
         check_ranges(path, mvcc.revision, mvcc.compact_revision)
         mvcc.begin()
-        responses = apply_path(path, mvcc, view, want_response)
+        responses = yield from apply_path(path, mvcc, view, want_response, self.budget)
         revision = mvcc.end()
-        return txn_response(self._header.field(revision), path.succeeded, responses) if want_response else b""
+        yield txn_response(self._header.field(revision), path.succeeded, responses) if want_response else b""
 
     def _apply_compact(self, request: rpc_pb2.CompactionRequest, want_response: bool) -> Result:
         mvcc = self.mvcc
@@ -419,15 +522,15 @@ class StateMachine:
             return response
         return self._compactor.add_pending(request.revision, response)
 
-    def _apply_follow(self, payload: bytes) -> bytes:
+    def _apply_follow(self, payload: bytes) -> Steps:
         mvcc = self.mvcc
-        response, compact, removed = self.following.apply(payload, mvcc)
+        response, compact, removed = yield from self.following.apply(payload, mvcc, self.budget)
         self.follows = self.following.active
         if compact:
             self._compactor.compact(compact)
         if removed:
             self._compactor.delete_records(removed, self.follows)
-        return response
+        yield response
 
     def _apply_member(self, request: rpc_pb2.Member) -> bytes:
         attributes = request.SerializeToString(deterministic=True)

@@ -7,22 +7,23 @@ Evaluation follows etcd's order, and every step is identical on all members:
 3. The operations are applied. After step 2 they cannot fail partway.
 
 Range results are computed only on a member with a waiting client, because they never affect what is written.
+Large ones are left to a worker (`deferred`). The generators in this module yield to pause (`budget`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Generator, Sequence
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store.apply.compare import compare_holds
-from raftkv_node.store.apply.delete_range import Deletion
+from raftkv_node.store.apply.compare import compare_holds, range_compare_holds
+from raftkv_node.store.apply.deferred import MAX_INLINE_KEYS, DeferredRange, Part, as_field, concatenate, must_defer
+from raftkv_node.store.budget import Budget
 from raftkv_node.store.encoding import field, inner_header, varint
 from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, StoreError
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.mvcc.view import View
 from raftkv_node.store.ranges import count_response, interval_end, range_response, resolve_revision, scan_limit
-from raftkv_node.store.yielding import yield_gil
 
 
 class TxnPath:
@@ -30,14 +31,30 @@ class TxnPath:
 
     __slots__ = ("nested", "ops", "succeeded")
 
-    def __init__(self, request: rpc_pb2.TxnRequest, view: View) -> None:
-        self.succeeded = all(compare_holds(compare, view) for compare in request.compare)
-        self.ops: Sequence[rpc_pb2.RequestOp] = request.success if self.succeeded else request.failure
-        self.nested = {
-            i: TxnPath(op.request_txn, view)
-            for i, op in enumerate(self.ops)
-            if op.WhichOneof("request") == "request_txn"
-        }
+    def __init__(self, request: rpc_pb2.TxnRequest, succeeded: bool) -> None:
+        self.succeeded = succeeded
+        self.ops: Sequence[rpc_pb2.RequestOp] = request.success if succeeded else request.failure
+        self.nested: dict[int, TxnPath] = {}
+
+
+def choose_path(request: rpc_pb2.TxnRequest, mvcc: Mvcc, view: View, budget: Budget) -> Generator[None, None, TxnPath]:
+    """Evaluates the comparisons of a transaction and of the nested transactions on its path, on the apply thread."""
+    succeeded = True
+    for compare in request.compare:
+        if compare.range_end:
+            succeeded = yield from range_compare_holds(compare, mvcc, budget)
+        else:
+            succeeded = compare_holds(compare, view)
+        if budget.spend(1):
+            yield None
+        if not succeeded:
+            break
+    path = TxnPath(request, succeeded)
+    for i, op in enumerate(path.ops):
+        if op.WhichOneof("request") == "request_txn":
+            nested = yield from choose_path(op.request_txn, mvcc, view, budget)
+            path.nested[i] = nested
+    return path
 
 
 def check_puts(path: TxnPath, view: View, leases: Container[int]) -> None:
@@ -96,49 +113,54 @@ def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest) -> None:
     mvcc.put(put.key, value, lease)
 
 
-def delete_in_revision(mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev: bool) -> tuple[int, list[bytes]]:
-    """Deletes a key or range in the open revision.
-
-    Returns the number of deleted keys and, with `want_prev`, their previous records.
-    """
+def delete_in_revision(
+    mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev: bool, budget: Budget
+) -> Generator[None, None, Part]:
+    """Deletes a key or range in the open revision. Returns the DeleteRangeResponse without its header."""
     mvcc.delete_ranges_total += 1
-    key = delete.key
+    index, first_sub, start = mvcc.index, mvcc.sub, delete.key
+    deferred = DeferredRange(delete, b"", mvcc) if want_prev and must_defer(delete, mvcc, budget) else None
+    reads_prev = want_prev and deferred is None
+    records: list[bytes] = []
     if delete.range_end:
-        deletion = Deletion(mvcc, (key, interval_end(delete.range_end, key)), mvcc.main, mvcc.sub, want_prev)
-        while not deletion.prepare_slice():
-            yield_gil()
-        deletion.apply()
-        return len(deletion.keys), deletion.prev
-    entry = mvcc.index.entries.get(key)
-    if entry is None or not entry.version:
-        return 0, []
-    prev = [mvcc.record_of(entry)] if want_prev else []
-    mvcc.delete(key)
-    return 1, prev
+        end = interval_end(delete.range_end, start)
+        while keys := index.live.slice(start, end, budget.slice_keys):
+            if reads_prev:
+                records += [mvcc.record_of(index.entries[key]) for key in keys]
+            mvcc.delete_run(keys)
+            if budget.spend(len(keys)):
+                yield None
+    elif (entry := index.entries.get(start)) is not None and entry.version:
+        if reads_prev:
+            records.append(mvcc.record_of(entry))
+        mvcc.delete(start)
+    deleted = mvcc.sub - first_sub
+    response = b"\x10" + varint(deleted) if deleted else b""
+    if deferred is not None:
+        return concatenate([response, deferred])
+    if records:
+        response += b"".join([field(b"\x1a", record) for record in records])
+        budget.count_response(len(response))
+    return response
 
 
-def delete_response(header: bytes, deleted: int, prev: Sequence[bytes]) -> bytes:
-    """Encodes a DeleteRangeResponse."""
-    parts = [header]
-    if deleted:
-        parts.append(b"\x10" + varint(deleted))
-    parts += [field(b"\x1a", record) for record in prev]
-    return b"".join(parts)
-
-
-def txn_response(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> bytes:
+def txn_response(header: bytes, succeeded: bool, responses: Sequence[Part]) -> Part:
     """Encodes a TxnResponse. `responses` are encoded ResponseOps."""
-    parts = [header]
+    parts: list[Part] = [header]
     if succeeded:
         parts.append(b"\x10\x01")
-    parts += [field(b"\x1a", response) for response in responses]
-    return b"".join(parts)
+    parts += [as_field(b"\x1a", response) for response in responses]
+    return concatenate(parts)
 
 
-def apply_path(path: TxnPath, mvcc: Mvcc, view: View, want_results: bool) -> list[bytes]:
+def apply_path(
+    path: TxnPath, mvcc: Mvcc, view: View, want_results: bool, budget: Budget
+) -> Generator[None, None, list[Part]]:
     """Executes the chosen path in the open revision. Returns the encoded ResponseOps if `want_results` is set."""
-    responses = []
+    responses: list[Part] = []
     for i, op in enumerate(path.ops):
+        if budget.spend(1):
+            yield None
         kind = op.WhichOneof("request")
         if kind == "request_put":
             put = op.request_put
@@ -146,21 +168,34 @@ def apply_path(path: TxnPath, mvcc: Mvcc, view: View, want_results: bool) -> lis
             put_in_revision(mvcc, put)
             if want_results:
                 body = inner_header(mvcc.main)
-                responses.append(field(b"\x12", body if prev is None else body + field(b"\x12", prev)))
+                if prev is not None:
+                    body += field(b"\x12", prev)
+                    budget.count_response(len(prev))
+                responses.append(field(b"\x12", body))
         elif kind == "request_delete_range":
             delete = op.request_delete_range
-            deleted, records = delete_in_revision(mvcc, delete, want_results and delete.prev_kv)
+            deleted = yield from delete_in_revision(mvcc, delete, want_results and delete.prev_kv, budget)
             if want_results:
-                responses.append(field(b"\x1a", delete_response(inner_header(view.read_revision), deleted, records)))
+                responses.append(as_field(b"\x1a", concatenate([inner_header(view.read_revision), deleted])))
         elif kind == "request_range":
             if want_results:
-                responses.append(field(b"\x0a", range_in_path(op.request_range, view, mvcc.compact_revision)))
+                responses.append(as_field(b"\x0a", _read_or_defer(op.request_range, mvcc, view, budget)))
         elif kind == "request_txn":
             nested = path.nested[i]
-            inner = apply_path(nested, mvcc, view, want_results)
+            inner = yield from apply_path(nested, mvcc, view, want_results, budget)
             if want_results:
-                responses.append(field(b"\x22", txn_response(b"\x0a\x00", nested.succeeded, inner)))
+                responses.append(as_field(b"\x22", txn_response(b"\x0a\x00", nested.succeeded, inner)))
     return responses
+
+
+def _read_or_defer(request: rpc_pb2.RangeRequest, mvcc: Mvcc, view: View, budget: Budget) -> Part:
+    if must_defer(request, mvcc, budget):
+        return DeferredRange(request, inner_header(view.read_revision), mvcc)
+    response = range_in_path(request, view, mvcc.compact_revision)
+    budget.count_response(len(response))
+    if request.range_end:
+        budget.spent_keys += MAX_INLINE_KEYS
+    return response
 
 
 def range_in_path(request: rpc_pb2.RangeRequest, view: View, compacted: int) -> bytes:

@@ -105,16 +105,14 @@ def require_lease_write(permissions: UserPermissions, leases: Leases, lease: int
 
     Revoking a lease, renewing it and attaching a key to it all need this permission.
     """
-    if not permissions.is_root and lease:
-        for key in leases.keys(lease):
-            _require_write(permissions, key, b"")
+    if not permissions.is_root and lease and not leases.keys_within(lease, permissions.writes):
+        raise PERMISSION.fresh()
 
 
 def require_lease_read(permissions: UserPermissions, leases: Leases, lease: int) -> None:
     """Requires read permission on all keys of a lease, in order to list them. Raises `EtcdError` otherwise."""
-    if not permissions.is_root:
-        for key in leases.keys(lease):
-            require_read(permissions, key, b"")
+    if not permissions.is_root and not leases.keys_within(lease, permissions.reads):
+        raise PERMISSION.fresh()
 
 
 def _authorize_put(permissions: UserPermissions, leases: Leases, put: rpc_pb2.PutRequest) -> None:
@@ -170,12 +168,6 @@ def may_put(accounts: AuthState, caller: Caller | None, key: bytes) -> bool:
         return False
     permissions = accounts.permissions(caller.user)
     return permissions is not None and (permissions.is_root or key in permissions.writes)
-
-
-def may_delete(accounts: AuthState, caller: Caller | None, delete: rpc_pb2.DeleteRangeRequest) -> bool:
-    """Returns whether `caller` may write the range. This only decides whether to prepare the deletion in advance."""
-    permissions = accounts.permissions(caller.user) if caller is not None else None
-    return permissions is not None and permissions.may_write(delete.key, delete.range_end)
 
 
 def authorize_command(

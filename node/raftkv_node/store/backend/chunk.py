@@ -14,13 +14,17 @@ from mypy_extensions import mypyc_attr
 @final
 @mypyc_attr(acyclic=True)
 class Chunk:
-    """The backend changes of one log entry or one compaction step. They are immutable once the chunk is queued."""
+    """The backend changes of one log entry or one compaction step. They are immutable once the chunk is queued.
+
+    An entry that pauses may have several chunks.
+    """
 
     __slots__ = (
         "accounts",
         "alarms",
         "compact_revision",
         "configuration",
+        "continued",
         "deletes",
         "first",
         "following",
@@ -38,7 +42,7 @@ class Chunk:
         self.index: Final = index
         self.term: Final = term
         self.first: Final = first
-        """A lower bound on the revisions of this chunk's records. Records of earlier chunks are below it."""
+        """A lower bound on the revisions of this chunk's records. No earlier chunk has a record above it."""
         self.records: dict[bytes, bytes] = {}
         self.record_bytes = 0
         self.deletes: Sequence[bytes] = ()
@@ -58,6 +62,8 @@ class Chunk:
         """All alarms in stored form, or None if unchanged."""
         self.following = b""
         """The replica cluster state (`ReplicaState`) in stored form, or empty if unchanged."""
+        self.continued = False
+        """Whether the next chunk belongs to the same entry. Both are then committed in one transaction (D13)."""
         self.held = False
         """Whether the commit is delayed because a read may still need records that this chunk deletes. The event loop
         may change this after the chunk is queued."""

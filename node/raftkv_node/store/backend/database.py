@@ -7,7 +7,7 @@ in a `Chunk` and queued. The backend thread takes a prefix of the queue, writes 
 transaction afterwards. Any chunk that was no longer queued is therefore visible in that transaction.
 
 **Order.** A chunk is committed only once its log entry is durable (`set_durable_index`). A transaction contains whole
-chunks, so data, revision, applied index, term, configuration and members always belong to the same entry. A
+entries, so data, revision, applied index, term, configuration and members always belong to the same entry. A
 compaction's deletions are queued after the compaction's own chunk, and are never committed before it.
 
 **The GIL.** Records are passed to LMDB in slices (`SLICE_BYTES`, `SLICE_RECORDS`) that take well under a millisecond
@@ -108,7 +108,7 @@ def find(chunks: Chunks, rid: bytes) -> bytes | None:
     i = bisect_right(chunks, main, key=_first) - 1
     found = chunks[i].records.get(rid) if i >= 0 else None
     while found is None and i > 0 and chunks[i].first == main:
-        i -= 1  # In a replica cluster, one revision may span several chunks.
+        i -= 1  # A revision that was paused or staged may span several chunks.
         found = chunks[i].records.get(rid)
     return found
 
@@ -418,6 +418,8 @@ class Backend:
             for chunk in chunks[max(bisect_left(chunks, main_of(start), key=_first) - 1, 0) :]:
                 if len(found) >= limit or record_id(chunk.first) >= end:
                     break
+                if next(reversed(chunk.records), b"") < start:
+                    continue
                 for rid, value in chunk.records.items():
                     if start <= rid < end and rid > last:
                         found.append((rid, value))
@@ -525,7 +527,7 @@ class Backend:
             self._urgent.wait(seconds)
 
     def _commit_once(self, limit_bytes: int = TRANSACTION_BYTES) -> bool:
-        """Commits the next eligible chunks, stopping after the one that reaches `limit_bytes`.
+        """Commits the next eligible chunks, stopping after the entry that reaches `limit_bytes`.
 
         Returns False if there was nothing to commit or on failure. A failure is recorded permanently in `failure`.
         """
@@ -536,10 +538,12 @@ class Backend:
         taken: Chunks = []
         size = 0
         for chunk in queue:
-            if chunk.index > durable or size >= limit_bytes or chunk.held:
+            if chunk.index > durable or chunk.held or (size >= limit_bytes and not (taken and taken[-1].continued)):
                 break
             taken.append(chunk)
             size += chunk.record_bytes
+        while taken and taken[-1].continued:  # The rest of this entry cannot be committed yet.
+            size -= taken.pop().record_bytes
         if not taken or self.failure is not None:
             return False
         started = time.monotonic()

@@ -7,11 +7,15 @@ acknowledged, or delete a newer lease with the same id.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from struct import Struct
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
+from raftkv_node.store.budget import Budget
 from raftkv_node.store.encoding import HeaderEncoder, varint
 from raftkv_node.store.errors import (
     LEASE_EXISTS,
@@ -22,7 +26,6 @@ from raftkv_node.store.errors import (
     EtcdError,
 )
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
 MAX_TTL_SECONDS: Final = 9_000_000_000
 """The maximum lease TTL, as in etcd."""
@@ -34,23 +37,46 @@ CHECKPOINT: Final = Struct(">qq")
 """A checkpoint: a lease id and its remaining seconds. 0 means that the lease was renewed since the last checkpoint."""
 
 
-def apply_lease(kind: int, payload: bytes, term: int, mvcc: Mvcc, header: HeaderEncoder) -> bytes | EtcdError:
-    """Applies one lease command from an entry of `term`. Returns the encoded response, or the error for the client."""
+def apply_lease(
+    kind: int, payload: bytes, term: int, mvcc: Mvcc, header: HeaderEncoder, budget: Budget
+) -> Iterator[bytes | EtcdError | None]:
+    """Applies one lease command from an entry of `term`.
+
+    Yields None for each pause, and then the encoded response or the error for the client.
+    """
     if kind in (commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID):
         client_chose_id = kind == commands.LEASE_GRANT_WITH_ID
-        return _grant(rpc_pb2.LeaseGrantRequest.FromString(payload), client_chose_id, mvcc, header)
-    if kind == commands.LEASE_REVOKE:
-        return _revoke(rpc_pb2.LeaseRevokeRequest.FromString(payload).ID, mvcc, header)
-    if kind == commands.LEASE_EXPIRE:
-        if len(payload) != EXPIRY_BYTES:
-            return MALFORMED_REQUEST
+        yield _grant(rpc_pb2.LeaseGrantRequest.FromString(payload), client_chose_id, mvcc, header)
+    elif kind == commands.LEASE_REVOKE:
+        yield from _revoke(rpc_pb2.LeaseRevokeRequest.FromString(payload).ID, mvcc, header, budget)
+    elif kind == commands.LEASE_CHECKPOINT:
+        yield _apply_checkpoints(payload, term, mvcc)
+    elif kind != commands.LEASE_EXPIRE:
+        raise CommandError(f"command kind {kind} is not a lease command")
+    elif len(payload) != EXPIRY_BYTES:
+        yield MALFORMED_REQUEST
+    else:
         leader_term, leader_index = LEADER_STAMP.unpack_from(payload)
         lease = expiring_lease_id(payload)
-        is_valid = leader_term == term and mvcc.leases.existed_at(lease, leader_index)
-        return _revoke(lease, mvcc, header) if is_valid else LEASE_NOT_FOUND
+        if leader_term == term and mvcc.leases.existed_at(lease, leader_index):
+            yield from _revoke(lease, mvcc, header, budget)
+        else:
+            yield LEASE_NOT_FOUND
+
+
+def named_leases(kind: int, payload: bytes) -> list[int]:
+    """Returns the ids of the leases that a lease command may change. A malformed command changes none."""
+    if kind == commands.LEASE_EXPIRE:
+        return [expiring_lease_id(payload)] if len(payload) == EXPIRY_BYTES else []
     if kind == commands.LEASE_CHECKPOINT:
-        return _apply_checkpoints(payload, term, mvcc)
-    raise CommandError(f"command kind {kind} is not a lease command")
+        checkpoints = payload[LEADER_STAMP.size :]
+        return [] if len(checkpoints) % CHECKPOINT.size else [item[0] for item in CHECKPOINT.iter_unpack(checkpoints)]
+    try:
+        if kind == commands.LEASE_REVOKE:
+            return [rpc_pb2.LeaseRevokeRequest.FromString(payload).ID]
+        return [rpc_pb2.LeaseGrantRequest.FromString(payload).ID]
+    except DecodeError:
+        return []
 
 
 def expiring_lease_id(payload: bytes) -> int:
@@ -73,18 +99,20 @@ def _grant(
     return b"".join((header.field(mvcc.revision), b"\x10", varint(lease), b"\x18", varint(ttl)))
 
 
-def _revoke(lease: int, mvcc: Mvcc, header: HeaderEncoder) -> bytes | EtcdError:
-    """Deletes a lease and all its keys in one revision. Returns the encoded response or LEASE_NOT_FOUND."""
+def _revoke(lease: int, mvcc: Mvcc, header: HeaderEncoder, budget: Budget) -> Iterator[bytes | EtcdError | None]:
+    """Deletes a lease and all its keys in one revision. The lease exists until that revision is closed (E2)."""
     leases = mvcc.leases
     if lease not in leases.ttls:
-        return LEASE_NOT_FOUND
+        yield LEASE_NOT_FOUND
+        return
     mvcc.begin()
-    for i, key in enumerate(leases.keys(lease)):
-        if not i % YIELD_EVERY:
-            yield_gil()
-        mvcc.delete(key)
+    while keys := leases.keys(lease, budget.slice_keys):
+        for key in keys:
+            mvcc.delete(key)
+        if budget.spend(len(keys)):
+            yield None
     leases.delete(lease, mvcc.chunk)
-    return header.field(mvcc.end())
+    yield header.field(mvcc.end())
 
 
 def _apply_checkpoints(payload: bytes, term: int, mvcc: Mvcc) -> bytes | EtcdError:

@@ -2,7 +2,8 @@
 
 Only the leader tracks time and decides when a lease expires (`server/leases`). The expiry arrives here as a log
 command, so it is identical on all members. There may be a million leases, so a lease is only a few entries in dicts of
-plain numbers and bytes. A lease with a single key does not allocate a set.
+plain numbers and bytes. A lease with a single key does not allocate a set. A lease with very many keys keeps them in
+order, so that no request has to sort or visit all of them at once.
 
 The lease table is persisted (`docs/formats/backend.md`). The attached keys are not, because each record names its
 lease.
@@ -14,8 +15,12 @@ from typing import Final, final
 
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.encoding import LEASE, LEASE_ID, MASK64
+from raftkv_node.store.interval_set import IntervalSet
+from raftkv_node.store.sorted_keys import MERGE_THRESHOLD_KEYS, SortedKeys
 
 STORED_BYTES: Final = LEASE_ID.size + LEASE.size
+MAX_UNORDERED_KEYS: Final = 1024
+"""A lease with more keys keeps them in order. A Kubernetes API server attaches at most 1,000 keys to a lease."""
 
 
 @final
@@ -34,7 +39,7 @@ class Leases:
         earlier ones with the same id (E3)."""
         self.lease_of: Final[dict[bytes, int]] = {}
         """The lease id of each key that is attached to a lease."""
-        self._keys: Final[dict[int, bytes | set[bytes]]] = {}
+        self._keys: Final[dict[int, bytes | set[bytes] | SortedKeys]] = {}
         self.changed: list[int] | None = None
         """Leases granted or deleted since the observer last read this list. None while there is no observer."""
 
@@ -117,8 +122,16 @@ class Leases:
             self._keys[lease] = key
         elif isinstance(keys, set):
             keys.add(key)
-        else:
+            if len(keys) > MAX_UNORDERED_KEYS:
+                ordered = SortedKeys()
+                ordered.build(keys)
+                self._keys[lease] = ordered
+        elif isinstance(keys, bytes):
             self._keys[lease] = {keys, key}
+        else:
+            keys.add(key)
+            if len(keys.fresh) >= MERGE_THRESHOLD_KEYS:
+                keys.merge()
 
     def detach(self, key: bytes) -> None:
         """Detaches `key` from its lease, if it has one."""
@@ -126,22 +139,40 @@ class Leases:
         if lease is None:
             return
         keys = self._keys[lease]
-        if isinstance(keys, set):
+        if not isinstance(keys, bytes):
             keys.remove(key)
             if keys:
                 return
         del self._keys[lease]
 
-    def keys(self, lease: int) -> list[bytes]:
-        """Returns the sorted keys that are attached to `lease`."""
+    def keys(self, lease: int, limit: int = 0) -> list[bytes]:
+        """Returns the first `limit` keys (0 means all) that are attached to `lease`, in order."""
         keys = self._keys.get(lease)
         if keys is None:
             return []
-        return sorted(keys) if isinstance(keys, set) else [keys]
+        if isinstance(keys, bytes):
+            return [keys]
+        return sorted(keys)[: limit or None] if isinstance(keys, set) else keys.slice(b"", None, limit)
+
+    def copy_keys(self, lease: int) -> list[list[bytes]]:
+        """Returns a copy of the lease's keys in short lists. Sorting each list puts all keys in order."""
+        keys = self._keys.get(lease)
+        return keys.copy_chunks() if isinstance(keys, SortedKeys) else [self.keys(lease)]
+
+    def keys_within(self, lease: int, allowed: IntervalSet) -> bool:
+        """Returns whether all keys that are attached to `lease` are in `allowed`."""
+        keys = self._keys.get(lease)
+        if keys is None:
+            return True
+        if isinstance(keys, bytes):
+            return keys in allowed
+        if isinstance(keys, set):
+            return all(key in allowed for key in keys)
+        return not any(keys.slice(start, end, 1) for start, end in allowed.gaps())
 
     def count_keys(self, lease: int) -> int:
         """Returns the number of keys that are attached to `lease`."""
         keys = self._keys.get(lease)
         if keys is None:
             return 0
-        return len(keys) if isinstance(keys, set) else 1
+        return 1 if isinstance(keys, bytes) else len(keys)

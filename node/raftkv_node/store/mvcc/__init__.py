@@ -1,5 +1,5 @@
 """The multi-version key space in memory.
 
-`state` writes revisions to the `index`, which has an `entry` per key and orders them with `sorted_keys`. `cache` keeps
+`state` writes revisions to the `index`, which has an `entry` per key and keeps the keys in order. `cache` keeps
 the newest values. `compaction` and `purge` remove old history, except where `pins` protects it for running reads.
 """

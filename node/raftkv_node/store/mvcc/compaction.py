@@ -97,11 +97,8 @@ class Compactor:
         chunk.held = hold
         self._held = chunk if hold else None
 
-    def step(self, keys: int, applied_index: int, applied_term: int, paused: bool) -> bool:
-        """Sweeps up to `keys` keys, or queues some deletions. Returns whether another step can run immediately.
-
-        With `paused`, neither the index nor the commit queue is changed.
-        """
+    def step(self, keys: int, applied_index: int, applied_term: int) -> bool:
+        """Sweeps up to `keys` keys, or queues some deletions. Returns whether another step can run immediately."""
         mvcc, sweep = self._mvcc, self.sweep
         if self._held is not None and self._pins.lowest() is None:
             self._held.held, self._held = False, None
@@ -111,7 +108,7 @@ class Compactor:
             return False
         compact, backend = mvcc.compact_revision, mvcc.backend
         lowest = self._pins.lowest()
-        if (lowest is not None and lowest < compact) or paused:
+        if lowest is not None and lowest < compact:
             return False
         if sweep:
             before = self._purge.waiting

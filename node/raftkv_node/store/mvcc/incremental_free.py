@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv_node.store.mvcc.sorted_keys import SortedKeys
+from raftkv_node.store.sorted_keys import SortedKeys
 from raftkv_node.util.threads import daemon
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, sub_of
 from raftkv_node.store.mvcc.entry import Entry, appended, visible
-from raftkv_node.store.mvcc.sorted_keys import SortedKeys
+from raftkv_node.store.sorted_keys import SortedKeys
 
 _N: Final = RECORD_ID_BYTES
 
@@ -44,11 +44,9 @@ class Index:
             self.live.add(entry.key)
         return entry
 
-    def delete(self, entry: Entry, main: int, sub: int) -> None:
-        """Records that a live key was deleted at that revision."""
+    def mark_deleted(self, entry: Entry, main: int, sub: int) -> None:
+        """Records that a live key was deleted at that revision. The caller must move it from `live` to `dead`."""
         self._advance(entry, main, sub, 0, 0)
-        self.live.remove(entry.key)
-        self.dead.add(entry.key)
 
     def _advance(self, entry: Entry, main: int, sub: int, create: int, version: int) -> None:
         entry.history = appended(entry.history, entry.rid)

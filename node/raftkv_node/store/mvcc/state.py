@@ -3,6 +3,9 @@
 `Mvcc` implements changes to single keys. Request semantics (checks, responses, transactions) are in `apply`.
 One revision is open at a time. `begin` opens it, each change takes the next sub-revision, and `end` closes it and
 queues its events for watchers. A revision without changes is not consumed.
+
+A revision may stay open while the event loop serves reads. If it has changes (`sub` is not 0), the index is ahead of
+`revision`, and readers must look up `revision` like any past revision.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ from raftkv_node.store.encoding import (
     record_lease,
     record_numbers,
     tombstone_record,
+    tombstone_records,
     varint,
 )
 from raftkv_node.store.errors import StoreError
@@ -34,7 +38,7 @@ from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.incremental_free import Lifetime, free_after
 from raftkv_node.store.mvcc.index import Index
 from raftkv_node.store.mvcc.range_counts import RangeCounts
-from raftkv_node.store.mvcc.sorted_keys import MERGE_THRESHOLD_KEYS
+from raftkv_node.store.sorted_keys import MERGE_THRESHOLD_KEYS
 
 _pack_id: Final = RECORD_ID.pack
 
@@ -68,6 +72,28 @@ class Event:
 RevisionEvents = tuple[int, list[Event]]
 
 
+@final
+class SkippedRevision:
+    """A revision whose events were not kept. The affected watchers must read them from the history."""
+
+    __slots__ = ("first_key", "last_key", "revision")
+
+    def __init__(self, revision: int, key: bytes) -> None:
+        self.revision: Final = revision
+        self.first_key = key
+        self.last_key: bytes | None = key
+        """All changed keys are between `first_key` and this key, inclusive. None means unbounded."""
+
+    def include(self, events: list[Event]) -> None:
+        """Widens the bounds to include the keys of `events`."""
+        if events and self.last_key is not None:
+            keys = [event.key for event in events]
+            self.first_key, self.last_key = min(self.first_key, *keys), max(self.last_key, *keys)
+
+
+MAX_PAUSED_EVENTS: Final = 5000
+"""Maximum events that a paused revision keeps. They are all published in one turn, which takes a few milliseconds."""
+
 INCREMENTAL_FREE_KEYS = 20_000
 """A replaced state with at least this many keys is freed incrementally."""
 
@@ -94,6 +120,10 @@ class Mvcc:
         self.collect_prev = False
         self.events: list[RevisionEvents] = []
         self._open_events: list[Event] = []
+        self._skipped: SkippedRevision | None = None
+        """Set while the events of the open revision are discarded."""
+        self.skipped: SkippedRevision | None = None
+        """A closed revision that is missing from `events`, and that precedes all revisions in it."""
         self.puts_total = 0
         self.deletes_total = 0
         self.delete_ranges_total = 0
@@ -130,10 +160,36 @@ class Mvcc:
         if self.sub:
             self.sub = 0
             self.revision = self.main
-            if self._open_events:
+            if self._skipped is not None:
+                self._skipped.include(self._open_events)
+                self.skipped, self._skipped, self._open_events = self._skipped, None, []
+            elif self._open_events:
                 self.events.append((self.main, self._open_events))
                 self._open_events = []
         return self.revision
+
+    def resume(self, collected_events: bool, collected_prev: bool) -> None:
+        """Continues after a pause. The arguments are the values of `collect_events` and `collect_prev` before it.
+
+        The events of the open revision are discarded if there are too many, or if a new watcher needs more than was
+        collected.
+        """
+        if not self.sub:
+            return
+        events = self._open_events
+        if not (collected_events and self.collect_events):
+            self._skipped = SkippedRevision(self.main, b"")
+            self._skipped.last_key = None  # Without events, the changed keys are unknown.
+        elif self._skipped is None and (len(events) > MAX_PAUSED_EVENTS or (self.collect_prev and not collected_prev)):
+            self._skipped = SkippedRevision(self.main, events[0].key)
+        if self._skipped is not None:
+            self._skipped.include(events)
+            self._open_events = []
+
+    @property
+    def _needs_deleted_records(self) -> bool:
+        """Whether the events of the open revision's deletions must carry the previous records."""
+        return self.collect_prev and self._skipped is None
 
     @property
     def read_revision(self) -> int:
@@ -217,7 +273,7 @@ class Mvcc:
         if is_tombstone(rid):
             key = record_key(data)
             if self.collect_events:
-                prev = self.newest(key) if self.collect_prev else None
+                prev = self.newest(key) if self._needs_deleted_records else None
                 self._open_events.append(Event(key, data, True, False, prev))
             self.cache.forget(self.index.replicate(key, rid, 0, 0))
             self.leases.detach(key)
@@ -230,13 +286,25 @@ class Mvcc:
         return record_lease(data)
 
     def delete(self, key: bytes) -> None:
-        """Deletes a live key in the open revision. See `apply.delete_range` for ranges."""
+        """Deletes a live key in the open revision."""
+        self._write_tombstone(key, tombstone_record(key, self.main))
+        self.index.live.remove(key)
+        self.index.dead.add(self.index.entries[key].key)  # The entry's own copy of the key, to save memory.
+
+    def delete_run(self, keys: list[bytes]) -> None:
+        """Deletes consecutive live keys, at least one, in the open revision. This is faster than `delete` for each."""
+        for key, data in zip(keys, tombstone_records(keys, self.main), strict=True):
+            self._write_tombstone(key, data)
+        self.index.live.remove_run(keys)
+        self.index.dead.add_run(keys)
+
+    def _write_tombstone(self, key: bytes, data: bytes) -> None:
+        """Does everything that deleting a key requires, except moving it to the index's set of deleted keys."""
         entry, sub = self.index.entries[key], self._next_sub()
-        data = tombstone_record(key, self.main)
         if self.collect_events:
-            prev = self.record_of(entry) if self.collect_prev else None
+            prev = self.record_of(entry) if self._needs_deleted_records else None
             self._open_events.append(Event(key, data, True, False, prev))
-        self.index.delete(entry, self.main, sub)
+        self.index.mark_deleted(entry, self.main, sub)
         self.cache.forget(entry)
         if self._lease_of:
             self.leases.detach(key)
@@ -251,10 +319,6 @@ class Mvcc:
         self.cache.forget(entry)
         self.leases.detach(key)
         return self.index.drop(entry)
-
-    def add_events(self, events: list[Event]) -> None:
-        """Adds watch events to the open revision."""
-        self._open_events += events
 
     def finish_batch(self) -> None:
         """Does housekeeping after a batch: evicts from the cache, and merges new keys if enough have accumulated."""

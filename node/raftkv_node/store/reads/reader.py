@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import final
 
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.apply.txn import (
     range_body,
 )
@@ -19,6 +20,7 @@ from raftkv_node.store.ranges import (
     resolve_revision,
     scan_limit,
 )
+from raftkv_node.store.reads.deferred import complete, oldest_revision
 from raftkv_node.store.reads.hash_kv import hash_records
 from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.reads.views import INLINE_BYTES, INLINE_KEYS, ColdRead, PinnedView, read_only_txn
@@ -45,7 +47,7 @@ class Reader:
         total = None
         with mvcc.lock:
             index = mvcc.index
-            if revision == current and end != key + b"\0":
+            if revision >= mvcc.read_revision and end != key + b"\0":
                 total = index.live.count(key, end)
                 if request.count_only:
                     return count_response(header, total)
@@ -79,7 +81,7 @@ class Reader:
         revision = resolve_revision(request.revision, current, mvcc.compact_revision)
         end = interval_end(request.range_end, request.key)
         total = None
-        if revision == current:
+        if revision >= mvcc.read_revision:
             with mvcc.lock:
                 total = mvcc.index.live.count(request.key, end)
         else:
@@ -100,6 +102,11 @@ class Reader:
         lowest = min((revision for revision in requested if compacted <= revision and revision > 0), default=current)
         view = PinnedView(mvcc, current)
         return ColdRead(self._pins, min(lowest, current), lambda: read_only_txn(request, header, view, compacted))
+
+    def start_deferred(self, response: DeferredRange | DeferredMessage) -> ColdRead:
+        """Returns the job that completes the response to a write."""
+        mvcc = self._mvcc
+        return ColdRead(self._pins, oldest_revision(response), lambda: complete(response, mvcc))
 
     def start_hash(self, revision: int, header: bytes, pause: Callable[[float], object]) -> ColdRead:
         """Returns the job that computes HashKV. It pins the compact revision, because it reads all history."""

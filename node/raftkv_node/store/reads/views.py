@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
+from raftkv_node.store.apply.compare import compare_holds
 from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_in_path, txn_response
 from raftkv_node.store.encoding import field
 from raftkv_node.store.mvcc.pins import Pins
@@ -198,7 +199,7 @@ class ColdRead:
 
 def read_only_txn(request: rpc_pb2.TxnRequest, header: bytes, view: PinnedView, compacted: int) -> bytes:
     """Evaluates a transaction that contains only ranges, and returns the encoded TxnResponse."""
-    path = TxnPath(request, view)
+    path = TxnPath(request, all(compare_holds(compare, view) for compare in request.compare))
     check_ranges(path, view.read_revision, compacted)
     responses = [field(b"\x0a", range_in_path(op.request_range, view, compacted)) for op in path.ops]
-    return txn_response(header, path.succeeded, responses)
+    return cast(bytes, txn_response(header, path.succeeded, responses))  # No part is deferred.

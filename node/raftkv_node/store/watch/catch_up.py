@@ -85,6 +85,10 @@ class CatchUp:
         if self._retained_events > RETAINED_EVENTS or self._retained_bytes > RETAINED_BYTES:
             self._retained = None
 
+    def discard_retained(self) -> None:
+        """Discards the retained events, because they would have a gap."""
+        self._retained = None
+
     def start(self) -> ResyncJob | None:
         """Returns the next resync job for a worker.
 

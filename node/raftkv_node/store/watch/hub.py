@@ -29,7 +29,7 @@ from collections.abc import Sequence
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.encoding import varint
 from raftkv_node.store.errors import WATCH_COMPACTED, WATCH_DUPLICATE_ID, WATCH_EMPTY_RANGE
-from raftkv_node.store.mvcc.state import RevisionEvents
+from raftkv_node.store.mvcc.state import RevisionEvents, SkippedRevision
 from raftkv_node.store.ranges import interval_end
 from raftkv_node.store.store import Store
 from raftkv_node.store.watch.catch_up import CatchUp
@@ -275,6 +275,17 @@ class WatchHub:
             if before:
                 self._publish_group(group, before, cut - 1, memo)
             self._mark_unsynced(group, cut)
+
+    def skip(self, skipped: SkippedRevision) -> None:
+        """Makes the watchers that a revision without events may affect read it from the history.
+
+        Must be called before later revisions are published.
+        """
+        self._catch_up.discard_retained()
+        first, last = skipped.first_key, skipped.last_key
+        for group in self._synced.groups():
+            if (last is None or group.key <= last) and (group.end is None or first < group.end):
+                self._mark_unsynced(group, skipped.revision)
 
     def _publish_group(self, group: Group, batch: list[RevisionEvents], through: int, memo: Memo) -> None:
         encoded: dict[Variant, tuple[Encoded, ResponsePlan | None]] = {}

@@ -161,7 +161,9 @@ def applying(store: Store) -> Callable[[EntryType, bytes], None]:
         answers=nobody,
         metrics=Metrics(),
         prefetcher=prefetcher,
+        workers=nobody,
         notify=lambda events: None,
+        notify_skipped=lambda skipped: None,
         count_origin=lambda origin, number: None,
         on_new_term=lambda term: None,
     )

@@ -97,7 +97,9 @@ class Bench:
             answers=answers,
             metrics=Metrics(),
             prefetcher=self.prefetcher,
+            workers=pool,
             notify=self.events.extend,
+            notify_skipped=lambda skipped: None,
             count_origin=lambda origin, number: None,
             on_new_term=lambda term: None,
         )

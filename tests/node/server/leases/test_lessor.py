@@ -12,13 +12,14 @@ from typing import Any
 import pytest
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.leases.lessor import CHECKPOINT_SECONDS, EXPIRIES_PER_SECOND, Lessor
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store import Batch, Store, commands
-from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP
+from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
 
 pytestmark = pytest.mark.interpreted("stands in for the consensus core")
 
@@ -366,3 +367,42 @@ def test_a_lease_that_was_just_granted_anew_has_its_new_time(leader: Leader) -> 
     leader.apply((commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1)))
     leader.grant(1, ttl=5000)
     assert leader.lessor.remaining_ttl(1, leader.now) in (4999, 5000)
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload"),
+    [
+        (commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=7).SerializeToString()),
+        (commands.LEASE_GRANT_WITH_ID, rpc_pb2.LeaseGrantRequest(ID=7, TTL=5).SerializeToString()),
+        (commands.LEASE_EXPIRE, LEADER_STAMP.pack(1, 1) + SIGNED_LEASE_ID.pack(7)),
+        (commands.LEASE_CHECKPOINT, LEADER_STAMP.pack(1, 1) + CHECKPOINT.pack(9, 1) + CHECKPOINT.pack(7, 1)),
+    ],
+    ids=["revoke", "grant", "expire", "checkpoint"],
+)
+def test_e5_a_keep_alive_waits_only_for_the_quorum_and_for_commands_about_its_lease(
+    leader: Leader, kind: int, payload: bytes
+) -> None:
+    leader.grant(7, 8)
+    index = leader.store.applied_index + 1
+    unapplied = [(Entry(1, index, EntryType.NORMAL, commands.encode_batch(9, 1, [kind], [payload])), 0.0)]
+    other_reads: list[Any] = []
+
+    def confirm(read_index: int) -> None:
+        context = leader.reads.next_attempt(leader.now, True)
+        assert context is not None
+        leader.reads.confirmed(context, read_index, leader.now)
+        leader.lessor.renew_ahead_of(unapplied)
+
+    leader.keep_alive(7)
+    leader.keep_alive(8)
+    leader.reads.add(other_reads.append, leader.now)
+    leader.lessor.renew_ahead_of(unapplied)
+    assert not leader.answered, "the quorum has not confirmed the leader"
+    confirm(index)
+    assert (leader.answered, other_reads, leader.reads.waiting) == ({8: 10}, [], 2)
+    leader.answered.clear()
+    leader.keep_alive(8)
+    confirm(index + 1)
+    assert not leader.answered, "a committed entry is unknown"
+    leader.reads.serve(index + 1)
+    assert (leader.answered.keys(), other_reads, leader.reads.waiting) == ({7, 8}, [None], 0)

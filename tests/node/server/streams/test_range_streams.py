@@ -192,39 +192,74 @@ def test_requests_that_are_refused(server: Server) -> None:
     assert server.streams.count == 0 and server.work() == 0
 
 
-def test_streams_are_bounded(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 2)
+def test_200_streams_at_once_wait_for_a_slot_and_all_succeed(server: Server) -> None:
+    for call_id in range(200):
+        server.open(call_id)
+    assert server.workers._queue.qsize() == range_streams.MAX_RANGE_STREAMS
+    server.work(10_000)
+    assert server.transport.ended == dict.fromkeys(range(200), (0, ""))
+    assert list(server.transport.sent) == list(range(200)), "they start in order of arrival"
+    assert all(len(server.answer(call_id).kvs) == 100 for call_id in range(200))
+
+
+def test_the_number_of_waiting_streams_is_bounded(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
+    monkeypatch.setattr(range_streams, "MAX_OPEN_STREAMS", 3)
     for call_id in (1, 2, 3):
         server.open(call_id)
-    assert server.transport.ended == {3: (TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)}
+    server.now = 10 * range_streams.STALL_SECONDS  # Waiting for a slot or a worker is not a stall.
+    server.open(4)
+    assert server.transport.ended == {4: (TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)}
     server.work()
-    assert server.answer(2).count == 100
+    assert [server.answer(call_id).count for call_id in (1, 2, 3)] == [100] * 3
 
 
-def test_a_client_that_stands_still_keeps_its_place_until_another_wants_it(
+def test_cancelled_streams_leave_their_slots_and_the_queue(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
+    for call_id in (1, 2, 3):
+        server.open(call_id)
+    assert server.streams.closed(2) and server.streams.closed(1)
+    server.streams.advance()
+    server.work()
+    assert server.transport.ended == {3: (0, "")}
+    assert 2 not in server.transport.sent and server.streams.count == 0
+
+
+def test_a_stream_without_a_request_holds_no_slot_and_is_evicted_at_the_limit(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
+    monkeypatch.setattr(range_streams, "MAX_OPEN_STREAMS", 2)
+    server.streams.open(1, False)
+    server.open(2)
+    assert server.work(1) == 1
+    server.now = range_streams.STALL_SECONDS
+    server.open(3)
+    server.work()
+    assert server.transport.ended[1] == (TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)
+    assert server.answer(2).count == server.answer(3).count == 100
+
+
+def test_a_waiting_stream_evicts_the_one_that_is_stalled_for_longest(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 2)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
-    server.open(1)
+    for call_id in (1, 2, 3):
+        server.open(call_id)
     server.work()
-    server.now = 10.0
-    server.streams.open(2, False)  # and never says what it wants
     server.now = range_streams.STALL_SECONDS - 1
-    server.open(3)
-    assert set(server.transport.ended) == {3}, "nobody has stood still for long"
     server.streams.drained(1)
     server.work()
-    server.now = range_streams.STALL_SECONDS + 10.0
-    server.open(4)
-    assert set(server.transport.ended) == {2, 3}, "it goes to the one that moved longest ago"
-    assert server.transport.ended[2] == (TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)
-    server.open(5)
-    assert set(server.transport.ended) == {2, 3, 5}
+    server.streams.advance()
+    assert not server.transport.ended and 3 not in server.transport.sent
+    server.now = 3 * range_streams.STALL_SECONDS
+    server.streams.advance()
+    assert server.transport.ended == {2: (TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)}
     server.transport.queued_bytes = 0
     server.streams.drained(1)
     server.work()
-    assert server.answer(1).count == 100, "a slow one loses nothing"
+    assert server.answer(1).count == server.answer(3).count == 100, "a slow client loses nothing"
 
 
 def test_a_stop_waits_for_streams_that_move(server: Server) -> None:
@@ -272,9 +307,9 @@ def test_a_stream_that_waits_for_the_server_keeps_its_place(server: Server, monk
     server.open(1)  # its piece is ordered, and no worker has the time
     server.now = 10 * range_streams.STALL_SECONDS
     server.open(2)
-    assert set(server.transport.ended) == {2}
+    assert not server.transport.ended
     server.work()
-    assert server.answer(1).count == 100
+    assert server.answer(1).count == server.answer(2).count == 100
 
 
 def test_a_fault_in_a_piece_ends_its_stream_only(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:

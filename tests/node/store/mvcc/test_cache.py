@@ -70,7 +70,9 @@ def test_a_key_that_has_gone_leaves_no_history_in_the_queue() -> None:
     index = Index()
     for revision in range(2, 100):
         compacted, dropped = index.put(b"a", revision, 0), index.put(b"b", revision, 1)
-    index.delete(compacted, 100, 0)
+    index.mark_deleted(compacted, 100, 0)
+    index.live.remove(compacted.key)
+    index.dead.add(compacted.key)
     index.compact(compacted, 101)
     index.drop(dropped)
     assert not index.entries and compacted.history is None and dropped.history is None

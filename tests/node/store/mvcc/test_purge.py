@@ -22,3 +22,15 @@ def test_all_that_was_added_is_taken_in_order(ids, many) -> None:
         assert purge.waiting == len(ids) - len(taken)
         taken += purge.take(many)
     assert taken == sorted(ids)
+
+
+def test_a_revision_with_very_many_records_is_taken_in_small_steps() -> None:
+    ids = [record_id(main, sub, True) for main in (7, 8) for sub in range(10_000)] + [record_id(9), record_id(300)]
+    purge = Purge()
+    purge.add(b"".join(reversed(ids)))
+    taken: list[bytes] = []
+    while purge.waiting:
+        step = purge.take(500)
+        assert len(step) < 1000
+        taken += step
+    assert taken == ids

@@ -86,6 +86,9 @@ class SortedKeys:
         with self._read_lock:
             return self._totals()[-1] + len(self.fresh)
 
+    def __bool__(self) -> bool:
+        return bool(self._chunks or self.fresh)
+
     def add(self, key: bytes) -> None:
         """Adds a key that is not in the set."""
         self.fresh[key] = None
@@ -143,6 +146,12 @@ class SortedKeys:
                 for key in keys:
                     insort(chunk, key)
         return chunk
+
+    def copy_chunks(self) -> list[list[bytes]]:
+        """Returns a copy of the keys in short lists. The lists are in order, but the keys within a list are not."""
+        with self._read_lock:
+            self.merge()
+            return [chunk.copy() for chunk in self._chunks]
 
     def free_incrementally(self) -> None:
         """Frees the set one chunk at a time. The set must no longer be in use."""

@@ -1,0 +1,84 @@
+"""Responses to writes that a worker completes after the entry has been applied.
+
+The ranges of a transaction and the `prev_kv` of a deletion never affect what is written. If they are large, apply only
+notes what they must see, and later entries do not wait for them. `reads.deferred` reads them from the history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, final
+
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.budget import Budget
+from raftkv_node.store.encoding import field, record_id
+from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.ranges import interval_end, scan_limit
+
+MAX_INLINE_KEYS: Final = 64
+"""Apply reads a range itself only if it has to visit at most this many keys."""
+MAX_INLINE_BYTES: Final = 16 << 20
+"""Once apply has read this many bytes for the responses of one entry, all further ranges are deferred."""
+
+
+@final
+class DeferredRange:
+    """A RangeResponse or DeleteRangeResponse whose records have not been read."""
+
+    __slots__ = ("before", "head", "request", "revision", "total")
+
+    def __init__(self, request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest, head: bytes, mvcc: Mvcc) -> None:
+        """Notes the current position in the open revision. For a deletion, create it before any key is deleted."""
+        self.request: Final = request
+        self.head: Final = head
+        """The encoded fields that precede the records."""
+        self.revision: Final = mvcc.revision
+        """The last closed revision."""
+        self.before: Final = record_id(mvcc.main, mvcc.sub)
+        """The read sees exactly the records with a lower id, which include the transaction's earlier writes."""
+        self.total: Final = mvcc.index.live.count(request.key, interval_end(request.range_end, request.key))
+        """The number of keys in the range at this position."""
+
+
+@final
+class DeferredMessage:
+    """An encoded message of which at least one part is deferred."""
+
+    __slots__ = ("parts", "tag")
+
+    def __init__(self, tag: bytes, parts: Sequence[Part]) -> None:
+        self.tag: Final = tag
+        """The message's field tag in the enclosing message, or empty if the parts are only concatenated."""
+        self.parts: Final = parts
+
+
+Part = bytes | DeferredRange | DeferredMessage
+
+
+def as_field(tag: bytes, part: Part) -> Part:
+    """Encodes `part` as a length-delimited field."""
+    return field(tag, part) if isinstance(part, bytes) else DeferredMessage(tag, [part])
+
+
+def concatenate(parts: list[Part]) -> Part:
+    """Joins the fields of a message. The result is `bytes` unless one of them is deferred."""
+    encoded = [part for part in parts if isinstance(part, bytes)]
+    return b"".join(encoded) if len(encoded) == len(parts) else DeferredMessage(b"", parts)
+
+
+def is_large(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest, mvcc: Mvcc) -> bool:
+    """Returns whether reading the range at the current position visits more than `MAX_INLINE_KEYS` keys."""
+    if not request.range_end:
+        return False
+    index, key, end = mvcc.index, request.key, interval_end(request.range_end, request.key)
+    if isinstance(request, rpc_pb2.RangeRequest):
+        if 0 < request.revision < mvcc.read_revision:
+            return index.live.count(key, end) + index.dead.count(key, end) > MAX_INLINE_KEYS
+        if request.count_only or 0 < scan_limit(request) <= MAX_INLINE_KEYS:
+            return False
+    return index.live.count(key, end) > MAX_INLINE_KEYS
+
+
+def must_defer(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest, mvcc: Mvcc, budget: Budget) -> bool:
+    """Returns whether a worker must read the request's records. An entry that cannot pause defers nothing."""
+    return budget.must_pause is not None and (budget.response_bytes >= MAX_INLINE_BYTES or is_large(request, mvcc))

@@ -1,0 +1,216 @@
+"""A member keeps its leadership and serves keep-alives and serializable reads during requests over very many keys."""
+
+from __future__ import annotations
+
+import io
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from queue import Full
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_node.api.errors import TIMEOUT
+from raftkv_node.api.methods import Method
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.member import member as member_module
+from raftkv_node.server.services.leases import LeaseService
+from raftkv_node.store.budget import SLICE_KEYS
+
+from tests.support.adr.faults import FaultyDisk
+from tests.support.server.processes import channel, cluster
+from tests.support.server.single_member import Lone
+
+Op, Put, Range, Txn = rpc_pb2.RequestOp, rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
+KEYS = [b"d%05d" % number for number in range(12 * SLICE_KEYS)]
+ALL: dict[str, Any] = {"key": b"d", "range_end": b"e"}
+LARGE_LEASE, OTHER_LEASE = 7, 8
+SORTED_RANGES = Txn(
+    success=[
+        Op(request_put=Put(key=b"x")),
+        *[Op(request_range=Range(**ALL, sort_target=Range.MOD, sort_order=Range.DESCEND, limit=1))] * 30,
+    ]
+)
+
+
+class Server:
+    """A single member that holds `KEYS`. Each turn applies one slice, and worker jobs run only when the test says."""
+
+    def __init__(self, lone: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.lone, self.member, self.answers = lone, lone.member, lone.engine.answers
+        self.jobs: list[Callable[[], None]] = []
+        monkeypatch.setattr(lone.workers, "submit", self.jobs.append)
+        lone.engine.answers_queued_bytes = lambda: 0
+        for lease in (LARGE_LEASE, OTHER_LEASE):
+            self.wait_for(self.call(Method.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600)))
+        self.wait_for([self.call(Method.PUT, Put(key=key, lease=LARGE_LEASE)) for key in KEYS][-1])
+        monkeypatch.setattr(member_module, "APPLY_BUDGET_SECONDS", 0.0)
+
+    def call(self, method: int, request: Any) -> int:
+        self.lone.calls += 1
+        self.lone.keys.handle(method, [self.lone.calls], [request.SerializeToString()], self.lone.now)
+        return self.lone.calls
+
+    def turn(self) -> None:
+        self.member.advance(self.lone.now)
+        self.lone.keys.serve(0.0)
+        self.lone.answers.flush()
+
+    def tick(self, seconds: float = 0.1) -> None:
+        self.lone.now += seconds
+        self.member.tick(self.lone.now)
+
+    def work(self) -> None:
+        while self.jobs:
+            self.jobs.pop(0)()
+        while self.lone.workers.done:
+            self.lone.workers.done.popleft()()
+
+    def wait_for(self, call_id: int) -> bytes:
+        for _ in range(1000):
+            if call_id in self.answers:
+                return bytes(self.answers[call_id])
+            self.turn()
+        raise AssertionError(f"call {call_id} was not answered: {self.lone.engine.errors}")
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    lone = Lone(tmp_path, FaultyDisk(), io.StringIO())
+    yield Server(lone, monkeypatch)
+    lone.close()
+
+
+@pytest.mark.interpreted("replaces the time budget")
+def test_keep_alives_and_serializable_reads_continue_during_a_revocation(server: Server) -> None:
+    revoked = server.call(Method.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=LARGE_LEASE))
+    while not server.member.store.paused:
+        server.turn()
+    later_put = server.call(Method.PUT, Put(key=b"later"))
+    later_read = server.call(Method.RANGE, Range(**ALL, count_only=True))
+    large: list[Any] = []
+    other: list[Any] = []
+    server.member.lessor.renew([LARGE_LEASE], server.lone.now, large.append)
+    for turns in range(1, len(KEYS) // SLICE_KEYS - 1):
+        server.member.lessor.renew([OTHER_LEASE], server.lone.now, other.append)
+        count = server.call(Method.RANGE, Range(**ALL, count_only=True, serializable=True))
+        server.turn()
+        server.work()
+        server.tick()
+        assert rpc_pb2.RangeResponse.FromString(server.answers[count]).count == len(KEYS)
+        assert (other, large) == ([[600]] * turns, [])
+        assert server.answers.keys().isdisjoint((revoked, later_put, later_read))
+    assert rpc_pb2.RangeResponse.FromString(server.wait_for(later_read)).count == 0
+    server.wait_for(later_put)
+    assert revoked in server.answers and large == [[0]]
+
+
+@pytest.mark.interpreted("replaces the time budget")
+def test_later_writes_do_not_wait_for_the_ranges_of_a_transaction(server: Server) -> None:
+    txn = server.call(Method.TXN, SORTED_RANGES)
+    server.wait_for(server.call(Method.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(**ALL)))
+    assert txn not in server.answers and len(server.jobs) == 1
+    server.work()
+    responses = rpc_pb2.TxnResponse.FromString(server.answers[txn]).responses[1:]
+    assert [(op.response_range.kvs[0].key, op.response_range.count) for op in responses] == [(KEYS[-1], len(KEYS))] * 30
+    assert not server.member.store._pins
+
+
+@pytest.mark.interpreted("replaces the time budget")
+def test_an_applied_write_without_a_worker_gets_an_error_of_unknown_outcome(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reject(_job: object) -> None:
+        raise Full
+
+    monkeypatch.setattr(server.lone.workers, "submit", reject)
+    txn = server.call(Method.TXN, SORTED_RANGES)
+    server.wait_for(server.call(Method.PUT, Put(key=b"later")))
+    assert server.lone.engine.errors == {txn: TIMEOUT.message}
+    assert not server.member.store._pins
+
+
+@pytest.mark.interpreted("replaces the time budget")
+def test_a_paused_entry_outlives_its_timeout_and_a_full_commit_queue(server: Server) -> None:
+    store = server.member.store
+    deleted = server.call(Method.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(**ALL, prev_kv=True))
+    while not store.paused:
+        server.turn()
+    store.buffer_limit_bytes = 0
+    server.tick(2 * server.lone.config.request_timeout_seconds)
+    for _ in range(len(KEYS) // SLICE_KEYS + 1):
+        server.turn()
+    assert (store.paused, store.keys_total, server.jobs) == (False, 0, [])
+    assert server.lone.engine.errors == {deleted: TIMEOUT.message} and deleted not in server.answers
+
+
+@pytest.mark.interpreted("replaces the time budget")
+def test_a_worker_lists_the_keys_of_a_large_lease_for_one_call_at_a_time(server: Server) -> None:
+    service = LeaseService(server.lone.config, server.member, server.lone.workers)
+    responses: list[bytes] = []
+    call: Any = SimpleNamespace(ok=responses.append, error=pytest.fail, forwarded=False, user="")
+    for _ in range(3):
+        service._lease_time_to_live(call, rpc_pb2.LeaseTimeToLiveRequest(ID=LARGE_LEASE, keys=True), server.lone.now)
+    for answered in range(3):
+        server.turn()
+        assert (len(responses), len(server.jobs)) == (answered, 1)
+        server.work()
+    parsed = map(rpc_pb2.LeaseTimeToLiveResponse.FromString, responses)
+    assert [(response.grantedTTL, list(response.keys)) for response in parsed] == [(600, KEYS)] * 3
+
+
+@pytest.mark.long
+def test_the_leader_and_a_lease_survive_requests_over_100_000_keys(tmp_path: Path) -> None:
+    keys, timeout = [b"d%06d" % number for number in range(100_000)], 300
+    with cluster(tmp_path, 3, "adr") as running:
+        leader = running.leader()
+        follower = next(member for member in running.members if member is not leader)
+        with (
+            channel(leader.endpoint, ("grpc.max_receive_message_length", -1)) as to_leader,
+            channel(follower.endpoint) as to_follower,
+        ):
+            kv, leases = rpc_pb2_grpc.KVStub(to_leader), rpc_pb2_grpc.LeaseStub(to_leader)
+
+            def fill() -> None:
+                for first in range(0, len(keys), 125):
+                    puts = [
+                        Op(request_put=Put(key=key, value=key, lease=LARGE_LEASE)) for key in keys[first : first + 125]
+                    ]
+                    kv.Txn(Txn(success=puts), timeout=timeout)
+
+            leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(ID=LARGE_LEASE, TTL=3600), timeout=timeout)
+            fill()
+            term = leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(ID=OTHER_LEASE, TTL=3), timeout=timeout).header.raft_term
+            done, ttls = threading.Event(), []
+
+            def keep_alives() -> Iterator[rpc_pb2.LeaseKeepAliveRequest]:
+                while not done.wait(0.2):
+                    yield rpc_pb2.LeaseKeepAliveRequest(ID=OTHER_LEASE)
+
+            stream = rpc_pb2_grpc.LeaseStub(to_follower).LeaseKeepAlive(keep_alives(), timeout=3 * timeout)
+            reader = threading.Thread(target=lambda: ttls.extend(response.TTL for response in stream))
+            reader.start()
+            try:
+                assert kv.Txn(SORTED_RANGES, timeout=timeout).responses[-1].response_range.count == len(keys)
+                compare = rpc_pb2.Compare(**ALL, target=rpc_pb2.Compare.VALUE, result=rpc_pb2.Compare.NOT_EQUAL)
+                assert kv.Txn(
+                    Txn(compare=[compare] * 2, success=[Op(request_put=Put(key=b"x"))]), timeout=timeout
+                ).succeeded
+                with_keys = rpc_pb2.LeaseTimeToLiveRequest(ID=LARGE_LEASE, keys=True)
+                assert list(leases.LeaseTimeToLive(with_keys, timeout=timeout).keys) == keys
+                streams = [kv.RangeStream(Range(**ALL, limit=2000), timeout=timeout) for _ in range(200)]
+                assert [sum(len(piece.range_response.kvs) for piece in one) for one in streams] == [2000] * 200
+                delete = Op(request_delete_range=rpc_pb2.DeleteRangeRequest(**ALL, prev_kv=True))
+                deleted = kv.Txn(Txn(success=[delete]), timeout=timeout).responses[0].response_delete_range
+                assert [previous.value for previous in deleted.prev_kvs] == keys
+                fill()
+                leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=LARGE_LEASE), timeout=timeout)
+                revision = kv.Put(Put(key=b"x"), timeout=timeout).header.revision
+                compacted = kv.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=timeout)
+                assert stream.is_active(), "the keep-alive stream has timed out"
+            finally:
+                done.set()
+                reader.join()
+            assert (compacted.header.raft_term, set(ttls)) == (term, {3})
+            assert rpc_pb2_grpc.KVStub(to_follower).Range(Range(**ALL, count_only=True), timeout=timeout).count == 0

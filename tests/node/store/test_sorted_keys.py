@@ -1,0 +1,36 @@
+"""Bulk removal and insertion of consecutive keys in a `SortedKeys`."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_node.store.sorted_keys import SortedKeys
+
+
+@settings(deadline=None)
+@given(st.sets(st.integers(0, 9000)), st.lists(st.tuples(st.integers(0, 9000), st.integers(0, 5000)), max_size=5))
+def test_runs_leave_an_order_and_come_back(some: set[int], runs: list[tuple[int, int]]) -> None:
+    order = SortedKeys()
+    keys = {b"%04d" % number for number in range(3000, 7500)} | {b"%04d" % number for number in some}
+    order.build(keys)
+    for begin, length in runs:
+        start, end = b"%04d" % begin, b"%04d" % min(begin + length, 9999)
+        run = order.slice(start, end)
+        if run:
+            order.remove_run(run)
+            assert order.slice(b"", None) == sorted(keys - set(run))
+            assert order.count(start, end) == 0
+            if length % 2:
+                order.add_run(run)
+            else:
+                keys -= set(run)
+        assert order.slice(b"", None) == sorted(keys)
+        assert order.count(b"", None) == len(keys)
+
+
+def test_a_run_with_a_stranger_in_it_is_refused() -> None:
+    order = SortedKeys()
+    order.build([b"a", b"b", b"c"])
+    with pytest.raises(KeyError):
+        order.remove_run([b"a", b"c"])
