@@ -24,7 +24,7 @@ _TLS_VERSION = values.choice("TLS1.2", "TLS1.3", "")
 
 _LOG_RETENTION = "--log-retention-entries and --log-retention-bytes limit the size of the log."
 _BBOLT = "The setting tunes bbolt. RaftKV stores its data in LMDB."
-_DEFRAGMENTATION = "The database reuses free pages and is never defragmented."
+_DEFRAGMENTATION = "Defragmentation runs only on request, and the member keeps serving meanwhile."
 _COMPACTION = "Compaction runs in the background at a pace that is not configurable."
 _CHECKPOINTS = "The remaining time of long leases is always checkpointed and persisted."
 _PEER_TIMEOUTS = "Timeouts on connections between members are not configurable."

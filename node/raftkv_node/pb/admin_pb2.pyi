@@ -121,7 +121,7 @@ class DescribeRequest(_message.Message):
     def __init__(self, peer_addresses: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class DescribeResponse(_message.Message):
-    __slots__ = ("phase", "identity", "version", "durability", "medium", "ring_size_bytes", "ring_used_bytes", "host", "leader_id", "term", "commit_index", "applied_index", "role", "revision", "db_size_bytes", "uptime_milliseconds", "alarms", "voter_ids", "feature_level", "highest_feature_level", "oldest_release", "last_index", "last_term", "writes_stopped")
+    __slots__ = ("phase", "identity", "version", "durability", "medium", "ring_size_bytes", "ring_used_bytes", "host", "leader_id", "term", "commit_index", "applied_index", "role", "revision", "db_size_bytes", "uptime_milliseconds", "alarms", "voter_ids", "feature_level", "highest_feature_level", "oldest_release", "last_index", "last_term", "writes_stopped", "defragmentation")
     PHASE_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -146,6 +146,7 @@ class DescribeResponse(_message.Message):
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
     LAST_TERM_FIELD_NUMBER: _ClassVar[int]
     WRITES_STOPPED_FIELD_NUMBER: _ClassVar[int]
+    DEFRAGMENTATION_FIELD_NUMBER: _ClassVar[int]
     phase: Phase
     identity: Identity
     version: str
@@ -170,7 +171,22 @@ class DescribeResponse(_message.Message):
     last_index: int
     last_term: int
     writes_stopped: bool
-    def __init__(self, phase: _Optional[_Union[Phase, str]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., version: _Optional[str] = ..., durability: _Optional[str] = ..., medium: _Optional[str] = ..., ring_size_bytes: _Optional[int] = ..., ring_used_bytes: _Optional[int] = ..., host: _Optional[str] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., revision: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., uptime_milliseconds: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., feature_level: _Optional[int] = ..., highest_feature_level: _Optional[int] = ..., oldest_release: _Optional[str] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., writes_stopped: _Optional[bool] = ...) -> None: ...
+    defragmentation: Defragmentation
+    def __init__(self, phase: _Optional[_Union[Phase, str]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., version: _Optional[str] = ..., durability: _Optional[str] = ..., medium: _Optional[str] = ..., ring_size_bytes: _Optional[int] = ..., ring_used_bytes: _Optional[int] = ..., host: _Optional[str] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., revision: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., uptime_milliseconds: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., feature_level: _Optional[int] = ..., highest_feature_level: _Optional[int] = ..., oldest_release: _Optional[str] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., writes_stopped: _Optional[bool] = ..., defragmentation: _Optional[_Union[Defragmentation, _Mapping]] = ...) -> None: ...
+
+class Defragmentation(_message.Message):
+    __slots__ = ("reclaimable_bytes", "active", "finished_unix_seconds", "reclaimed_bytes", "error")
+    RECLAIMABLE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ACTIVE_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_UNIX_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    reclaimable_bytes: int
+    active: bool
+    finished_unix_seconds: int
+    reclaimed_bytes: int
+    error: str
+    def __init__(self, reclaimable_bytes: _Optional[int] = ..., active: _Optional[bool] = ..., finished_unix_seconds: _Optional[int] = ..., reclaimed_bytes: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class BootstrapRequest(_message.Message):
     __slots__ = ("identity", "settings")

@@ -321,10 +321,10 @@ def test_progress_is_told_when_asked_for(kv: Any, watching: Watching) -> None:
     assert not answer.events
 
 
-def test_a_defragmentation_stops_nobody_and_says_what_it_does(alone: Cluster, connection: grpc.Channel) -> None:
+def test_defragment_responds_without_a_header_and_logs_its_result(alone: Cluster, connection: grpc.Channel) -> None:
     maintenance = rpc_pb2_grpc.MaintenanceStub(connection)
-    assert not maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=10).HasField("header")  # as etcd
-    assert "nothing to defragment: the database reuses its free pages file_bytes=" in alone.members[0].log_text()
+    assert not maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=60).HasField("header")  # as etcd
+    wait_until("log line", lambda: "defragmented the database file_bytes=" in alone.members[0].log_text())
 
 
 def test_a_new_cluster_has_no_release_to_go_back_to(connection: grpc.Channel) -> None:

@@ -109,6 +109,25 @@ class SnapshotMetrics:
         durations[peer].add(seconds)
 
 
+DEFRAGMENTATION_BUCKETS = tuple(0.1 * 2**power for power in range(13))
+
+
+class DefragmentationStats:
+    """The state and the outcomes of defragmentation since the process started."""
+
+    def __init__(self) -> None:
+        self.active = False
+        """Whether a defragmentation is running or waiting to start."""
+        self.seconds = Histogram(DEFRAGMENTATION_BUCKETS)
+        self.failures = 0
+        self.reclaimed_bytes = 0
+        self.finished_unix_seconds = 0
+        """The time at which the last defragmentation succeeded or failed, or 0."""
+        self.last_reclaimed_bytes = 0
+        self.error = ""
+        """The reason why the last defragmentation failed. Empty if it succeeded."""
+
+
 class Metrics:
     """All counters and histograms that the node updates while it runs."""
 
@@ -140,6 +159,7 @@ class Metrics:
         self.certificates: dict[tuple[str, str], int] = {}
         """Expiry of each certificate as Unix time, by (port, kind)."""
         self.snapshots = SnapshotMetrics()
+        self.defragmentation = DefragmentationStats()
 
     def method(self, method_id: int) -> MethodCounters:
         counters = self.methods.get(method_id)

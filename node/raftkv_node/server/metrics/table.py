@@ -215,6 +215,14 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "etcd_disk_backend_commit_duration_seconds",
             "Duration of background database commits, excluding the pauses between their slices.",
         ),
+        _gauge(
+            "etcd_disk_defrag_inflight", "1 while a [defragmentation](../defragment.md) is running or waiting to start."
+        ),
+        _histogram("etcd_disk_backend_defrag_duration_seconds", "Duration of successful defragmentations."),
+        _counter(
+            "raftkv_defrag_failures_total", "Defragmentations that were refused for lack of space, or that failed."
+        ),
+        _counter("raftkv_defrag_reclaimed_bytes_total", "Bytes by which defragmentation has shrunk the database file."),
         _gauge("etcd_debugging_mvcc_keys_total", "Current number of keys."),
         _gauge("etcd_debugging_mvcc_current_revision", "Current revision of the store."),
         _gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction, or 0."),

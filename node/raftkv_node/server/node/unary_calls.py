@@ -20,6 +20,7 @@ from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS
 from raftkv_node.server.services.auth_gate import (
     API_VERSION,
     AUTHORIZATION,
+    DEFRAGMENT_TIMEOUT,
     HAS_LEADER,
     CallBatch,
 )
@@ -182,6 +183,9 @@ class UnaryDispatcher:
             elif method == Method.HEALTH_CHECK:
                 self._node.health.check(call, message)
             else:
+                values = metadata[position] if metadata is not None else None
+                if method == Method.DEFRAGMENT and values and (milliseconds := values[DEFRAGMENT_TIMEOUT]):
+                    call.timeout_seconds = int(milliseconds) / 1000
                 self.services[method].dispatch(call, message, now)
 
     def reject(self, method: int, call_ids: Sequence[int], error: EtcdError) -> None:

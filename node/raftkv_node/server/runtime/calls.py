@@ -5,6 +5,7 @@ A call comes from a client, or from another member on a client's behalf (`peers/
 
 from __future__ import annotations
 
+import math
 from typing import Protocol
 
 from raftkv_node.server.metrics.counters import Metrics
@@ -40,6 +41,8 @@ class ClientCall:
     """A unary call that a client sent directly to this member."""
 
     forwarded = False
+    timeout_seconds = math.inf
+    """The time that remained until the call's deadline when it arrived. The engine reports it only for Defragment."""
 
     def __init__(self, call_id: int, method: int, answers: Responses, metrics: Metrics, user: str = "") -> None:
         self.call_id = call_id

@@ -39,6 +39,7 @@ from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.services import follow
+from raftkv_node.server.services.defragmentation import describe_defragmentation
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.errors import (
@@ -158,6 +159,7 @@ class AdminService(UnaryService):
             response.voter_ids.extend(sorted(raft.configuration.all_voters))
             response.revision, response.writes_stopped = store.revision, store.alarms.fenced
             response.db_size_bytes = store.db_size_bytes
+            response.defragmentation.CopyFrom(describe_defragmentation(member))
             response.feature_level = member.feature_level
             # use the latest configuration in the log, which may be committed at any moment
             response.oldest_release = FIRST_RELEASE.get(settings(raft.configuration.settings).feature_level, "")

@@ -30,6 +30,7 @@ API_VERSION_HEADER: Final = "client-api-version"
 CAPTURED_METADATA: Final = (
     *("hasleader", "authorization", "token", "grpcgateway-accept", ":common-name"),
     API_VERSION_HEADER,
+    f":timeout{Method.DEFRAGMENT.path}",
 )
 """The metadata of a call that the engine captures. `:common-name` is the CN of the client's certificate."""
 HAS_LEADER: Final = 0
@@ -38,6 +39,7 @@ _TOKEN: Final = 2
 _GATEWAY: Final = 3
 _COMMON_NAME: Final = 4
 API_VERSION: Final = 5
+DEFRAGMENT_TIMEOUT: Final = 6
 _BEARER: Final = b"Bearer "
 _PER_REQUEST_ERRORS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 """Errors that are reported for each request on a stream, instead of rejecting the stream itself."""
@@ -48,7 +50,7 @@ _PER_REQUEST_AUTH_METHODS: Final = {int(method) for method in ACCESS if ACCESS[m
 ADMIN_TOKEN_METHODS: Final = ADMIN_METHODS | {
     int(method)
     for method in (
-        *(Method.MOVE_LEADER, Method.ALARM, Method.USER_CHANGE_PASSWORD),
+        *(Method.MOVE_LEADER, Method.ALARM, Method.USER_CHANGE_PASSWORD, Method.DEFRAGMENT),
         *(Method.STATUS, Method.SNAPSHOT, Method.HASH_KV, Method.MEMBER_LIST),
     )
 }

@@ -32,6 +32,7 @@ from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.server.services.defragmentation import Defragmenter
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import alarm_response
@@ -41,7 +42,7 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 MAX_DEFERRED_ALARMS: Final = 100
 """Maximum number of Alarm calls that wait for the cluster's feature level to rise. Further ones are rejected."""
 _WITHOUT_HEADER: Final = b""
-"""The empty response that etcd sends for Defragment and MoveLeader. Some clients depend on it having no header."""
+"""The empty response that etcd sends for MoveLeader. Some clients depend on it having no header."""
 
 
 @dataclass(slots=True)
@@ -56,13 +57,14 @@ class MaintenanceService(MemberService):
 
     def __init__(self, config: NodeConfig, member: Member, workers: Workers, logger: Logger) -> None:
         self._workers = workers
-        self._logger = logger
+        self._defragmenter = Defragmenter(config.data_dir, member, logger)
         self._transfers: list[_Transfer] = []
         self._deferred_alarms: list[tuple[Call, rpc_pb2.AlarmRequest, float]] = []
         super().__init__(config, member, (MAINTENANCE,))
 
     def tick(self, now: float) -> None:
-        """Retries Alarm calls that wait for the feature level, and completes or times out leadership transfers."""
+        """Advances defragmentation, Alarm calls that wait for the feature level, and leadership transfers."""
+        self._defragmenter.tick(now)
         deferred, self._deferred_alarms = self._deferred_alarms, []
         for call, request, received_at in deferred:
             self._alarm(call, request, received_at)
@@ -168,20 +170,8 @@ class MaintenanceService(MemberService):
         else:
             call.error(self._member.feature_level_error("Alarm", commands.LEVELS[commands.ALARM]))
 
-    # -- operations that etcd needs and RaftKV does not ----------------------------------------------------------------
-
-    def _defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, _now: float) -> None:
-        """Responds with success and does nothing, because LMDB reuses free pages first.
-
-        No request is blocked, and the file keeps its size.
-        """
-        store = self._member.store
-        self._logger.info(
-            "nothing to defragment: the database reuses its free pages",
-            file_bytes=store.db_size_bytes,
-            in_use_bytes=store.db_size_in_use_bytes,
-        )
-        call.ok(_WITHOUT_HEADER)
+    def _defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, now: float) -> None:
+        self._defragmenter.request(call, now)
 
     def _downgrade(self, call: Call, request: rpc_pb2.DowngradeRequest, now: float) -> None:
         """Checks whether members can currently be started with the requested older release.

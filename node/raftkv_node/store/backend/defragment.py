@@ -31,6 +31,7 @@ import time
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
+from typing import cast
 
 import lmdb
 
@@ -278,7 +279,7 @@ class _Copy:
             found = cursor.next()
         piece: list[tuple[bytes, bytes]] = []
         size = 0
-        for item in cursor.iternext() if found else ():
+        for item in cast(Iterator[tuple[bytes, bytes]], cursor.iternext()) if found else ():
             piece.append(item)
             size += len(item[1])
             if size >= SLICE_BYTES or len(piece) >= SLICE_RECORDS:

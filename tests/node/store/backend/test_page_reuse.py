@@ -1,4 +1,4 @@
-"""What is freed is used again: why nothing is ever defragmented."""
+"""Freed pages are reused, so the file does not keep growing without defragmentation."""
 
 from __future__ import annotations
 
