@@ -56,6 +56,8 @@ class Cluster:
     members: list[Member]
     ring_root: str = "/run/pmem"
     minimum: str = "power"
+    #: Flags that select the log buffer's medium.
+    medium_flags: tuple[str, ...] = ()
     #: Long: most of what is acknowledged at a cut is in rings alone. Short: the cut meets the disk at work.
     drain_interval: str = "2s"
 
@@ -72,6 +74,7 @@ class Cluster:
             *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", peers),
             *("--adr-path", f"{self.ring_root}/{member.name}", "--adr-size", str(RING_BYTES)),
             *("--adr-drain-interval", self.drain_interval, "--minimum-durability", self.minimum),
+            *self.medium_flags,
             *("--log-format", "json", *_TIMING),
         ]
 

@@ -1,6 +1,7 @@
 """Power cuts on a real DAX file system: does every acknowledged write come back?
 
-    python -m tests.dax.power_cuts [--cuts N] [--seed S] [--plant NAME]          (make test-dax CUTS=N PLANT=NAME)
+    python -m tests.dax.power_cuts [--cuts N] [--seed S] [--plant NAME] [--medium pmem|local-disk]
+    make test-dax CUTS=N PLANT=NAME MEDIUM=NAME
 
 A virtual machine has persistent memory (an emulated NVDIMM, ext4 `dax=always`, rings mapped with `MAP_SYNC`) and a
 disk that loses what was not flushed (`disk.py`). Three members run in it under load from outside (`load.py`). At a
@@ -8,6 +9,8 @@ random moment QEMU is killed and the disk drops a random part of what it had not
 all three members have to recover and to hold every write that was ever acknowledged, each on its own and by a
 linearizable read. The run ends with a clean shutdown and a boot after it, which must find nothing to recover (D9,
 row 8).
+
+With `--medium local-disk`, the log buffers are files on the disk that loses unflushed sectors.
 
 What this shows: the whole path from the file system's promise to the recovered store, on the kernel's real DAX code,
 with a machine whose caches, timers and disk are cut off at once. What it cannot show: emulation has no CPU cache, so a
@@ -93,6 +96,7 @@ class Trial:
     folder: Path
     seed: int
     plant: Plant = Plant.NONE
+    medium: str = "pmem"
     history: History = field(default_factory=History)
     rounds: list[Round] = field(default_factory=list)
     findings: list[str] = field(default_factory=list)
@@ -131,6 +135,9 @@ class Trial:
         self.cluster = Cluster(self.machine, members)
         if self.plant == Plant.ORDINARY_FILE:
             self.cluster.ring_root, self.cluster.minimum = "/run/disk/rings", "process"
+        elif self.medium == "local-disk":
+            self.cluster.ring_root = "/run/disk/rings"
+            self.cluster.medium_flags = ("--adr-medium=local-disk", "--adr-survives-power-loss")
 
     def close(self) -> None:
         self.machine.cut()
@@ -172,7 +179,8 @@ class Trial:
         self.facts["described"] = ", ".join(map(self.cluster.described_level, self.cluster.members))
         self.facts["measured"] = ", ".join(map(self.cluster.measured_level, self.cluster.members))
         if self.plant != Plant.ORDINARY_FILE:
-            self._expect(self.facts["described"] == ", ".join(["power/pmem"] * 3), "Describe", self.facts["described"])
+            described = ", ".join([f"power/{self.medium}"] * 3)
+            self._expect(self.facts["described"] == described, "Describe", self.facts["described"])
             self._expect(self.facts["measured"] == ", ".join(["power"] * 3), "metrics", self.facts["measured"])
         self._expect(
             "buffer:      level power" in self.facts["pmem"], "the DAX folder is not at level power", self.facts["pmem"]
@@ -330,12 +338,12 @@ def _urls(client_port: int, peer_port: int) -> list[str]:
     return [*urls, "--listen-peer-urls", f"http://127.0.0.1:{peer_port}"]
 
 
-def run(cuts: int, seed: int, plant: Plant, say: Callable[[str], object] = print) -> Trial:
+def run(cuts: int, seed: int, plant: Plant, say: Callable[[str], object] = print, medium: str = "pmem") -> Trial:
     """A whole run; with a plant, only until it is found."""
     folder = Path(tempfile.mkdtemp(prefix="raftkv-dax-"))
     trial = None
     try:
-        trial = Trial(folder, seed, plant)
+        trial = Trial(folder, seed, plant, medium)
         trial.refused_outside()
         trial.prepare()
         say(f"levels inside: {trial.facts['described']} (Describe), {trial.facts['measured']} (metrics)")
@@ -364,12 +372,15 @@ def main() -> int:
     parser.add_argument("--cuts", type=int, default=20)
     parser.add_argument("--seed", type=int, default=None, help="of the moments and of what the disk drops")
     parser.add_argument("--plant", type=Plant, choices=list(Plant), default=Plant.NONE)
+    parser.add_argument("--medium", choices=("pmem", "local-disk"), default="pmem", help="of the log buffers")
     chosen = parser.parse_args()
+    if chosen.medium != "pmem" and chosen.plant not in (Plant.NONE, Plant.LYING_DISK):
+        parser.error(f"--plant {chosen.plant} requires --medium pmem")
     # So that the machine is ended and its files are removed however this ends.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     seed = chosen.seed if chosen.seed is not None else random.SystemRandom().randrange(1 << 32)
     try:
-        trial = run(chosen.cuts, seed, chosen.plant)
+        trial = run(chosen.cuts, seed, chosen.plant, medium=chosen.medium)
     except Unavailable as error:
         print(f"test-dax: skipped: {error}")
         return SKIPPED

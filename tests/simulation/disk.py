@@ -88,6 +88,8 @@ class SimFiles(Traced):
         super().pwrite(fd, data, offset)
         if fd in self._segments and offset:
             self._place.reach("after zeros" if zeros else "after records")
+        elif fd in self._buffers:
+            self._place.reach("after records")
 
     def fsync(self, fd: int) -> None:
         if fd in self._segments:

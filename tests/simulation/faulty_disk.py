@@ -16,6 +16,7 @@ says that the member may end by it:
 | | a failed sync of a folder | yes |
 | while it flushes (no ring) | no room to write | never |
 | | any other | yes |
+| while it writes a log buffer on a local disk | any | yes |
 | while it notes openings of others | any | never: it is tried again |
 | while it puts a snapshot in its place | any | yes |
 """
@@ -29,6 +30,7 @@ from errno import EDQUOT, ENOSPC
 from pathlib import Path
 
 from raftkv_node.adr.files import DirectorySyncFailed, SyncFailed
+from raftkv_node.adr.ring_file import RING_SUFFIX
 from raftkv_node.server.peers import generations as openings
 
 from tests.simulation.checks import Violation
@@ -101,6 +103,8 @@ class DiskErrors:
     def may_end(self, error: DiskError) -> bool:
         """Whether this error may end the member (the table above)."""
         if error.phase in (Phase.START, Phase.STOP):
+            return True
+        if error.path.suffix == RING_SUFFIX:
             return True
         if error.phase is Phase.OTHER:
             return not error.of_openings

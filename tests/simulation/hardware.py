@@ -116,6 +116,8 @@ class HardNode(MemberNode):
         member.abandon()
         if self._disk_mode:
             self.flush_now()
+        elif self.world.setup.local_disks:
+            self.sync_now()
         member.close()
         self.log.fenced(1 << 62)
         self.clean_stops += 1

@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from raftkv_node import adr
 from raftkv_node.adr.disk_log import DiskLog
+from raftkv_node.adr.local_disk_log import LocalDiskLog
 from raftkv_node.adr.records import MARK_SNAPSHOT
-from raftkv_node.adr.ring_log import RingLog
+from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Message, Raft, Ready
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 
 CLUSTER = 7
 RING_BYTES = 8192 + (16 << 10)
+LOCAL_DISK_BYTES = 8192 + (64 << 10)
 SMALL_LIMITS = WriteLimits(max_batch_requests=10, max_batch_bytes=RING_BYTES // 10)
 ZERO_AHEAD_BYTES = 1 << 10
 """Much less than a segment, so that it runs out all the time."""
@@ -131,6 +133,7 @@ class MemberNode:
             *("--log-retention-entries", str(world.setup.retention_entries)),
             *("--newest-disk-patience", "500ms"),
             *(() if self._disk_mode else ("--adr-path", str(folder / "pmem"))),
+            *(("--adr-medium=local-disk", "--adr-survives-power-loss") if world.setup.local_disks else ()),
         ]
         self._config = parse_arguments(arguments, {})
 
@@ -191,12 +194,13 @@ class MemberNode:
 
     def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
         """The production opening, on the simulated disk."""
+        ring_bytes = LOCAL_DISK_BYTES if options.on_local_disk else RING_BYTES
         log, found = adr.Log.open(
             dataclasses.replace(
                 options,
                 files=self.files,
                 environment=self.machine,
-                adr_size_bytes=RING_BYTES if not self._disk_mode else 1 << 20,
+                adr_size_bytes=ring_bytes if not self._disk_mode else 1 << 20,
                 adr_size_limits_bytes=(1 << 10, 1 << 20),
                 segment_size_bytes=self.world.setup.segment_bytes,
                 zero_ahead_bytes=ZERO_AHEAD_BYTES,
@@ -205,6 +209,8 @@ class MemberNode:
         )
         self._open.append(lambda: log.close(clean=False))
         self.log.recovered(found)
+        if options.on_local_disk:
+            self.place.durable_lsn = log.durable_lsn
         append = log.append
 
         def watched(batch: Sequence[adr.Record]) -> int:
@@ -259,6 +265,9 @@ class MemberNode:
         if isinstance(log, DiskLog) and log.durable_lsn < log._lsn and not self._flush_due:
             self._flush_due = True
             self.world.later(self, 1, self.world.setup.flush, self.flush)
+        elif isinstance(log, LocalDiskLog) and log.durable_lsn < log._ring.end_lsn and not self._flush_due:
+            self._flush_due = True
+            self.world.later(self, 1, self.world.setup.flush, self.sync)
 
     def _watch_snapshots(self) -> None:
         """Points around what the member does with a snapshot, and counts."""
@@ -368,13 +377,15 @@ class MemberNode:
         """A heartbeat interval has passed; and what the node's threads do beside the turn."""
         self.member.tick(self.now_seconds())
         log, rng = self.member.log, self.rng
-        if isinstance(log, RingLog) and rng.random() < max(self.world.setup.drain, 0.2 if log.pressure() > 0.5 else 0):
+        if isinstance(log, DrainedLog) and rng.random() < max(
+            self.world.setup.drain, 0.2 if log.pressure() > 0.5 else 0
+        ):
             self.drain(log)
         if rng.random() < 0.1:
             self.commit_store()
         self.turn()
 
-    def drain(self, log: RingLog) -> None:
+    def drain(self, log: DrainedLog[Any]) -> None:
         """A pass of the ring log's drain thread."""
         undrained = log.stats()["drained_lsn"]
         try:
@@ -384,7 +395,7 @@ class MemberNode:
                 self.world.checks.count("drains cut by a crash")
             raise
 
-    def _pass(self, log: RingLog | DiskLog) -> None:
+    def _pass(self, log: DrainedLog[Any] | DiskLog) -> None:
         """What goes wrong on a disk that does not fail is a bug."""
         error = log.background_pass()
         if error is not None:
@@ -403,6 +414,21 @@ class MemberNode:
         self.log.fenced(log.durable_lsn)
         self._reach("after flush")
         self.turn()
+
+    def sync(self) -> None:
+        """A pass of the sync thread of a log buffer on a local disk."""
+        self._flush_due = False
+        self.sync_now()
+        self._reach("after flush")
+        self.turn()
+
+    def sync_now(self) -> None:
+        """Makes the queued batches durable on the local disk."""
+        log = self.member.log
+        assert isinstance(log, LocalDiskLog)
+        log.sync()
+        self.place.durable_lsn = log.durable_lsn
+        self.log.fenced(log.durable_lsn)
 
     def commit_store(self) -> None:
         """The body of the store's thread."""

@@ -89,6 +89,8 @@ class Setup:
     """What a unit of the world's time stands for."""
     latencies: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """One-way delays between zones (and within one), in units; where there is none it is 1 to 3."""
+    local_disks: bool = False
+    """Whether log buffers are on local disks. Requires that `slow_disks` is false."""
     skip: tuple[str, ...] = ()
     """Single faults of the run (`World.struck`) that are left out: a failure is shrunk to those that it needs."""
 

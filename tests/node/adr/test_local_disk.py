@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+import contextlib
 import random
 import shutil
 import threading
@@ -63,9 +63,10 @@ class Gated(Files):
 
 @pytest.fixture
 def local(folder: Path) -> Iterator[Member]:
-    descriptors = len(os.listdir("/proc/self/fd"))  # noqa: PTH208
     yield Member(folder, Machine(), changes=dict(LOCAL_DISK)).make()
-    assert len(os.listdir("/proc/self/fd")) <= descriptors, "a descriptor was leaked"  # noqa: PTH208
+    for descriptor in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            assert not descriptor.readlink().is_relative_to(folder), "a descriptor was leaked"
 
 
 def killed_with_undrained_entries(member: Member) -> None:

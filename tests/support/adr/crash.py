@@ -24,7 +24,9 @@ from raftkv_node._engine import Ring
 from raftkv_node.adr import CONFIGURATION, ENTRY, HARD_STATE, Files, Log, Record, Recovered, next_generation
 from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.files import decode_document, encode_document
+from raftkv_node.adr.local_disk_log import LocalDiskLog
 from raftkv_node.adr.manifest import MANIFEST_FILE
+from raftkv_node.adr.ring_file import RING_SUFFIX
 
 from tests.support.adr.harness import Machine, Member
 
@@ -54,6 +56,9 @@ class Inode:
     current: bytes = b""
     #: Sectors that a failed sync has not written, and that the kernel counts as written since (fsyncgate).
     dropped: frozenset[int] = frozenset()
+    #: Offsets of the blocks of a log buffer that were overwritten since the last sync. A power cut may destroy each of
+    #: them entirely, including the bytes that the write did not change (D18).
+    in_flight: frozenset[int] = frozenset()
 
     def sync_failed(self) -> None:
         """None of what was to be written is on disk for certain, and no later sync will write it."""
@@ -130,6 +135,8 @@ class Disk:
     @staticmethod
     def _contents(inode: Inode, choose: Choice) -> bytes:
         old, new = inode.certain, inode.current
+        if inode.in_flight:
+            return Disk._torn(inode, choose)
         if old == new:
             return new
         length = len(new) if len(new) == len(old) or choose(1) else len(old)
@@ -139,6 +146,22 @@ class Disk:
             before, after = (source[at:end].ljust(end - at, b"\0") for source in (old, new))
             # Only what differs is a choice: there would be twice as many states, each of them twice.
             data[at:end] = after if before == after or choose(1) else before
+        return bytes(data)
+
+    @staticmethod
+    def _torn(inode: Inode, choose: Choice) -> bytes:
+        """Returns the contents with each block in flight destroyed, old, mixed sector by sector, or new.
+
+        Destruction is the first choice, so that every sample of a crash point includes it.
+        """
+        data = bytearray(inode.certain)
+        for at in sorted(inode.in_flight):
+            old, new = (source[at : at + PAGE_BYTES] for source in (inode.certain, inode.current))
+            outcome = choose(3)
+            if outcome == 2:
+                data[at : at + len(old)] = Disk._contents(Inode(old, new), choose)
+            elif outcome != 1:
+                data[at : at + len(old)] = new if outcome == 3 else b"\xa5" * len(old)
         return bytes(data)
 
     def now(self) -> dict[str, bytes | None]:
@@ -189,6 +212,8 @@ class Traced(Files):
     def __init__(self, root: Path, disk: Disk, trace: Trace) -> None:
         self._root, self._disk, self._trace = root, disk, trace
         self._open: dict[int, int] = {}
+        #: Descriptors of log buffers on a local disk.
+        self._buffers: set[int] = set()
         self._done("start")
 
     def _name(self, path: Path) -> str:
@@ -214,7 +239,13 @@ class Traced(Files):
         number = self._disk.current[self._name(path)]
         assert number is not None
         self._open[fd] = number
+        if path.suffix == RING_SUFFIX:
+            self._buffers.add(fd)
         return fd
+
+    def close(self, fd: int) -> None:
+        self._buffers.discard(fd)
+        super().close(fd)
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
         super().pwrite(fd, data, offset)
@@ -222,6 +253,8 @@ class Traced(Files):
         old = inode.current.ljust(offset, b"\0")
         inode.current = old[:offset] + bytes(data) + old[offset + len(data) :]
         inode.touched(offset, offset + len(data))
+        if fd in self._buffers:
+            inode.in_flight |= set(range(offset // PAGE_BYTES * PAGE_BYTES, offset + len(data), PAGE_BYTES))
         self._done("write")
 
     def truncate(self, fd: int, size_bytes: int) -> None:
@@ -233,7 +266,7 @@ class Traced(Files):
 
     def fsync(self, fd: int) -> None:
         inode = self._disk.inodes[self._open[fd]]
-        inode.certain = inode.after_sync()
+        inode.certain, inode.in_flight = inode.after_sync(), frozenset()
         self._done("fsync")
 
     fdatasync = fsync
@@ -324,6 +357,8 @@ class Lab:
 
         with self._monkeypatch.context() as patch:
             patch.setattr(next_generation, "Ring", recorded)
+            # `append` syncs, so that the order of the operations is the same in every run.
+            patch.setattr(LocalDiskLog, "_start_thread", lambda *_: None)
             # Uuids and secrets from the seed: a state can be named, and found again.
             patch.setattr(next_generation, "secrets", SimpleNamespace(token_bytes=self._rng.randbytes))
             log, recovered = world.member.open(files=files)
@@ -461,14 +496,22 @@ def expected(trace: Trace, start: State, moment: tuple[int, int], early_ack: int
     return states(attempted, start)[acknowledged:]
 
 
-def append(log: Log, trace: Trace, batch: list[Record]) -> None:
-    """Appends a batch, and says in the trace when it was handed in and when acknowledged."""
+def enqueue(log: Log, trace: Trace, batch: list[Record]) -> int:
+    """Appends a batch without waiting for it, records the attempt in the trace, and returns the batch's end LSN."""
     begin = trace.position()
     trace.attempts += [(*begin, record) for record in batch]
-    lsn = log.append(batch)
+    return log.append(batch)
+
+
+def append(log: Log, trace: Trace, batch: list[Record]) -> None:
+    """Appends a batch, and records in the trace when it and all earlier batches were acknowledged."""
+    lsn = enqueue(log, trace, batch)
+    if isinstance(log, LocalDiskLog):
+        log.sync()
+        assert log.durable_lsn >= lsn
     if isinstance(log, DiskLog):
         while log.durable_lsn < lsn:
             assert log.failed is None, log.failed
             os.sched_yield()
     trace.fenced.append((trace.position()[1], lsn))
-    trace.acks += [trace.position()] * len(batch)
+    trace.acks += [trace.position()] * (len(trace.attempts) - len(trace.acks))

@@ -18,9 +18,9 @@ from typing import Any, cast
 import pytest
 from raftkv_node.adr import MARK_USER, DurableLog, Log, Record, configuration, entry, hard_state, mark, snapshot
 from raftkv_node.adr.files import SyncFailed
-from raftkv_node.adr.ring_log import RingLog
+from raftkv_node.adr.ring_log import DrainedLog
 
-from tests.support.adr.crash import Lab, Trace, Traced, append, at_random, laboratory, oldest
+from tests.support.adr.crash import Lab, Trace, Traced, append, at_random, enqueue, laboratory, oldest
 from tests.support.adr.crash_states import (
     EMPTY,
     Allowed,
@@ -34,24 +34,26 @@ from tests.support.adr.crash_states import (
     Violation,
     allowed,
 )
-from tests.support.adr.harness import entries, until
+from tests.support.adr.harness import LOCAL_DISK, entries, until
 
 HEADERS_BYTES = 8192
 #: Data for about three records of the larger kind: it wraps; and segments of about one batch.
 SMALL = {"adr_size_bytes": HEADERS_BYTES + 4096, "segment_size_bytes": 1500}
 WIDE = {"adr_size_bytes": HEADERS_BYTES + 10240}
+#: A buffer on a local disk, with segments of about three syncs.
+LOCAL = {**LOCAL_DISK, "segment_size_bytes": 10_000}
 USER_MARK = 20
 
 
 def drain(log: Log) -> None:
-    if isinstance(log, RingLog):
+    if isinstance(log, DrainedLog):
         log.drain()
 
 
 def give_up(log: Log, trace: Trace, below_index: int) -> None:
     """Releases: in ring mode here, since tests drain themselves; by the flush thread in disk mode."""
     trace.released.append((*trace.position(), below_index))
-    if isinstance(log, RingLog):
+    if isinstance(log, DrainedLog):
         log._release_below = below_index
         log._release_segments()
     else:
@@ -85,7 +87,7 @@ def batches(log: Log, trace: Trace) -> None:
     drain(log)
     append(log, trace, [entry(3, 7, 0, b"v" * 700), mark(USER_MARK, 3, 7, b"again")])
     append(log, trace, entries(3, 8, 1))
-    assert not isinstance(log, RingLog) or log.durable_lsn > log._ring.data_bytes + 1000, "it wraps"
+    assert not isinstance(log, DrainedLog) or log.durable_lsn > log._ring.data_bytes + 1000, "it wraps"
 
 
 def drains(log: Log, trace: Trace) -> None:
@@ -96,6 +98,17 @@ def drains(log: Log, trace: Trace) -> None:
         drain(log)
     append(log, trace, [hard_state(2, 0xA2, 8), entry(2, 8, 0, b"superseded")])
     drain(log)
+
+
+def group_commits(log: Log, trace: Trace) -> None:
+    """Syncs of several batches and blocks, with a segment boundary or a wrap inside, and drains while batches wait."""
+    append(log, trace, [hard_state(1, 0xA1, 0), *entries(1, 1, 2)])
+    for first in range(3, 12, 3):
+        enqueue(log, trace, [entry(1, first, 0, b"a" * 5000)])
+        drain(log)
+        enqueue(log, trace, [entry(1, first + 1, 0, b"b" * 6000), hard_state(1, 0xA1, first)])
+        append(log, trace, entries(1, first + 2, 1))
+    assert log.stats()["ring_wraps"], "it wraps"
 
 
 def releases(log: Log, trace: Trace) -> None:
@@ -242,6 +255,8 @@ class Scenario:
     worlds: int = 1
     traced: type[Traced] = Traced
     committed: int = 0
+    #: Options of the log from the first opening on.
+    options: dict[str, Any] = field(default_factory=dict)
 
 
 def _leave(lab: Lab, scenario: Scenario, rng: random.Random) -> Start:
@@ -324,6 +339,15 @@ SCENARIOS = (
     Scenario("library, recovery", library_goes_on, lead=library, cut="power", again=library_goes_on, worlds=4),
     Scenario("library in disk mode", library, ring=False, again=library_goes_on),
     Scenario("from disk mode to ring", goes_on, ring=False, lead=closes, cut="clean", then={"ring": True}),
+    Scenario("local disk, batches", batches, options=LOCAL),
+    Scenario("local disk, group commits", group_commits, options=LOCAL),
+    Scenario("local disk, segments released", releases, options=LOCAL),
+    Scenario("local disk, snapshot installed", snapshots, options=LOCAL),
+    Scenario("local disk, clean shutdown", closes, options=LOCAL),
+    Scenario("local disk, power cut", goes_on, lead=group_commits, cut="power", worlds=4, options=LOCAL),
+    Scenario("local disk, kill", goes_on, lead=group_commits, cut="kill", worlds=4, options=LOCAL),
+    Scenario("from ring to local disk", goes_on, lead=batches, cut="power", then={"place": "pmem2", **LOCAL}, worlds=2),
+    Scenario("from local disk to disk mode", goes_on, lead=closes, cut="clean", then={"ring": False}, options=LOCAL),
 )
 
 
@@ -333,7 +357,7 @@ def a_lab(scenario: Scenario, seed: int) -> Iterator[Lab]:
     try:
         with pytest.MonkeyPatch.context() as patch:
             lab = Lab(folder, patch, scenario.ring, seed)
-            lab.changes = dict(SMALL)
+            lab.changes = {**SMALL, **scenario.options}
             yield lab
     finally:
         shutil.rmtree(folder, ignore_errors=True)

@@ -250,6 +250,7 @@ def _disk_choices(disk: Disk) -> int:
     for number in used - {None}:
         assert number is not None
         old, new = disk.inodes[number].certain, disk.inodes[number].current
+        choices += 2 * len(disk.inodes[number].in_flight)
         if old != new:
             choices += 1
             for at in range(0, len(new), 512):

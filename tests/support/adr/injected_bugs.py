@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Files, hard_state, next_generation
+from raftkv_node.adr import Files, hard_state, local_disk_ring, next_generation
 from raftkv_node.adr import log as log_module
+from raftkv_node.adr.local_disk_ring import LocalDiskRing
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
-from raftkv_node.adr.ring_file import RingFile, ring_files
+from raftkv_node.adr.ring_file import HEADER_PAGE_BYTES, RingFile, ring_files
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, Segments
 
@@ -159,6 +160,26 @@ def zeros_over_durable_records(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Segments, "_zero_ahead", from_the_start)
 
 
+def last_block_not_padded(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(local_disk_ring, "block_end", lambda lsn: lsn)
+
+
+def buffer_written_without_sync(patch: pytest.MonkeyPatch) -> None:
+    def write(self: Any, fd: int, *pieces: tuple[int, memoryview]) -> None:
+        for offset, data in pieces:
+            self._files.pwrite(fd, data, offset)
+
+    patch.setattr(LocalDiskRing, "_write", write)
+
+
+def both_headers_written_at_once(patch: pytest.MonkeyPatch) -> None:
+    def store(self: Any, _copy: int, header: bytes) -> None:
+        page = memoryview(header.ljust(HEADER_PAGE_BYTES, b"\0"))
+        self._write(self._header_fd, (0, page), (HEADER_PAGE_BYTES, page))
+
+    patch.setattr(LocalDiskRing, "store_header", store)
+
+
 PLANTS = (
     Plant("missing flush", "batches of few words", options={"without": "flush"}),
     Plant("missing fence", "batches of few words", options={"without": "fence"}),
@@ -177,6 +198,9 @@ PLANTS = (
     Plant("disk mode: acknowledged before the sync", "disk mode, batches", acknowledged_before_the_flush_of_the_disk),
     Plant("disk mode: zeros over the last record", "disk mode, batches", zeros_over_the_last_record),
     Plant("disk mode: zeros over durable records", "disk mode, batches", zeros_over_durable_records),
+    Plant("local disk: acknowledged before the sync", "local disk, clean shutdown", buffer_written_without_sync),
+    Plant("local disk: last block not padded", "local disk, batches", last_block_not_padded),
+    Plant("local disk: both headers written at once", "local disk, clean shutdown", both_headers_written_at_once),
 )
 
 
