@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import io
+import signal
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from queue import Full
 from types import SimpleNamespace
@@ -19,7 +21,7 @@ from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.store.budget import SLICE_KEYS
 
 from tests.support.adr.faults import FaultyDisk
-from tests.support.server.processes import channel, cluster
+from tests.support.server.processes import Cluster, channel, cluster
 from tests.support.server.single_member import Lone
 
 Op, Put, Range, Txn = rpc_pb2.RequestOp, rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
@@ -160,13 +162,35 @@ def test_a_worker_lists_the_keys_of_a_large_lease_for_one_call_at_a_time(server:
     assert [(response.grantedTTL, list(response.keys)) for response in parsed] == [(600, KEYS)] * 3
 
 
+@contextmanager
+def throttled(running: Cluster) -> Iterator[None]:
+    """Suspends the members for 50 ms of every 100 ms, as a CPU limit of 500m does to a process with one busy thread."""
+    done = threading.Event()
+
+    def throttle() -> None:
+        while not done.is_set():
+            for number in (signal.SIGSTOP, signal.SIGCONT):
+                for member in running.members:
+                    member.signal(number)
+                done.wait(0.05)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
 @pytest.mark.long
-def test_the_leader_and_a_lease_survive_requests_over_100_000_keys(tmp_path: Path) -> None:
+def test_the_leader_and_a_lease_survive_requests_over_100_000_keys_on_half_a_cpu(tmp_path: Path) -> None:
     keys, timeout = [b"d%06d" % number for number in range(100_000)], 300
     with cluster(tmp_path, 3, "adr") as running:
         leader = running.leader()
         follower = next(member for member in running.members if member is not leader)
         with (
+            throttled(running),
             channel(leader.endpoint, ("grpc.max_receive_message_length", -1)) as to_leader,
             channel(follower.endpoint) as to_follower,
         ):

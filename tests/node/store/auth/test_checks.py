@@ -11,9 +11,9 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import initial_configuration
 from raftkv_node.store import commands
 from raftkv_node.store import errors as e
-from raftkv_node.store.apply.delete_range import PREPARED_KEYS
 from raftkv_node.store.auth.sessions import MAX_SESSIONS, Sessions, hash_token
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.budget import SLICE_KEYS
 
 from tests.support.store.auth import (
     READ,
@@ -29,7 +29,7 @@ from tests.support.store.auth import (
     revoke,
     revoke_role,
 )
-from tests.support.store.driver import CLUSTER, As, Driver, Login
+from tests.support.store.driver import CLUSTER, As, Driver, Login, batch_of
 
 ENABLE, DISABLE = rpc_pb2.AuthEnableRequest(), rpc_pb2.AuthDisableRequest()
 Put, Delete, Txn = rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest
@@ -185,26 +185,19 @@ def test_every_kind_of_command_is_a_members_own_or_needs_somebody(guarded: Drive
 
 
 @pytest.mark.parametrize("may", [True, False])
-def test_a_deletion_that_was_prepared_and_refused_is_no_others(guarded: Driver, may: bool) -> None:
-    """A deletion of very many keys is worked out before its turn: none that is not allowed, and for no other one."""
-    many = [b"a%05d" % number for number in range(PREPARED_KEYS)]
+def test_the_caller_of_a_request_is_kept_during_a_pause(guarded: Driver, may: bool) -> None:
+    store, many = guarded.store, [b"a%05d" % number for number in range(2 * SLICE_KEYS)]
     for prefix in (b"", b"n"):
         guarded.apply(As("root"), *[Put(key=prefix + key) for key in many])
-    requests = [
-        As("both" if may else "none"),
-        Delete(key=b"a0", range_end=b"a1"),
-        As("root"),
-        Delete(key=b"na", range_end=b"nb"),
-    ]
-    kinds = bytes((commands.CALLER, commands.DELETE_RANGE) * 2)
-    data = commands.encode_batch(1, 1, kinds, [one.SerializeToString() for one in requests])
-    while not guarded.store.prepare(guarded.index + 1, data, True):
-        pass
-    answers = guarded.apply(*requests)
-    assert [getattr(one, "deleted", one) for one in answers[1::2]] == [
-        PREPARED_KEYS if may else e.PERMISSION, PREPARED_KEYS,
-    ]  # fmt: skip
-    assert guarded.store.mvcc.index.live.count(b"a0", b"a1") == (0 if may else PREPARED_KEYS)
+    own, foreign = Delete(key=b"a0", range_end=b"a1"), Delete(key=b"na", range_end=b"nb")
+    requests = [As("both" if may else "none"), own, foreign, As("root"), foreign]
+    result = store.apply(guarded.index + 1, store.applied_term, batch_of(*requests), must_pause=lambda: True)
+    assert store.paused
+    while store.paused:
+        result = store.resume()
+    answers = [getattr(answer, "deleted", answer) for answer in guarded.parse(requests, result.results or [])]
+    assert answers == [b"", len(many) if may else e.PERMISSION, e.PERMISSION, b"", len(many)]
+    assert store.mvcc.index.live.count(b"a0", b"a1") == (0 if may else len(many))
 
 
 # Logging in.
