@@ -245,10 +245,10 @@ crash-states: venv
 	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python -m tests.support.adr.crash_table
 
 ## Cut the power of a virtual machine that has a DAX file system.
-## CUTS=20 SEED=N. PLANT=NAME injects a fault that the run must find.
+## CUTS=20 SEED=N MEDIUM=pmem|local-disk. PLANT=NAME injects a fault that the run must find.
 test-dax: venv
 	$(BIN)/python -m compileall -q node/raftkv_node
-	$(BIN)/python -m tests.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
+	$(BIN)/python -m tests.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(if $(MEDIUM),--medium $(MEDIUM)) $(OR_SKIP)
 
 ## Fuzz every parser, and a running engine.
 ## SECONDS_EACH=20 FUZZ_ONLY=TEXT

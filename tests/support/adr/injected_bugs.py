@@ -199,7 +199,7 @@ PLANTS = (
     Plant("disk mode: zeros over the last record", "disk mode, batches", zeros_over_the_last_record),
     Plant("disk mode: zeros over durable records", "disk mode, batches", zeros_over_durable_records),
     Plant("local disk: acknowledged before the sync", "local disk, clean shutdown", buffer_written_without_sync),
-    Plant("local disk: last block not padded", "local disk, batches", last_block_not_padded),
+    Plant("local disk: last block not padded", "local disk, snapshot installed", last_block_not_padded),
     Plant("local disk: both headers written at once", "local disk, clean shutdown", both_headers_written_at_once),
 )
 
