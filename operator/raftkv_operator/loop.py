@@ -40,6 +40,7 @@ from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.clients.admin_tokens import Tokens
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
+from raftkv_operator.decide.actions.admin import Defragment
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
@@ -524,7 +525,7 @@ def _host(pod: Object) -> str:
 
 
 def _summarize(decision: Decision) -> DecisionSummary:
-    if isinstance(decision, Rest):
+    if isinstance(decision, Rest | Defragment):  # Optional maintenance leaves the cluster Ready.
         return DecisionSummary(rest=True)
     if isinstance(decision, Stall):
         return DecisionSummary(decision.reason, decision.text, stalled=True)

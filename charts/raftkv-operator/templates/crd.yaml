@@ -777,6 +777,39 @@ spec:
                           type: string
                           enum: [Retain, Delete]
                           default: Delete
+                defragmentation:
+                  description: >-
+                    Shrinks the members' database files, one member at a time, when enough space can be reclaimed. The
+                    members keep serving meanwhile. Set it to {} for the defaults. If unset, the operator never
+                    defragments. It has no effect before version 0.3.0. Changing it restarts no member.
+                  type: object
+                  properties:
+                    minReclaimable:
+                      description: Minimum total size of the free pages in a member's database file. Defaults to 256Mi.
+                      anyOf: [{type: integer}, {type: string}]
+                      x-kubernetes-int-or-string: true
+                      maxLength: 32
+                      default: 256Mi
+                      x-kubernetes-validations:
+                        - rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
+                          message: defragmentation.minReclaimable must be a size such as 256Mi
+                    minReclaimablePercent:
+                      description: >-
+                        Minimum share of the free pages in a member's database file, in percent. Both minimums must be
+                        reached. Defaults to 50.
+                      type: integer
+                      format: int32
+                      minimum: 0
+                      maximum: 100
+                      default: 50
+                    minInterval:
+                      description: >-
+                        Minimum time between two defragmentations of a running member. Values below one minute count as
+                        one minute. A failed defragmentation is retried after at most one hour. Defaults to 24h.
+                      type: string
+                      maxLength: 12
+                      pattern: ^([0-9]{1,5}(s|m|h))+$
+                      default: 24h
                 replaceMembers:
                   description: >-
                     IDs of members to replace with new members, as shown in status.members[].id. A listed member is
@@ -1638,6 +1671,14 @@ spec:
                       notReadySince: {description: Time at which the member became not ready., type: string, format: date-time}
                       removedSince: {description: Time at which the member was removed from the cluster., type: string, format: date-time}
                       tls: {description: Whether the member accepts TLS connections from clients., type: boolean}
+                      defragmentation:
+                        description: The member's running or last defragmentation, whether the operator or a user started it.
+                        type: object
+                        properties:
+                          state: {description: "One of Running, Succeeded or Failed.", type: string}
+                          finishedAt: {description: Time at which it succeeded or failed., type: string, format: date-time}
+                          reclaimedBytes: {description: Amount by which the database file shrank., type: integer, format: int64}
+                          message: {description: Why it failed., type: string}
                       missingSince:
                         description: >-
                           Time since which the member's Kubernetes node, volume or log buffer has been missing.

@@ -14,6 +14,7 @@ from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Objec
 from raftkv_operator.decide.actions.admin import (
     AddMember,
     Bootstrap,
+    Defragment,
     Join,
     LetWrite,
     MoveLeader,
@@ -371,6 +372,8 @@ class Executor:
                 await self.members.stop_writes(address, stopped=True)
             case LetWrite(address=address):
                 await self.members.stop_writes(address, stopped=False)
+            case Defragment(address=address):
+                await self.members.defragment(address)
             case Retire(address=address, retirement=retirement):
                 await self.members.retire(address, retirement)
             case _:

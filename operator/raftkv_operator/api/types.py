@@ -20,6 +20,7 @@ from typing import Any, Final, Literal, Self
 from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.cluster_defaults import Defaults, complete, defaulted_settings
+from raftkv_operator.api.defragmentation import DefragmentationPolicy
 from raftkv_operator.api.follow import Follow
 from raftkv_operator.api.log_buffer import DISK, ClaimTemplate, LogBuffer
 from raftkv_operator.api.options import NodeOptions
@@ -62,6 +63,15 @@ def _finalize_after(text: str) -> int:
     Members interpret 0 as ``Never``, so any other duration yields at least 1.
     """
     return 0 if text == "Never" else max(1, milliseconds(text) // 1000)
+
+
+def _defragmentation(raw: Mapping[str, Any]) -> DefragmentationPolicy:
+    interval_milliseconds = milliseconds(raw.get("minInterval", crd_defaults.DEFRAGMENTATION_MIN_INTERVAL))
+    return DefragmentationPolicy(
+        whole_bytes(raw.get("minReclaimable", crd_defaults.DEFRAGMENTATION_MIN_RECLAIMABLE)),
+        int(raw.get("minReclaimablePercent", crd_defaults.DEFRAGMENTATION_MIN_RECLAIMABLE_PERCENT)),
+        timedelta(milliseconds=interval_milliseconds),
+    )
 
 
 def hex_id(value: int) -> str:
@@ -135,6 +145,8 @@ class ClusterSpec:
     """Amount of history that auto-compaction retains. 0 retains all history."""
     quota_bytes: int = 0
     """Database size at which writes are rejected. 0 selects the member's default."""
+    defragmentation: DefragmentationPolicy | None = None
+    """When to defragment the members. If None, the operator never does."""
     options: NodeOptions = field(default_factory=NodeOptions)
     """All other member flags."""
     auth: Auth | None = None
@@ -214,6 +226,7 @@ class ClusterSpec:
             compaction_mode=compaction.get("mode", cls.compaction_mode),
             compaction_retention=compaction.get("retention", cls.compaction_retention),
             quota_bytes=whole_bytes(options.get("quotaBackendBytes", cls.quota_bytes)),
+            defragmentation=_defragmentation(spec["defragmentation"]) if "defragmentation" in spec else None,
             options=NodeOptions.parse(spec, spec.get("version", cls.version)),
             auth=Auth.parse(spec),
             pod=PodSettings.parse(spec),

@@ -11,6 +11,7 @@ import asyncio
 import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -23,6 +24,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.clients.write_guard import NOT_LEADING, WriteGuard
 from raftkv_operator.observe.admin_types import (
     Configuration,
+    DefragmentationState,
     MemberState,
     NodeIdentity,
     NodePhase,
@@ -37,6 +39,8 @@ from raftkv_operator.observe.replication import FollowPhase, FollowState
 
 READ_TIMEOUT_SECONDS: Final = 2.0
 CHANGE_TIMEOUT_SECONDS: Final = 10.0
+DEFRAGMENT_TIMEOUT_SECONDS: Final = 3.0
+"""A member responds shortly before this deadline, and continues to defragment."""
 MAX_CALLS: Final = 400
 """Maximum number of calls in flight across all clusters. Further calls wait."""
 MAX_CALLS_PER_CLUSTER: Final = 16
@@ -164,6 +168,7 @@ class MemberClient:
             revision=answer.revision,
             writes_stopped=answer.writes_stopped,
             alarms=_alarms(answer),
+            defragmentation=_defragmentation(answer),
         )
 
     async def configuration(self, address: str) -> Configuration:
@@ -292,6 +297,16 @@ class MemberClient:
 
         await self._call("Alarm", address, invoke)
 
+    async def defragment(self, address: str) -> None:
+        """Starts to defragment the member's database. ``describe`` reports the progress and the outcome."""
+
+        async def invoke(channel: Channel) -> None:
+            stub = _MAINTENANCE(channel.channel)
+            request = rpc_pb2.DefragmentRequest()
+            await stub.Defragment(request, timeout=DEFRAGMENT_TIMEOUT_SECONDS, metadata=self._metadata)
+
+        await self._call("Defragment", address, invoke)
+
     async def _admin(self, rpc: str, address: str, request: Any, timeout: float = CHANGE_TIMEOUT_SECONDS) -> Any:
         async def invoke(channel: Channel) -> Any:
             return await getattr(channel.admin, rpc)(request, timeout=timeout, metadata=self._metadata)
@@ -315,6 +330,20 @@ def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
     """
     found = filter(None, map(_ALARM.match, answer.alarms))
     return frozenset((match[1], int(match[2], 16) if match[2] else answer.identity.member_id) for match in found)
+
+
+def _defragmentation(answer: Any) -> DefragmentationState | None:
+    if not answer.HasField("defragmentation"):
+        return None
+    state = answer.defragmentation
+    return DefragmentationState(
+        file_bytes=answer.db_size_bytes,
+        reclaimable_bytes=state.reclaimable_bytes,
+        active=state.active,
+        finished_at=datetime.fromtimestamp(state.finished_unix_seconds, UTC) if state.finished_unix_seconds else None,
+        reclaimed_bytes=state.reclaimed_bytes,
+        error=state.error,
+    )
 
 
 def _role(value: int) -> Role | None:

@@ -41,7 +41,7 @@ from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts
 from raftkv_operator.decide.security import network_policy, secret_owners, tls_modes, users
 from raftkv_operator.decide.selection import select_decision
-from raftkv_operator.decide.storage import buffer_claims, claims, resize
+from raftkv_operator.decide.storage import buffer_claims, claims, defragmentation, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
 from raftkv_operator.observe.state import Observed
 
@@ -105,6 +105,9 @@ RULES: Final[tuple[Rule, ...]] = (
     resize.growing,
 )
 
+IDLE_RULES: Final[tuple[Rule, ...]] = (defragmentation.defragment,)
+"""Optional maintenance. These rules are evaluated only if the cluster matches its spec."""
+
 
 def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     """Returns the next step for a cluster, given its spec and its observed state ``seen``. This function is pure."""
@@ -126,9 +129,10 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
         )
     if quorum_loss.is_requested(view):
         return select_decision(seen, rule_results(view, quorum_loss.RULES))
-    return select_decision(
+    decision = select_decision(
         seen, rule_results(view, hibernation.WAKING_RULES if seen.cluster_identity.hibernated else RULES)
     )
+    return select_decision(seen, rule_results(view, IDLE_RULES)) if isinstance(decision, Rest) else decision
 
 
 def rule_results(view: ClusterView, rules: Sequence[Rule]) -> Iterator[RuleResult]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
 from enum import Enum
 
 
@@ -86,6 +87,19 @@ class RestartTicket:
 
 
 @dataclass(frozen=True, slots=True)
+class DefragmentationState:
+    """A member's reclaimable space, and its running or last defragmentation since the process started."""
+
+    file_bytes: int
+    reclaimable_bytes: int
+    active: bool = False
+    finished_at: datetime | None = None
+    reclaimed_bytes: int = 0
+    error: str = ""
+    """Why the last defragmentation failed. Empty if it succeeded."""
+
+
+@dataclass(frozen=True, slots=True)
 class NodeView:
     """The state that a member reports about itself (Describe). It is local and proves nothing about the cluster."""
 
@@ -116,6 +130,8 @@ class NodeView:
     oldest_release: str = ""
     """The oldest release that can still start in the cluster, according to the member's log. 0.1.0 does not report
     it."""
+    defragmentation: DefragmentationState | None = None
+    """None if the member's release cannot defragment."""
 
 
 @dataclass(frozen=True, slots=True)

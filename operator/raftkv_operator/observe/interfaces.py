@@ -173,6 +173,9 @@ class Members(Protocol):
     async def stop_writes(self, address: str, *, stopped: bool) -> None:
         """Makes the cluster reject writes if ``stopped``, and otherwise accept them again. Reads are unaffected."""
 
+    async def defragment(self, address: str) -> None:
+        """Starts to defragment the member's database. ``describe`` reports the progress and the outcome."""
+
     async def restart_ticket(self, address: str, decided_at: int, member_id: int) -> RestartTicket:
         """Requests the leader's permission to restart a member (M11)."""
 

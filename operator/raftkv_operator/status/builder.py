@@ -22,7 +22,7 @@ from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.status import replication, tls, upgrade
+from raftkv_operator.status import defragmentation, replication, tls, upgrade
 from raftkv_operator.status.alarms import active_alarm
 from raftkv_operator.status.condition import Condition
 from raftkv_operator.status.credentials import secret_list
@@ -189,6 +189,8 @@ def member_list(observed: Observed, old: Mapping[str, Any], hibernated: bool) ->
             state["removedSince"] = before.get(name, {}).get("removedSince") or format_time(observed.now)
         if entry.number in observed.missing_since:
             state["missingSince"] = format_time(observed.missing_since[entry.number])
+        if report := defragmentation.report(node, before.get(name, {}).get("defragmentation", {})):
+            state["defragmentation"] = report
         found.append(state)
     return found
 

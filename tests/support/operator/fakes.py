@@ -362,6 +362,7 @@ class FakeMembers:
             writes_stopped=raft.writes_stopped,
             alarms=frozenset(self.world.alarms),
             oldest_release=FIRST_OF_LEVEL[raft.feature_level] if level else "",
+            defragmentation=disk.defragmentation,
         )
 
     async def configuration(self, address: str) -> Configuration:
@@ -477,6 +478,17 @@ class FakeMembers:
             raft.writes_stopped = stopped
 
         self.world.side_effect("stop writes" if stopped else "let clients write", run)
+
+    async def defragment(self, address: str) -> None:
+        def run() -> None:
+            _, disk = self._disk(address)
+            if disk.defragmentation is None:
+                raise ViolationError("a release that cannot defragment was asked to")
+            if any(other.defragmentation and other.defragmentation.active for other in self.world.disks.values()):
+                raise ViolationError("two defragmentations were started at the same time")
+            disk.defragmentation = replace(disk.defragmentation, active=True)
+
+        self.world.side_effect(f"defragment {address}", run)
 
     async def move_leader(self, address: str, target: int) -> None:
         def run() -> None:

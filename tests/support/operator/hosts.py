@@ -14,7 +14,7 @@ from typing import Any
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.admin_types import NodeIdentity
+from raftkv_operator.observe.admin_types import DefragmentationState, NodeIdentity
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS, Resource
 from raftkv_operator.observe.timestamps import format_time, parse_time
 
@@ -40,6 +40,7 @@ class Disk:
     """The ``Machines.buffer_of`` on which its log is open. Empty if the log was closed cleanly."""
     made_by: str = ""
     """The uid of the pod in which its log was made."""
+    defragmentation: DefragmentationState | None = None
 
 
 class Machines:

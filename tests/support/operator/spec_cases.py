@@ -89,6 +89,7 @@ RULE_VIOLATIONS = [
     ({"replicas": 3, "storage": {"size": "-5Gi"}}, crd_messages.MESSAGE_STORAGE_SIZE),
     ({"replicas": 3, "options": {"quotaBackendBytes": "8GB"}}, crd_messages.MESSAGE_QUOTA),
     ({"replicas": 3, "options": {"quotaBackendBytes": "2Ti"}}, crd_messages.MESSAGE_QUOTA),
+    ({"replicas": 3, "defragmentation": {"minReclaimable": "1GB"}}, crd_messages.MESSAGE_MIN_RECLAIMABLE),
     ({"replicas": 3, "pod": {"labels": {"team": "a b"}}}, crd_messages.MESSAGE_POD_LABELS),
     ({"replicas": 3, "service": {"labels": {"a b": "c"}}}, crd_messages.MESSAGE_SERVICE_LABELS),
     ({"replicas": 3, "options": {"maxRequestBytes": "1G"}}, crd_messages.MESSAGE_REQUEST_BYTES),

@@ -124,6 +124,18 @@ class MoveLeader(MemberAction):
 
 
 @dataclass(frozen=True, slots=True)
+class Defragment(MemberAction):
+    """Starts to defragment this member's database. The member keeps serving."""
+
+    event: ClassVar[str] = "Defragmenting"
+    address: str
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"defragmenting the database of {self.member}"
+
+
+@dataclass(frozen=True, slots=True)
 class Retire(MemberAction):
     """Instructs a removed member, or a member of a deleted cluster, to wipe its log buffer and disk."""
 
