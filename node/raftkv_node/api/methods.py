@@ -119,6 +119,9 @@ class Method(IntEnum):
     READ_LOG = 80, ADMIN, "ReadLog", admin_pb2.ReadLogRequest, READS
     READ_SNAPSHOT = 81, ADMIN, "ReadSnapshot", admin_pb2.ReadSnapshotRequest, READS
     CONTENTS = 82, ADMIN, "Contents", admin_pb2.ContentsRequest, READS
+    SET_QUOTA = 90, ADMIN, "SetQuota", admin_pb2.Quota, WRITES
+    DELETE_QUOTA = 91, ADMIN, "DeleteQuota", admin_pb2.DeleteQuotaRequest, WRITES
+    LIST_QUOTAS = 92, ADMIN, "ListQuotas", admin_pb2.ListQuotasRequest, READS
 
     service: str
     rpc: str

@@ -22,9 +22,11 @@ from raftkv_node.adr import Files
 from raftkv_node.store.backend.database import (
     APPLIED,
     APPLIED_KEY,
-    FORMAT_VERSION,
+    QUOTAS_KEY,
+    QUOTAS_VERSION,
     REVISION_KEY,
     REVISIONS,
+    SECOND_VERSION,
     SNAPSHOT_KEY,
     UNLIMITED_QUOTA_BYTES,
     VERSION,
@@ -96,13 +98,14 @@ class BackendBuilder:
         accounts: Mapping[bytes, bytes],
         index: int,
         term: int,
+        quotas: bytes = b"",
     ) -> None:
         """Writes the remaining records, the leases, the auth data and the metadata, then syncs and closes the backend.
 
         `leases` yields (lease ID, granted TTL, remaining TTL) in seconds, where a remaining TTL of 0 means the full
-        TTL. `accounts` holds the users and roles in the backend's storage format. `index` and `term` identify the log
-        entry that this state corresponds to. Raises `StoreCorrupt` if a record or `compact_revision` is newer than
-        `revision`.
+        TTL. `accounts` holds the users and roles, and `quotas` the quotas, in the backend's storage format. `index` and
+        `term` identify the log entry that this state corresponds to. Raises `StoreCorrupt` if a record or
+        `compact_revision` is newer than `revision`.
         """
         self._write()
         newest = main_of(self._last) if self._last else 1
@@ -117,10 +120,11 @@ class BackendBuilder:
                 self._hash_item(key, value)
             revisions, applied = REVISIONS.pack(revision, compact_revision), APPLIED.pack(index, term)
             for key, value in (
-                (VERSION_KEY, VERSION.pack(FORMAT_VERSION)),
+                (VERSION_KEY, VERSION.pack(QUOTAS_VERSION if quotas else SECOND_VERSION)),
                 (REVISION_KEY, revisions),
                 (APPLIED_KEY, applied),
                 (SNAPSHOT_KEY, applied),
+                *([(QUOTAS_KEY, quotas)] if quotas else []),
             ):
                 txn.put(key, value, db=self._meta)
                 self._hash_item(key, value)

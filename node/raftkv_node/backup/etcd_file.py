@@ -27,6 +27,7 @@ from raftkv_node.store.backend.database import (
     APPLIED_KEY,
     CONFIGURATION_KEY,
     FIRST_VERSION,
+    QUOTAS_KEY,
     REVISION_KEY,
     REVISIONS,
     VERSION,
@@ -47,6 +48,7 @@ from raftkv_node.store.encoding import (
     tombstone_record,
     varint,
 )
+from raftkv_node.store.mvcc.quotas import decode_quotas
 
 from .errors import Kind, SnapshotFileError
 
@@ -59,6 +61,8 @@ _NEWEST_STORAGE = (3, 8)
 
 _KEY, _META, _LEASE, _AUTH = b"key", b"meta", b"lease", b"auth"
 _USERS, _ROLES = b"authUsers", b"authRoles"
+_RAFTKV = b"raftkv"
+"""The bucket for state that etcd does not have. etcd ignores buckets that it does not know."""
 _EMPTY = (b"alarm", b"cluster", b"members", b"members_removed")
 """Buckets that etcd requires. They are written empty, and the restore or the new cluster fills them."""
 
@@ -151,6 +155,15 @@ class SnapshotFile:
         except DecodeError:
             raise self._damaged("a user or role cannot be read") from None
         return found
+
+    def quotas(self) -> bytes:
+        """Returns the quotas per prefix in the backend's storage format. The result is empty if there are none."""
+        stored = dict(self._items(_RAFTKV)).get(QUOTAS_KEY, b"")
+        try:
+            decode_quotas(stored)
+        except ValueError as error:
+            raise self._damaged(str(error)) from None
+        return stored
 
     def _items(self, bucket: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         try:
@@ -281,6 +294,8 @@ def _buckets(env: lmdb.Environment, txn: lmdb.Transaction, backend: Path) -> Ite
     yield _AUTH, [(_AUTH_ENABLED, enabled), (_AUTH_REVISION, _U64.pack(auth_revision))]
     for bucket, tag in ((_USERS, USER_TAG), (_ROLES, ROLE_TAG)):
         yield bucket, sorted((key[1:], value) for key, value in accounts.items() if key[:1] == tag and len(key) > 1)
+    if meta.get(QUOTAS_KEY):
+        yield _RAFTKV, [(QUOTAS_KEY, meta[QUOTAS_KEY])]
     for bucket in _EMPTY:
         yield bucket, ()
 

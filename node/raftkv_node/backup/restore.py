@@ -72,6 +72,7 @@ class Source(Protocol):
     def records(self) -> Iterable[tuple[bytes, bytes]]: ...
     def leases(self) -> Iterable[tuple[int, int, int]]: ...
     def accounts(self) -> Mapping[bytes, bytes]: ...
+    def quotas(self) -> bytes: ...
 
 
 class NotEmpty(LogError):
@@ -273,6 +274,7 @@ def build(source: Source, directory: Path, bump_revision: int = 0) -> bytes:
             compact_revision=revision if bump_revision else source.compact_revision,
             leases=((lease, granted, 0) for lease, granted, _ in source.leases()),
             accounts=source.accounts(),
+            quotas=source.quotas(),
             index=INDEX,
             term=TERM,
         )

@@ -239,7 +239,7 @@ class MemberState(_message.Message):
     def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., match_index: _Optional[int] = ..., recent_active: _Optional[bool] = ..., caught_up: _Optional[bool] = ..., lag_entries: _Optional[int] = ..., lag_milliseconds: _Optional[int] = ..., release: _Optional[str] = ..., highest_feature_level: _Optional[int] = ...) -> None: ...
 
 class GetConfigurationResponse(_message.Message):
-    __slots__ = ("cluster_id", "configuration_index", "changing", "leader_id", "term", "commit_index", "members", "removed", "settings", "wished_voters", "restart", "next_feature_level", "level_waits_for", "level_rises_in_seconds")
+    __slots__ = ("cluster_id", "configuration_index", "changing", "leader_id", "term", "commit_index", "members", "removed", "settings", "wished_voters", "restart", "next_feature_level", "level_waits_for", "level_rises_in_seconds", "quotas")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CONFIGURATION_INDEX_FIELD_NUMBER: _ClassVar[int]
     CHANGING_FIELD_NUMBER: _ClassVar[int]
@@ -254,6 +254,7 @@ class GetConfigurationResponse(_message.Message):
     NEXT_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     LEVEL_WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     LEVEL_RISES_IN_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     configuration_index: int
     changing: bool
@@ -268,7 +269,8 @@ class GetConfigurationResponse(_message.Message):
     next_feature_level: int
     level_waits_for: str
     level_rises_in_seconds: int
-    def __init__(self, cluster_id: _Optional[int] = ..., configuration_index: _Optional[int] = ..., changing: _Optional[bool] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberState, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[Settings, _Mapping]] = ..., wished_voters: _Optional[int] = ..., restart: _Optional[_Union[Ticket, _Mapping]] = ..., next_feature_level: _Optional[int] = ..., level_waits_for: _Optional[str] = ..., level_rises_in_seconds: _Optional[int] = ...) -> None: ...
+    quotas: _containers.RepeatedCompositeFieldContainer[Quota]
+    def __init__(self, cluster_id: _Optional[int] = ..., configuration_index: _Optional[int] = ..., changing: _Optional[bool] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberState, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[Settings, _Mapping]] = ..., wished_voters: _Optional[int] = ..., restart: _Optional[_Union[Ticket, _Mapping]] = ..., next_feature_level: _Optional[int] = ..., level_waits_for: _Optional[str] = ..., level_rises_in_seconds: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ...) -> None: ...
 
 class AddMemberRequest(_message.Message):
     __slots__ = ("decided_at_index", "identity")
@@ -556,3 +558,53 @@ class ContentsResponse(_message.Message):
     watches_seen: int
     entries: int
     def __init__(self, revision: _Optional[int] = ..., prefixes: _Optional[_Iterable[_Union[ContentsResponse.Prefix, _Mapping]]] = ..., writers: _Optional[_Iterable[_Union[ContentsResponse.Writer, _Mapping]]] = ..., watching: _Optional[_Iterable[_Union[ContentsResponse.Watching, _Mapping]]] = ..., watches: _Optional[int] = ..., watches_seen: _Optional[int] = ..., entries: _Optional[int] = ...) -> None: ...
+
+class Quota(_message.Message):
+    __slots__ = ("prefix", "max_bytes", "max_keys", "declared")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MAX_KEYS_FIELD_NUMBER: _ClassVar[int]
+    DECLARED_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    max_bytes: int
+    max_keys: int
+    declared: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., max_bytes: _Optional[int] = ..., max_keys: _Optional[int] = ..., declared: _Optional[bool] = ...) -> None: ...
+
+class StoredQuotas(_message.Message):
+    __slots__ = ("quotas",)
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    quotas: _containers.RepeatedCompositeFieldContainer[Quota]
+    def __init__(self, quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ...) -> None: ...
+
+class QuotaUsage(_message.Message):
+    __slots__ = ("quota", "used_bytes", "used_keys")
+    QUOTA_FIELD_NUMBER: _ClassVar[int]
+    USED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    USED_KEYS_FIELD_NUMBER: _ClassVar[int]
+    quota: Quota
+    used_bytes: int
+    used_keys: int
+    def __init__(self, quota: _Optional[_Union[Quota, _Mapping]] = ..., used_bytes: _Optional[int] = ..., used_keys: _Optional[int] = ...) -> None: ...
+
+class DeleteQuotaRequest(_message.Message):
+    __slots__ = ("prefix",)
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    def __init__(self, prefix: _Optional[bytes] = ...) -> None: ...
+
+class DeleteQuotaResponse(_message.Message):
+    __slots__ = ("deleted",)
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    deleted: bool
+    def __init__(self, deleted: _Optional[bool] = ...) -> None: ...
+
+class ListQuotasRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListQuotasResponse(_message.Message):
+    __slots__ = ("quotas",)
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    quotas: _containers.RepeatedCompositeFieldContainer[QuotaUsage]
+    def __init__(self, quotas: _Optional[_Iterable[_Union[QuotaUsage, _Mapping]]] = ...) -> None: ...

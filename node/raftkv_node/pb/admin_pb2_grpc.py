@@ -104,6 +104,21 @@ class AdminStub:
                 request_serializer=raftkv__node_dot_pb_dot_admin__pb2.ContentsRequest.SerializeToString,
                 response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ContentsResponse.FromString,
                 _registered_method=True)
+        self.SetQuota = channel.unary_unary(
+                '/raftkv.admin.v1.Admin/SetQuota',
+                request_serializer=raftkv__node_dot_pb_dot_admin__pb2.Quota.SerializeToString,
+                response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.QuotaUsage.FromString,
+                _registered_method=True)
+        self.DeleteQuota = channel.unary_unary(
+                '/raftkv.admin.v1.Admin/DeleteQuota',
+                request_serializer=raftkv__node_dot_pb_dot_admin__pb2.DeleteQuotaRequest.SerializeToString,
+                response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.DeleteQuotaResponse.FromString,
+                _registered_method=True)
+        self.ListQuotas = channel.unary_unary(
+                '/raftkv.admin.v1.Admin/ListQuotas',
+                request_serializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.SerializeToString,
+                response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.FromString,
+                _registered_method=True)
 
 
 class AdminServicer:
@@ -213,6 +228,27 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetQuota(self, request, context):
+        """Creates or replaces the quota of a key prefix, and returns its usage. Any member accepts it. Requires feature level 2.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteQuota(self, request, context):
+        """Deletes the quota of a key prefix. Any member accepts it. Requires feature level 2.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListQuotas(self, request, context):
+        """Returns all quotas with their usage, by a linearizable read.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AdminServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -285,6 +321,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.Contents,
                     request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ContentsRequest.FromString,
                     response_serializer=raftkv__node_dot_pb_dot_admin__pb2.ContentsResponse.SerializeToString,
+            ),
+            'SetQuota': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetQuota,
+                    request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.Quota.FromString,
+                    response_serializer=raftkv__node_dot_pb_dot_admin__pb2.QuotaUsage.SerializeToString,
+            ),
+            'DeleteQuota': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteQuota,
+                    request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.DeleteQuotaRequest.FromString,
+                    response_serializer=raftkv__node_dot_pb_dot_admin__pb2.DeleteQuotaResponse.SerializeToString,
+            ),
+            'ListQuotas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListQuotas,
+                    request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.FromString,
+                    response_serializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -665,6 +716,87 @@ class Admin:
             '/raftkv.admin.v1.Admin/Contents',
             raftkv__node_dot_pb_dot_admin__pb2.ContentsRequest.SerializeToString,
             raftkv__node_dot_pb_dot_admin__pb2.ContentsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetQuota(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftkv.admin.v1.Admin/SetQuota',
+            raftkv__node_dot_pb_dot_admin__pb2.Quota.SerializeToString,
+            raftkv__node_dot_pb_dot_admin__pb2.QuotaUsage.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteQuota(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftkv.admin.v1.Admin/DeleteQuota',
+            raftkv__node_dot_pb_dot_admin__pb2.DeleteQuotaRequest.SerializeToString,
+            raftkv__node_dot_pb_dot_admin__pb2.DeleteQuotaResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListQuotas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftkv.admin.v1.Admin/ListQuotas',
+            raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.SerializeToString,
+            raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.FromString,
             options,
             channel_credentials,
             insecure,

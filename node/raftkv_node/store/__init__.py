@@ -6,7 +6,7 @@ The packages are layers, listed from the top. `pyproject.toml` names the few imp
 - `store` has `Store`, the interface for the rest of the member. `recovery` rebuilds its state from the backend.
 - `reads` serves ranges, read-only transactions and hashes at a fixed revision.
 - `apply` applies log entries.
-- `mvcc` holds the in-memory index and cache, and compacts history.
+- `mvcc` holds the in-memory index and cache and the quotas per prefix, and compacts history.
 - `auth` has users, roles and permission checks. `lease` has the leases and their keys.
 - `backend` owns the LMDB file and its snapshots.
 

@@ -75,8 +75,14 @@ leader that appended it. Timestamps increase along the log."""
 TIMESTAMP: Final = struct.Struct(">Q")
 """A Unix time in milliseconds."""
 
+QUOTA_SET: Final = 96
+"""Payload: an `admin.Quota`."""
+QUOTA_DELETE: Final = 97
+"""Payload: an `admin.DeleteQuotaRequest`."""
+QUOTA_KINDS: Final = frozenset((QUOTA_SET, QUOTA_DELETE))
+
 INTERNAL_KINDS: Final = frozenset(
-    (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME)
+    (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME, *QUOTA_KINDS)
 )
 """Kinds that need no permission check when applied. Members either issue them on their own, or check the permission
 before proposing."""
@@ -85,10 +91,11 @@ LOG_COMMAND_DESCRIPTION: Final = "a command in the log"
 """The description of the unsupported item in an `UnknownCommand` error."""
 
 # Reserved kind numbers: up to 31 for leases, 32 to 63 for authentication, 64 to 79 for alarms and versions, 80 to 89
-# for replica clusters, 90 to 95 for time.
+# for replica clusters, 90 to 95 for time, 96 to 99 for quotas.
 LEVELS: Final[Mapping[int, int]] = {
     **dict.fromkeys((PUT, DELETE_RANGE, TXN, COMPACT, MEMBER_ATTRIBUTES), 0),
     **dict.fromkeys(LEASE_KINDS | AUTH_KINDS | ALARM_KINDS | {CALLER, FOLLOW, TIME}, 1),
+    **dict.fromkeys(QUOTA_KINDS, 2),
 }
 """The minimum feature level at which each kind may be proposed (L5). A member stops at a kind that it does not know."""
 HIGHEST_LEVEL: Final = max(LEVELS.values())

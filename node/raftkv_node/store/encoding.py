@@ -150,6 +150,15 @@ def record_lease(data: bytes) -> int:
     return signed(lease)
 
 
+def record_value_bytes(data: bytes) -> int:
+    """Returns the length of the value in a stored record that is not a tombstone."""
+    length, offset = read_varint(data, 1)
+    offset += length
+    for _ in range(3):
+        _, offset = read_varint(data, offset + 1)
+    return read_varint(data, offset + 1)[0] if offset < len(data) and data[offset] == 0x2A else 0
+
+
 def signed(number: int) -> int:
     """Reinterprets a uint64 as an int64."""
     return number - (1 << 64) if number >> 63 else number

@@ -24,6 +24,7 @@ from raftkv_node.store.backend.database import (
     CONFIGURATION_KEY,
     FIRST_VERSION,
     FOLLOWING_KEY,
+    QUOTAS_KEY,
     REVISION_KEY,
     REVISIONS,
     VERSION,
@@ -107,6 +108,7 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
         found.members = backend.load_members()
         found.alarms = Alarms(meta.get(ALARMS_KEY, b""))
         found.following = ReplicaState(meta.get(FOLLOWING_KEY, b""))
+        mvcc.quotas.restore(meta.get(QUOTAS_KEY, b""))
         for key, value in backend.load_leases():
             mvcc.leases.restore(signed(LEASE_ID.unpack(key)[0]), *LEASE.unpack(value))
         for key, value in backend.load_accounts():
@@ -157,6 +159,10 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
     # These loops must not be in a compiled module, because a snapshot's index is built while the event loop runs.
     index.live.build(key for key, entry in index.entries.items() if entry.version)
     index.dead.build(key for key, entry in index.entries.items() if not entry.version)
+    if mvcc.quotas.active:
+        for entry in index.entries.values():
+            if entry.version:
+                mvcc.quotas.count_existing(entry)
     for key, lease in lease_of.items():
         if lease not in leases:
             raise StoreCorrupt(f"key {key.hex()} (hex) is attached to lease {lease:x}, which is not in the backend")

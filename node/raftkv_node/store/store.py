@@ -34,6 +34,7 @@ from raftkv_node.store.errors import (
 from raftkv_node.store.lease.state import Leases
 from raftkv_node.store.mvcc.compaction import SWEEP_KEYS, PendingCompaction
 from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.mvcc.quotas import Quotas
 from raftkv_node.store.ranges import (
     has_filters,
 )
@@ -201,6 +202,11 @@ class Store(StateMachine):
     def accounts(self) -> AuthState:
         """The auth state: users, roles and sessions."""
         return self.mvcc.accounts
+
+    @property
+    def quotas(self) -> Quotas:
+        """The quotas per key prefix."""
+        return self.mvcc.quotas
 
     @property
     def keys_total(self) -> int:

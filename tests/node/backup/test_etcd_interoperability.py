@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.pb import auth_pb2, kv_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2, kv_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.backup.etcd_server import etcd, etcd_programs
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
@@ -95,6 +95,8 @@ def save(member: NodeProcess, path: Path) -> None:
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     etcd_programs()
     with cluster(tmp_path_factory.mktemp("raftkv"), 3, "adr", ("--bcrypt-cost", "4")) as made:
+        with channel(made.leader().endpoint) as opened:
+            admin_pb2_grpc.AdminStub(opened).SetQuota(admin_pb2.Quota(prefix=b"t", max_keys=3), timeout=30)
         fill(made.leader().endpoint)
         yield made
 
@@ -103,6 +105,7 @@ def test_etcd_starts_from_a_snapshot_of_a_cluster(three: Cluster, tmp_path: Path
     follower = next(one for one in three.members if one is not three.leader())
     save(follower, tmp_path / "snapshot")
     assert not list((follower.data_dir / "saving").iterdir())
+    assert SnapshotFile(tmp_path / "snapshot").quotas(), "the file must have the bucket that etcd does not know"
     with etcd(tmp_path / "etcd", tmp_path / "snapshot") as restored:
         expected = contents(follower)
         assert contents(restored) == expected

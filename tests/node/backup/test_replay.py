@@ -81,6 +81,17 @@ def test_a_point_within_a_batch(tmp_path: Path) -> None:
         assert _at(storage, Point(revision=revision)) == (revision, state)
 
 
+def test_a_replay_repeats_the_decisions_of_a_quota_and_restores_it(tmp_path: Path) -> None:
+    """The write that the cluster rejected stays rejected, and all that it accepted are restored."""
+    quota = admin_pb2.Quota(prefix=b"a", max_keys=1)
+    batch = [_put("a1", "1"), _put("a2", "2"), (commands.QUOTA_SET, quota.SerializeToString()), _put("a3", "3")]
+    storage = _archive(tmp_path, [[*batch, _put("a1", "4"), _put("b", "5")]])
+    assert _at(storage, Point(revision=4)) == (4, {"a1": "4", "a2": "2"})
+    assert _at(storage, Point()) == (5, {"a1": "4", "a2": "2", "b": "5"})
+    with restored(storage, Point()) as state:
+        assert state.quotas() == admin_pb2.StoredQuotas(quotas=[quota]).SerializeToString()
+
+
 def test_a_snapshot_that_was_made_in_the_middle_of_a_compaction(tmp_path: Path) -> None:
     """It has more to delete than may wait for a commit, and no entry of the log is applied to it."""
     last = 2 * MAX_QUEUED_DELETES

@@ -15,7 +15,7 @@ from raftkv_node.store.reads.views import ColdRead
 
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain
 from tests.support.store.driver import TERM, Driver, batch_of, fast_folder
-from tests.support.store.strategies import range_txns, ranges, txns, writes
+from tests.support.store.strategies import quotas, range_txns, ranges, txns, writes, writes_with_quotas
 
 
 @SETTINGS
@@ -46,6 +46,35 @@ def test_every_answer_is_the_models(steps: list[tuple[list[Any], str]], reads: l
         pair.check_leases()
         assert pair.driver.store.keys_total == len(pair.model.history[-1])
         pair.driver.close()
+
+
+@SETTINGS
+@given(
+    st.lists(quotas, max_size=3),
+    st.lists(st.tuples(st.lists(writes_with_quotas, min_size=1, max_size=3), moments), min_size=4, max_size=12),
+)
+def test_quotas_reject_and_count_as_the_model_does(first: list[Any], steps: list[tuple[list[Any], str]]) -> None:
+    """A second member has no cache and no waiting client, and must store the same bytes."""
+    with fast_folder() as folder:
+        pair = Pair(Path(folder) / "one")
+        pair.write(rpc_pb2.LeaseGrantRequest(ID=7, TTL=60), *first)
+        for requests, moment in steps:
+            pair.write(*requests)
+            pair.check_quotas()
+            pair.disturb(moment)
+        other = Driver(Path(folder) / "two", value_cache_bytes=0)
+        for logged in pair.log:
+            other.apply(*logged, want=False)
+        for driver in (pair.driver, other):
+            driver.commit()
+            driver.sweep()
+            driver.commit()
+        assert dump(other) == dump(pair.driver)
+        pair.disturb("crash")
+        pair.check_quotas()
+        pair.check_all()
+        pair.driver.close()
+        other.close()
 
 
 @SETTINGS

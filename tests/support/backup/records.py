@@ -8,6 +8,7 @@ from pathlib import Path
 import bcrypt
 from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store.backend.database import QUOTAS_KEY
 
 LEASE, LEASE_SECONDS = 77, 600
 
@@ -35,6 +36,7 @@ class Content:
     compact_revision: int
     granted: list[tuple[int, int, int]] = field(default_factory=list)
     known: dict[bytes, bytes] = field(default_factory=dict)
+    stored_quotas: bytes = b""
 
     def records(self) -> list[tuple[bytes, bytes]]:
         return self.stored
@@ -45,6 +47,9 @@ class Content:
     def accounts(self) -> dict[bytes, bytes]:
         return self.known
 
+    def quotas(self) -> bytes:
+        return self.stored_quotas
+
 
 def content(store: Store) -> Content:
     """All that a store has committed."""
@@ -54,7 +59,8 @@ def content(store: Store) -> Content:
     with store.backend.all_records() as records:
         found = list(records)
     leases = [(one, ttl, 0) for one, ttl in store.leases.ttls.items()]
-    return Content(found, store.revision, store.compact_revision, leases, dict(store.backend.load_accounts()))
+    accounts, quotas = dict(store.backend.load_accounts()), store.backend.load_meta().get(QUOTAS_KEY, b"")
+    return Content(found, store.revision, store.compact_revision, leases, accounts, quotas)
 
 
 def users(password: str) -> list[tuple[int, bytes]]:

@@ -13,7 +13,7 @@ from raftkv_node.store import EtcdError, PendingCompaction
 from raftkv_node.store.encoding import main_of, record_key
 
 from tests.support.store.driver import TERM, Driver, Expiry, Remaining
-from tests.support.store.model import Model
+from tests.support.store.model import Model, usage
 
 SETTINGS = settings(
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
@@ -117,6 +117,12 @@ class Pair:
             one: model.keys_of(one) for one in model.leases
         }
         assert leases.lease_of == {key: kv.lease for key, kv in model.history[-1].items() if kv.lease}
+
+    def check_quotas(self) -> None:
+        """Compares the limits and the usage of all quotas."""
+        model = self.model
+        assert {quota.prefix: quota.limits for quota in self.driver.store.quotas.ordered} == model.quotas
+        assert self.driver.quota_usage() == {prefix: usage(model.history[-1], prefix) for prefix in model.quotas}
 
     def check_purged(self) -> None:
         """A compaction of everything leaves one record for each live key, and the last revision's deletions."""

@@ -77,6 +77,8 @@ KINDS: dict[type[Request], tuple[int, type[Message] | None]] = {
     Remaining: (commands.LEASE_CHECKPOINT, None),
     rpc_pb2.AlarmRequest: (commands.ALARM, rpc_pb2.AlarmResponse),
     admin_pb2.FollowStep: (commands.FOLLOW, admin_pb2.FollowState),
+    admin_pb2.Quota: (commands.QUOTA_SET, admin_pb2.QuotaUsage),
+    admin_pb2.DeleteQuotaRequest: (commands.QUOTA_DELETE, admin_pb2.DeleteQuotaResponse),
     As: (commands.CALLER, None),
     Login: (commands.LOG_IN, None),
     rpc_pb2.AuthEnableRequest: (commands.AUTH_ENABLE, rpc_pb2.AuthEnableResponse),
@@ -158,6 +160,13 @@ class Driver:
 
     def expire(self, lease: int, *decided: int) -> Any:
         return self.apply(Expiry(lease, *decided))[0]
+
+    def set_quota(self, prefix: bytes, **limits: Any) -> Any:
+        return self.apply(admin_pb2.Quota(prefix=prefix, **limits))[0]
+
+    def quota_usage(self) -> dict[bytes, tuple[int, int]]:
+        """Returns the used keys and bytes of each quota, by prefix."""
+        return {quota.prefix: (quota.used_keys, quota.used_bytes) for quota in self.store.quotas.ordered}
 
     def compact(self, revision: int, physical: bool = False) -> Any:
         return self.apply(rpc_pb2.CompactionRequest(revision=revision, physical=physical))[0]

@@ -2,14 +2,30 @@
 
 from __future__ import annotations
 
-from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store import EtcdError
 from raftkv_node.store import errors as e
+from raftkv_node.util.key_text import key_text
 
 State = dict[bytes, KeyValue]
 Range = rpc_pb2.RangeRequest
 Compare = rpc_pb2.Compare
+
+
+def usage(state: State, prefix: bytes) -> tuple[int, int]:
+    """Returns the number of keys with the prefix, and the total length of these keys and their values."""
+    sizes = [len(key) + len(kv.value) for key, kv in state.items() if key.startswith(prefix)]
+    return len(sizes), sum(sizes)
+
+
+def quota_exceeded(prefix: bytes, limit: str) -> EtcdError:
+    """Returns the error for a write that exceeds a quota. `limit` is a number with its unit."""
+    return EtcdError(
+        e.RESOURCE_EXHAUSTED,
+        f'raftkv: quota exceeded: prefix "{key_text(prefix)}" is limited to {limit}; '
+        "delete keys under it or raise the quota",
+    )
 
 
 class Model:
@@ -21,6 +37,7 @@ class Model:
         self.leases: dict[int, int] = {}
         """Seconds granted."""
         self.remaining: dict[int, int] = {}
+        self.quotas: dict[bytes, admin_pb2.Quota] = {}
 
     @property
     def revision(self) -> int:
@@ -144,6 +161,14 @@ class Model:
         self.remaining.update((lease, left) for lease, left in seconds.items() if lease in self.leases)
         self.remaining = {lease: left for lease, left in self.remaining.items() if left}
 
+    def set_quota(self, request: admin_pb2.Quota) -> admin_pb2.QuotaUsage:
+        self.quotas[request.prefix] = request
+        used_keys, used_bytes = usage(self.history[-1], request.prefix)
+        return admin_pb2.QuotaUsage(quota=request, used_keys=used_keys, used_bytes=used_bytes)
+
+    def delete_quota(self, request: admin_pb2.DeleteQuotaRequest) -> admin_pb2.DeleteQuotaResponse:
+        return admin_pb2.DeleteQuotaResponse(deleted=self.quotas.pop(request.prefix, None) is not None)
+
     def keys_of(self, lease: int) -> list[bytes]:
         """The keys that live by a lease."""
         return sorted(key for key, kv in self.history[-1].items() if kv.lease == lease)
@@ -157,6 +182,8 @@ class Model:
             rpc_pb2.CompactionRequest: self.compact,
             rpc_pb2.LeaseGrantRequest: self.grant,
             rpc_pb2.LeaseRevokeRequest: self.revoke,
+            admin_pb2.Quota: self.set_quota,
+            admin_pb2.DeleteQuotaRequest: self.delete_quota,
             Range: self.range,
         }
         try:
@@ -171,6 +198,13 @@ class Model:
         self.open_changes: list[tuple[str, KeyValue, KeyValue | None]] = []
 
     def _end(self) -> None:
+        for prefix, quota in sorted(self.quotas.items(), reverse=True):
+            limits = ((quota.max_keys, "keys"), (quota.max_bytes, "bytes"))
+            for before, after, (limit, unit) in zip(
+                usage(self.history[-1], prefix), usage(self.open, prefix), limits, strict=True
+            ):
+                if limit and after > max(before, limit):
+                    raise quota_exceeded(prefix, f"{limit} {unit}")
         if self.open_changes:
             self.history.append(self.open)
             self.changes.append(self.open_changes)

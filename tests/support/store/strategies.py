@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from hypothesis import strategies as st
-from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.store.validate import check_delete, check_put, check_range, check_txn
 
 from tests.support.store.driver import TERM, Expiry, Remaining
@@ -101,3 +101,34 @@ lease_ends = st.one_of(
 )
 
 writes = st.one_of(all_puts, all_puts, all_puts, deletes, txns, txns, compactions, grants, grants, lease_ends)
+
+_prefixes = st.sampled_from([b"a", b"a", b"aa", b"ab", b"b", b"\0", b"\xff", b"k"])
+quotas = st.builds(
+    admin_pb2.Quota,
+    prefix=_prefixes,
+    max_keys=st.sampled_from([0, 1, 2]),
+    max_bytes=st.sampled_from([0, 2, 3, 5, 205, 41_000]),
+).filter(lambda quota: quota.max_keys or quota.max_bytes)
+_sized_puts = st.builds(
+    rpc_pb2.PutRequest,
+    key=keys,
+    value=st.sampled_from([0, 1, 2, 200, 40_000]).map(bytes),
+    lease=st.sampled_from([0, 7]),
+)
+_compare_and_puts = _sized_puts.map(
+    lambda put: rpc_pb2.TxnRequest(
+        compare=[Compare(key=b"absent", target=Compare.MOD, mod_revision=0)], success=[RequestOp(request_put=put)]
+    )
+)
+_changes = st.one_of(
+    st.builds(RequestOp, request_put=st.one_of(_sized_puts, all_puts)),
+    st.builds(RequestOp, request_delete_range=deletes),
+)
+_nested_changes = _changes.map(lambda op: RequestOp(request_txn=rpc_pb2.TxnRequest(success=[op])))
+_mixed_txns = st.builds(
+    rpc_pb2.TxnRequest, success=st.lists(st.one_of(_changes, _nested_changes), min_size=2, max_size=4)
+).filter(lambda request: check_txn(request) is None)
+writes_with_quotas = st.one_of(
+    *(_sized_puts, all_puts, _compare_and_puts, _mixed_txns, _mixed_txns, deletes, grants, lease_ends),
+    *(quotas, st.builds(admin_pb2.DeleteQuotaRequest, prefix=_prefixes)),
+)

@@ -32,7 +32,7 @@ from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import Store, StoreError, StoreUnusable, commands
-from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
+from raftkv_node.store.backend.database import QUOTAS_KEY, UNLIMITED_QUOTA_BYTES
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
 
@@ -126,6 +126,11 @@ class PastState:
         """Returns the users, roles and auth settings in the backend's storage format."""
         with self._database(b"accounts") as cursor:
             return dict(cursor)
+
+    def quotas(self) -> bytes:
+        """Returns the quotas per prefix in the backend's storage format."""
+        with self._database(b"meta") as cursor:
+            return bytes(cursor.get(QUOTAS_KEY, b""))
 
 
 @contextmanager

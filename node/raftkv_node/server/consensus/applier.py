@@ -48,6 +48,8 @@ METHOD_OF_KIND: Final = {
     commands.ROLE_DELETE: int(Method.ROLE_DELETE),
     commands.ROLE_GRANT_PERMISSION: int(Method.ROLE_GRANT_PERMISSION),
     commands.ROLE_REVOKE_PERMISSION: int(Method.ROLE_REVOKE_PERMISSION),
+    commands.QUOTA_SET: int(Method.SET_QUOTA),
+    commands.QUOTA_DELETE: int(Method.DELETE_QUOTA),
 }
 """The gRPC method for each command kind that corresponds to a client call."""
 

@@ -38,7 +38,7 @@ from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call
-from raftkv_node.server.services import follow
+from raftkv_node.server.services import follow, prefix_quotas
 from raftkv_node.server.services.defragmentation import describe_defragmentation
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.server.services.unary import UnaryService
@@ -361,6 +361,17 @@ class AdminService(UnaryService):
         else:
             follow.list_keys(self._host.member, call, request, now)
 
+    # -- quotas --------------------------------------------------------------------------------------------------------
+
+    def _set_quota(self, call: Call, request: admin_pb2.Quota, now: float) -> None:
+        prefix_quotas.set_quota(self._host.member, call, request, now)
+
+    def _delete_quota(self, call: Call, request: admin_pb2.DeleteQuotaRequest, now: float) -> None:
+        prefix_quotas.delete_quota(self._host.member, call, request, now)
+
+    def _list_quotas(self, call: Call, _request: admin_pb2.ListQuotasRequest, now: float) -> None:
+        prefix_quotas.list_quotas(self._host.member, call, now)
+
     # -- retirement ----------------------------------------------------------------------------------------------------
 
     def _retire(self, call: Call, request: admin_pb2.RetireRequest, _now: float) -> None:
@@ -443,6 +454,7 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         removed=sorted(committed.removed),
         settings=settings(committed.settings),
         wished_voters=desired_voter_count(desired, committed.ids),
+        quotas=[quota.limits for quota in member.store.quotas.ordered],
     )
     if response.settings.HasField("restart"):
         response.restart.CopyFrom(response.settings.restart)

@@ -49,7 +49,14 @@ NONE, LOADING, FOLLOWING, OPENED, TAKING_OVER = (
     admin_pb2.FOLLOW_PHASE_TAKING_OVER,
 )
 _ALLOWED: Final = frozenset(
-    (commands.MEMBER_ATTRIBUTES, commands.CALLER, commands.LOG_IN, commands.FOLLOW, *commands.ALARM_KINDS)
+    (
+        commands.MEMBER_ATTRIBUTES,
+        commands.CALLER,
+        commands.LOG_IN,
+        commands.FOLLOW,
+        *commands.ALARM_KINDS,
+        *commands.QUOTA_KINDS,
+    )
 )
 """The commands that a replica cluster accepts: steps, and commands that affect only its own state."""
 

@@ -37,6 +37,7 @@ from raftkv_node.store.apply.txn import (
     put_in_revision,
     txn_response,
 )
+from raftkv_node.store.apply.txn_quotas import check_quotas
 from raftkv_node.store.auth.apply import apply_auth
 from raftkv_node.store.auth.checks import Caller, authorize_command, decode_caller, may_put
 from raftkv_node.store.backend.chunk import Chunk
@@ -57,6 +58,7 @@ from raftkv_node.store.errors import (
 from raftkv_node.store.lease.apply import apply_lease
 from raftkv_node.store.mvcc.compaction import Compactor, PendingCompaction
 from raftkv_node.store.mvcc.pins import Pins
+from raftkv_node.store.mvcc.quotas import COUNTED_KEYS
 from raftkv_node.store.mvcc.state import Mvcc, RevisionEvents, SkippedRevision
 from raftkv_node.store.mvcc.view import ApplyView
 from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
@@ -384,7 +386,12 @@ class StateMachine:
             if kind == commands.PUT:
                 end = simple_put(payload)
                 if end and (not accounts.enabled or may_put(accounts, self._caller, payload[2:end])):
-                    encoded = put_as_revision(payload[2:end], payload[:end], payload[end + 1 :])
+                    try:
+                        encoded = put_as_revision(payload[2:end], payload[:end], payload[end + 1 :])
+                    except EtcdError as exceeded:
+                        if results is not None:
+                            results.append(exceeded.fresh())
+                        continue
                     if results is not None:
                         results.append(heads[len(encoded)] + encoded + suffix)
                     continue
@@ -465,6 +472,10 @@ class StateMachine:
             return self._header.field(mvcc.revision) + self.alarms.apply(kind, payload, mvcc.chunk)
         if kind == commands.FOLLOW:
             return self._run(self._apply_follow(payload))
+        if kind == commands.QUOTA_SET:
+            return self._run(self._apply_quota_set(payload))
+        if kind == commands.QUOTA_DELETE:
+            return mvcc.quotas.delete(payload, mvcc.chunk)
         assert request is not None
         return self._apply_request(kind, request, want_response)
 
@@ -487,6 +498,8 @@ class StateMachine:
             raise LEASE_NOT_FOUND.fresh()
         if (request.ignore_value or request.ignore_lease) and self._view.key_metadata(request.key) is None:
             raise KEY_NOT_FOUND.fresh()
+        if mvcc.quotas.active and not request.ignore_value:
+            mvcc.quotas.check_put(request.key, len(request.value))
         prev = mvcc.newest(request.key) if want_response and request.prev_kv else None
         mvcc.begin()
         put_in_revision(mvcc, request)
@@ -505,6 +518,8 @@ class StateMachine:
         path = yield from choose_path(request, mvcc, view, self.budget)
         check_puts(path, view, mvcc.leases.ttls)
         check_ranges(path, mvcc.revision, mvcc.compact_revision)
+        if mvcc.quotas.active:
+            yield from check_quotas(path, mvcc, self.budget)
         mvcc.begin()
         responses = yield from apply_path(path, mvcc, view, want_response, self.budget)
         revision = mvcc.end()
@@ -531,6 +546,14 @@ class StateMachine:
         if removed:
             self._compactor.delete_records(removed, self.follows)
         yield response
+
+    def _apply_quota_set(self, payload: bytes) -> Steps:
+        quotas = self.mvcc.quotas
+        quota = quotas.begin_set(payload)
+        while not quotas.count_slice(quota):
+            if self.budget.spend(COUNTED_KEYS):
+                yield None
+        yield quotas.finish_set(quota, self.mvcc.chunk)
 
     def _apply_member(self, request: rpc_pb2.Member) -> bytes:
         attributes = request.SerializeToString(deterministic=True)

@@ -32,6 +32,7 @@ class Chunk:
         "index",
         "leases",
         "members",
+        "quotas",
         "record_bytes",
         "records",
         "revision",
@@ -60,6 +61,8 @@ class Chunk:
 
         self.alarms: bytes | None = None
         """All alarms in stored form, or None if unchanged."""
+        self.quotas: bytes | None = None
+        """All quotas in stored form, or None if unchanged."""
         self.following = b""
         """The replica cluster state (`ReplicaState`) in stored form, or empty if unchanged."""
         self.continued = False

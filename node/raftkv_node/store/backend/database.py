@@ -57,10 +57,14 @@ from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer, Store
 from raftkv_node.util.threads import daemon, lower_priority
 
 FIRST_VERSION = 1
-FORMAT_VERSION = 2
+SECOND_VERSION = 2
 """The format version of a backend that has ever held leases, users, roles or similar state. Release 0.1.0 would
 silently ignore that state, so this version makes it refuse the backend. All other backends stay at `FIRST_VERSION`,
 which allows an upgrade to be rolled back."""
+QUOTAS_VERSION = 3
+"""The format version of a backend that has ever held quotas, which release 0.2.0 would silently ignore."""
+FORMAT_VERSION = QUOTAS_VERSION
+"""The newest format version that this release can read."""
 DEFAULT_QUOTA_BYTES = 2 << 30
 UNLIMITED_QUOTA_BYTES = 1 << 40
 """The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
@@ -86,6 +90,7 @@ APPLIED_KEY = b"applied"
 CONFIGURATION_KEY = b"configuration"
 ALARMS_KEY = b"alarms"
 FOLLOWING_KEY = b"following"
+QUOTAS_KEY = b"quotas"
 REVISION_KEY = b"revision"
 SNAPSHOT_KEY = b"snapshot"
 """The key of the snapshot's index and term (encoded as `APPLIED`), in a backend that was created from a snapshot."""
@@ -633,6 +638,8 @@ class Backend:
                 meta[CONFIGURATION_KEY] = chunk.configuration
             if chunk.alarms is not None:
                 meta[ALARMS_KEY] = chunk.alarms
+            if chunk.quotas is not None:
+                meta[QUOTAS_KEY] = chunk.quotas
             if chunk.following:
                 meta[FOLLOWING_KEY] = chunk.following
             if chunk.members is not None:
@@ -645,7 +652,9 @@ class Backend:
             meta[REVISION_KEY] = REVISIONS.pack(newest.revision, newest.compact_revision)
         changed = (*leases.values(), *accounts.values())
         if ALARMS_KEY in meta or FOLLOWING_KEY in meta or any(change is not None for change in changed):
-            self.version = FORMAT_VERSION
+            self.version = max(self.version, SECOND_VERSION)
+        if QUOTAS_KEY in meta:
+            self.version = max(self.version, QUOTAS_VERSION)
         meta[VERSION_KEY] = VERSION.pack(self.version)
         meta[APPLIED_KEY] = APPLIED.pack(chunks[-1].index, chunks[-1].term)
         return {b"meta": meta, b"members": members, b"leases": leases, b"accounts": accounts}

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from mypy_extensions import i32, mypyc_attr
+from mypy_extensions import i16, i32, mypyc_attr
 
 from raftkv_node.store.encoding import RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, is_tombstone, main_of, record_id, sub_of
 
 History = bytes | bytearray | None
 """Concatenated record ids, oldest first: `bytes` for a single id and `bytearray` for more. Ids sort bytewise, so they
 can be bisected."""
+
+LARGE_VALUE_BYTES: Final = (1 << 15) - 1
+"""The largest length that `Entry.value_bytes` can hold."""
 
 _N: Final = RECORD_ID_BYTES
 _pack: Final = RECORD_ID.pack
@@ -52,7 +55,7 @@ class Entry:
     Entries are modified in place, so workers must hold `Mvcc.lock` while they access one.
     """
 
-    __slots__ = ("create", "history", "key", "main", "queued", "record", "sub", "version", "versioned")
+    __slots__ = ("create", "history", "key", "main", "queued", "record", "sub", "value_bytes", "version", "versioned")
 
     def __init__(self, key: bytes, main: int, sub: int, create: int, version: int) -> None:
         self.key: Final = key
@@ -64,6 +67,9 @@ class Entry:
         self.record: bytes | None = None
         """The newest record, if the key is live and the record is in the `ValueCache`."""
         self.sub: i32 = sub
+        self.value_bytes: i16 = 0
+        """The length of the newest value, capped at `LARGE_VALUE_BYTES` to fit the entry's last two spare bytes.
+        `Index.live_bytes` has the exact size."""
         self.queued = False
         """Whether the entry is in the queue of the `ValueCache`."""
         self.versioned = False

@@ -13,7 +13,7 @@ from heapq import merge
 from typing import Final
 
 from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, sub_of
-from raftkv_node.store.mvcc.entry import Entry, appended, visible
+from raftkv_node.store.mvcc.entry import LARGE_VALUE_BYTES, Entry, appended, visible
 from raftkv_node.store.sorted_keys import SortedKeys
 
 _N: Final = RECORD_ID_BYTES
@@ -22,13 +22,33 @@ _N: Final = RECORD_ID_BYTES
 class Index:
     """The `Entry` of every key, with ordered sets of live and deleted keys. Only one thread may use it at a time."""
 
-    __slots__ = ("dead", "entries", "live", "versioned")
+    __slots__ = ("_large_values", "dead", "entries", "live", "versioned")
 
     def __init__(self) -> None:
         self.entries: dict[bytes, Entry] = {}
         self.live = SortedKeys()
         self.dead = SortedKeys()
         self.versioned: list[Entry] = []
+        self._large_values: dict[bytes, int] = {}
+        """Value lengths by key. An item is valid only while its entry's `value_bytes` is `LARGE_VALUE_BYTES`."""
+
+    def set_value_bytes(self, entry: Entry, value_bytes: int) -> None:
+        """Records the length of the value that was just written."""
+        if value_bytes < LARGE_VALUE_BYTES:
+            entry.value_bytes = value_bytes
+        else:
+            entry.value_bytes = LARGE_VALUE_BYTES
+            self._large_values[entry.key] = value_bytes
+
+    def live_bytes(self, entry: Entry) -> int:
+        """Returns the length of a live key plus the length of its value, without reading the value."""
+        value_bytes = int(entry.value_bytes)
+        return len(entry.key) + (value_bytes if value_bytes < LARGE_VALUE_BYTES else self._large_values[entry.key])
+
+    def _remove(self, key: bytes) -> None:
+        del self.entries[key]
+        if self._large_values:
+            self._large_values.pop(key, None)
 
     def put(self, key: bytes, main: int, sub: int) -> Entry:
         """Records `key` as written at that revision."""
@@ -71,7 +91,7 @@ class Index:
 
     def drop(self, entry: Entry) -> list[bytes]:
         """Removes a key from the index and returns the ids of all its records."""
-        del self.entries[entry.key]
+        self._remove(entry.key)
         (self.live if entry.version else self.dead).remove(entry.key)
         entry.versioned = False  # A sweep skips the entry if it is still queued.
         ids = entry.older_ids() + entry.rid
@@ -176,7 +196,7 @@ class Index:
                 kept += 1
         kept = max(kept, 0)
         if kept * _N == len(ids):
-            del self.entries[entry.key]
+            self._remove(entry.key)
             self.dead.remove(entry.key)
             entry.history = None  # The cache's queue may keep the entry alive for a while.
         else:

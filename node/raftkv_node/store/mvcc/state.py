@@ -27,6 +27,7 @@ from raftkv_node.store.encoding import (
     record_key,
     record_lease,
     record_numbers,
+    record_value_bytes,
     tombstone_record,
     tombstone_records,
     varint,
@@ -37,10 +38,14 @@ from raftkv_node.store.mvcc.cache import ValueCache
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.incremental_free import Lifetime, free_after
 from raftkv_node.store.mvcc.index import Index
+from raftkv_node.store.mvcc.quotas import Quotas
 from raftkv_node.store.mvcc.range_counts import RangeCounts
 from raftkv_node.store.sorted_keys import MERGE_THRESHOLD_KEYS
 
 _pack_id: Final = RECORD_ID.pack
+_ONE_BYTE_TAIL: Final = 1 + 127
+_TWO_BYTE_TAIL: Final = 2 + 16383
+"""The largest sizes of a value with its length prefix, if the prefix has one byte and two bytes."""
 
 
 @final
@@ -99,7 +104,7 @@ INCREMENTAL_FREE_KEYS = 20_000
 
 
 class Mvcc:
-    """The multi-version key space in memory, with its leases and auth state.
+    """The multi-version key space in memory, with its leases, auth state and quotas.
 
     Only the apply thread changes the key space. `lock` excludes workers, which read it and add records to the cache.
     """
@@ -134,6 +139,7 @@ class Mvcc:
         self.leases = Leases()
         self._lease_of = self.leases.lease_of
         self.accounts = AuthState()
+        self.quotas = Quotas(self.index)
         self.totals = RangeCounts()
         self._lifetime = Lifetime()
 
@@ -204,8 +210,11 @@ class Mvcc:
         return sub
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
-        """Writes a key in the open revision."""
+        """Writes a key in the open revision. The caller must have checked the quotas."""
+        if self.quotas.active:
+            self.quotas.count_put(key, len(value))
         entry = self.index.put(key, self.main, self._next_sub())
+        self.index.set_value_bytes(entry, len(value))
         data = record(key, entry.create, self.main, entry.version, value=value, lease=lease)
         self._publish_put(entry, data)
         self._write(entry.rid, data)
@@ -220,11 +229,17 @@ class Mvcc:
 
         This is a fast equivalent of `begin`, `put` and `end`, and nearly every write uses it. `head` is the key,
         encoded as the record's first field. `tail` is the value's length followed by the value, which must not be
-        empty.
+        empty and must be below 2 MiB. Raises `EtcdError`, and changes nothing, if the put would exceed a quota.
         """
+        size = len(tail)
+        value_bytes = size - (1 if size <= _ONE_BYTE_TAIL else 2 if size <= _TWO_BYTE_TAIL else 3)
+        if self.quotas.active:
+            self.quotas.check_put(key, value_bytes)
+            self.quotas.count_put(key, value_bytes)
         main = self.revision + 1
         encoded = varint(main)
         entry = self.index.put(key, main, 0)
+        self.index.set_value_bytes(entry, value_bytes)
         if lease:
             tail += b"\x30" + varint(lease)
             self.leases.attach(entry.key, lease)
@@ -267,11 +282,14 @@ class Mvcc:
     def replicate(self, rid: bytes, data: bytes) -> int:
         """Applies a record from a source cluster in the open revision. The record must already be in a chunk.
 
-        Detaches the key from its old lease and returns its new lease id, or 0 if it has none.
+        Detaches the key from its old lease and returns its new lease id, or 0 if it has none. The record counts toward
+        quotas, but no quota rejects it.
         """
         self.sub += 1
         if is_tombstone(rid):
             key = record_key(data)
+            if self.quotas.active:
+                self.quotas.count_delete(key)
             if self.collect_events:
                 prev = self.newest(key) if self._needs_deleted_records else None
                 self._open_events.append(Event(key, data, True, False, prev))
@@ -280,7 +298,12 @@ class Mvcc:
             self.deletes_total += 1
             return 0
         key, create, _, version = record_numbers(data)
-        self._publish_put(self.index.replicate(key, rid, create, version), data)
+        value_bytes = record_value_bytes(data)
+        if self.quotas.active:
+            self.quotas.count_put(key, value_bytes)
+        entry = self.index.replicate(key, rid, create, version)
+        self.index.set_value_bytes(entry, value_bytes)
+        self._publish_put(entry, data)
         self.leases.detach(key)
         self.puts_total += 1
         return record_lease(data)
@@ -304,6 +327,8 @@ class Mvcc:
         if self.collect_events:
             prev = self.record_of(entry) if self._needs_deleted_records else None
             self._open_events.append(Event(key, data, True, False, prev))
+        if self.quotas.active:
+            self.quotas.count_delete(key)
         self.index.mark_deleted(entry, self.main, sub)
         self.cache.forget(entry)
         if self._lease_of:
@@ -316,6 +341,8 @@ class Mvcc:
         entry = self.index.entries.get(key)
         if entry is None:
             return []
+        if self.quotas.active:
+            self.quotas.count_delete(key)
         self.cache.forget(entry)
         self.leases.detach(key)
         return self.index.drop(entry)
@@ -337,6 +364,7 @@ class Mvcc:
         entry = self.index.restore(key, rid, create, version)
         if mod != entry.main or not version:
             raise ValueError("its mod revision or version does not match its record id")
+        self.index.set_value_bytes(entry, record_value_bytes(data))
         self.cache.keep(entry, data)
         self.cache.evict()
         return entry

@@ -10,7 +10,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import initial_configuration
 from raftkv_node.store import StoreCorrupt
 from raftkv_node.store.apply.alarms import MAX_ACTIVE_ALARMS
-from raftkv_node.store.backend.database import ALARMS_KEY, FORMAT_VERSION
+from raftkv_node.store.backend.database import ALARMS_KEY, SECOND_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.errors import CORRUPT, NO_SPACE, TOO_MANY_REQUESTS
 
@@ -45,7 +45,7 @@ def test_alarms_are_there_after_a_restart_and_in_snapshots(make_driver: Callable
     assert len(raised) == 2
     driver = driver.reopen()
     assert driver.store.alarms.raised == raised
-    assert driver.store.backend.version == FORMAT_VERSION, "a release that does not know them would answer wrongly"
+    assert driver.store.backend.version == SECOND_VERSION, "a release that does not know them would answer wrongly"
     source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
     sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
     sink.feed(source.read(1 << 30))

@@ -12,7 +12,7 @@ from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import initial_configuration
 from raftkv_node.store import EtcdError
 from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS
-from raftkv_node.store.backend.database import FORMAT_VERSION
+from raftkv_node.store.backend.database import SECOND_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.encoding import main_of, record_id
 from raftkv_node.store.errors import REPLICA_READ_ONLY
@@ -335,7 +335,7 @@ def test_a_new_member_goes_on_from_a_snapshot(make_driver: Callable[..., Driver]
     left = records_of(source, driver.store.following.position)
     step(driver, FOLLOWING, left[:1])
     driver.commit()
-    assert driver.store.backend.version == FORMAT_VERSION, "a release that does not know it would take writes"
+    assert driver.store.backend.version == SECOND_VERSION, "a release that does not know it would take writes"
     stream = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
     sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
     sink.feed(stream.read(1 << 30))
@@ -385,3 +385,22 @@ def test_a_follower_does_not_end_the_snapshot_of_another_one(make_driver: Callab
     new = records_of(source, driver.store.following.position)
     for told in (step(driver, source_revision=9), step(driver, FOLLOWING, new, revision=3)):
         assert (told.taken, told.phase) == (False, LOADING)
+
+
+def test_replication_counts_toward_a_quota_but_is_never_rejected(tmp_path: Path) -> None:
+    source, replica = Driver(tmp_path / "source"), Driver(tmp_path / "replica")
+    replica.set_quota(b"k", max_keys=1, max_bytes=1)
+    for seed in range(3):
+        work(source, seed)
+        source.compact(source.store.revision)
+        source.commit()
+        source.sweep()
+        load(replica, source)
+        work(source, 10 + seed)
+        for records in by_revision(records_of(source, replica.store.following.position)):
+            assert step(replica, FOLLOWING, records, revision=main_of(records[0][0])).taken
+        sizes = [len(kv.key) + len(kv.value) for kv in source.range(b"k", b"l").kvs]
+        assert replica.quota_usage() == {b"k": (len(sizes), sum(sizes))}
+    assert replica.set_quota(b"t", max_keys=1).used_keys == 4
+    source.close()
+    replica.close()
