@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from tests.alerts.harness import Stage, listen
 from tests.support.engine.certificates import Authority
@@ -143,6 +143,19 @@ def full(stage: Stage) -> None:
             stub.Compact(rpc_pb2.CompactionRequest(revision=deleted.header.revision), timeout=30)
 
 
+def prefix_full(stage: Stage) -> None:
+    """A prefix grows to nine tenths of its quota, which is then raised."""
+    with members(stage, "prefix", 1) as made, channel(made.members[0].endpoint) as connection:
+        stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
+        admin = admin_pb2_grpc.AdminStub(connection)  # type: ignore[no-untyped-call]
+        admin.SetQuota(admin_pb2.Quota(prefix=b"/a/", max_keys=10), timeout=30)
+        with stage.provokes("a prefix grows to 90% of its quota", "RaftKVPrefixQuotaNearlyFull", job="prefix"):
+            for number in range(9):
+                stub.Put(rpc_pb2.PutRequest(key=b"/a/%d" % number), timeout=30)
+        with stage.ends("RaftKVPrefixQuotaNearlyFull", job="prefix"):
+            admin.SetQuota(admin_pb2.Quota(prefix=b"/a/", max_keys=100), timeout=30)
+
+
 def expiring(stage: Stage) -> None:
     """A certificate is renewed three days before its end, and then for months."""
     (stage.folder / "pki").mkdir()
@@ -237,4 +250,4 @@ def followed(stage: Stage) -> None:
             again.enter_context(running(stage.folder, *command))
 
 
-BY_HAND = (killed, stalled, slow, full, expiring, archived, drilled, followed)
+BY_HAND = (killed, stalled, slow, full, prefix_full, expiring, archived, drilled, followed)

@@ -105,6 +105,18 @@ groups:
             of its database quota.
           runbook: docs/alerts.md#raftkvdatabasenearlyfull
 
+      - alert: RaftKVPrefixQuotaNearlyFull
+        expr: >-
+          max by (job, namespace, cluster, prefix) (
+          raftkv_quota_used_bytes / raftkv_quota_max_bytes > 0.8 or raftkv_quota_used_keys / raftkv_quota_max_keys > 0.8)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Prefix {{ $labels.prefix }}{{ with $labels.cluster }} of cluster {{ . }}{{ end }} uses
+            {{ $value | humanizePercentage }} of its quota.
+          runbook: docs/alerts.md#raftkvprefixquotanearlyfull
+
       - alert: RaftKVSlowCommits
         expr: >-
           1 - sum by (job, namespace, cluster) (rate(adr_log_commit_duration_seconds_bucket{le="0.1"}[5m]))

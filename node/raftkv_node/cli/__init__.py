@@ -112,6 +112,12 @@ def _contents(arguments: Sequence[str]) -> int:
     return run_contents(arguments)
 
 
+def _quota(arguments: Sequence[str]) -> int:
+    from raftkv_node.cli.quota import main as run_quota
+
+    return run_quota(arguments)
+
+
 def _completion(arguments: Sequence[str]) -> int:
     from raftkv_node.cli.completion import main as run_completion
 
@@ -130,6 +136,7 @@ OWN_COMMANDS: dict[str, Command] = {
     "bench": _bench,
     "completion": _completion,
     "contents": _contents,
+    "quota": _quota,
     "snapshot": _snapshot,
     "follow": _follow,
     "version": _version,

@@ -28,6 +28,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "follow": "raftkv_node.follow.cli:parser",
     "operator": "raftkv_operator.arguments:parser",
     "playground": "raftkv_playground.cli:parser",
+    "quota": "raftkv_node.cli.quota:parser",
     "snapshot delete": "raftkv_node.backup.delete:delete_parser",
     "snapshot list": "raftkv_node.backup.listing:list_parser",
     "snapshot restore": "raftkv_node.backup.restore_cli:restore_parser",

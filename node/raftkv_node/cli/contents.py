@@ -6,11 +6,12 @@ import argparse
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from google.protobuf import json_format
 
+from raftkv_node.cli.tables import format_table
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.remote import flags
@@ -113,7 +114,7 @@ def _report(args: argparse.Namespace, responses: list[admin_pb2.ContentsResponse
     prefixes = sorted(first.prefixes, key=_ORDERS[args.by], reverse=True)[: args.top]
     parts = [
         f"At revision {first.revision:,}. WRITES are in the last {min(args.latest, first.revision):,} revisions.",
-        _table(
+        format_table(
             ("PREFIX", "KEYS", "SIZE", "OLD VALUES", "THEIR SIZE", "WRITES", "WRITTEN"),
             map(_prefix_row, prefixes),
         ),
@@ -134,7 +135,7 @@ def _report(args: argparse.Namespace, responses: list[admin_pb2.ContentsResponse
             for writer in writers
         )
         parts.append(f"Writers in the last {first.entries:,} log entries:")
-        parts.append(_table(("USER", "THROUGH MEMBER", "WRITES", "SIZE"), rows))
+        parts.append(format_table(("USER", "THROUGH MEMBER", "WRITES", "SIZE"), rows))
     watching: Counter[tuple[bytes, str]] = Counter()
     for response in responses:
         watching.update({(watch.prefix, watch.user): watch.watches for watch in response.watching})
@@ -147,7 +148,7 @@ def _report(args: argparse.Namespace, responses: list[admin_pb2.ContentsResponse
         rows_of_watches = (
             (_text(prefix), user or "-", f"{number:,}") for (prefix, user), number in watching.most_common(args.top)
         )
-        parts.append(_table(("PREFIX", "USER", "WATCHES"), rows_of_watches))
+        parts.append(format_table(("PREFIX", "USER", "WATCHES"), rows_of_watches))
     return "\n\n".join(parts)
 
 
@@ -162,17 +163,3 @@ def _prefix_row(usage: Any) -> tuple[str, ...]:
 
 def _text(prefix: bytes) -> str:
     return key_text(prefix) if prefix else '(no "/")'
-
-
-def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Formats a table with left-aligned text columns and right-aligned numeric columns."""
-    lines: list[Any] = [head, *rows]
-    widths = [max(len(line[at]) for line in lines) for at in range(len(head))]
-    left = [not any(line[at][:1].isdigit() for line in lines[1:]) for at in range(len(head))]
-    return "\n".join(
-        "  ".join(
-            text.ljust(width) if to_left else text.rjust(width)
-            for text, width, to_left in zip(line, widths, left, strict=True)
-        ).rstrip()
-        for line in lines
-    )

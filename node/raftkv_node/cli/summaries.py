@@ -26,6 +26,7 @@ SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
     "Run clusters": {
         "node": "run one member, with etcd's flags",
         "operator": "manage the RaftKVCluster objects of a Kubernetes cluster",
+        "quota": "limit the keys and bytes under a prefix",
     },
     "On Kubernetes, as kubectl raftkv": ON_KUBERNETES,
     "Back up and migrate data": {

@@ -258,6 +258,17 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "Bytes written to keys with the prefix. Counted by every member.",
             "prefix",
         ),
+        _gauge("raftkv_quota_used_keys", "Live keys under a prefix that has a [quota](../quotas.md).", "prefix"),
+        _gauge("raftkv_quota_max_keys", "The quota's limit on keys. Absent if there is no such limit.", "prefix"),
+        _gauge(
+            "raftkv_quota_used_bytes",
+            "Size of the live keys and their current values under a prefix that has a quota.",
+            "prefix",
+        ),
+        _gauge("raftkv_quota_max_bytes", "The quota's limit on bytes. Absent if there is no such limit.", "prefix"),
+        _counter(
+            "raftkv_quota_rejected_writes_total", "Writes that the quota rejected. Counted by every member.", "prefix"
+        ),
     ),
     "watches": (
         _gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams."),

@@ -23,6 +23,7 @@ from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.backend.prefix_metrics import PrefixStats
+from raftkv_node.store.mvcc.quotas import Quota
 from raftkv_node.util.key_text import key_text
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
@@ -278,6 +279,7 @@ def _store(values: Values, member: Member) -> None:
     )
     if store.listed is not None:
         _prefixes(values, store.listed.stats(store.mvcc))
+    _quotas(values, store.quotas.ordered)
     values["raftkv_follows"] = float(store.follows)
     behind = max(0, store.following.source_revision - store.revision) if store.follows else 0
     values["raftkv_follows_revisions_behind"] = float(behind)
@@ -301,6 +303,15 @@ def _prefixes(values: Values, stats: dict[bytes, PrefixStats]) -> None:
     values["raftkv_prefix_watches"] = {labels: totals.watches for labels, totals in by_prefix.items()}
     values["raftkv_prefix_writes_total"] = {labels: totals.writes for labels, totals in by_prefix.items()}
     values["raftkv_prefix_written_bytes_total"] = {labels: totals.written_bytes for labels, totals in by_prefix.items()}
+
+
+def _quotas(values: Values, quotas: list[Quota]) -> None:
+    labelled = [((key_text(quota.prefix),), quota) for quota in quotas]
+    values["raftkv_quota_used_keys"] = {labels: quota.used_keys for labels, quota in labelled}
+    values["raftkv_quota_max_keys"] = {labels: quota.max_keys for labels, quota in labelled if quota.max_keys}
+    values["raftkv_quota_used_bytes"] = {labels: quota.used_bytes for labels, quota in labelled}
+    values["raftkv_quota_max_bytes"] = {labels: quota.max_bytes for labels, quota in labelled if quota.max_bytes}
+    values["raftkv_quota_rejected_writes_total"] = {labels: quota.rejected_total for labels, quota in labelled}
 
 
 def _network(values: Values, member: Member, stats: dict[str, int]) -> None:

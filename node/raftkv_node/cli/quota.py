@@ -1,0 +1,155 @@
+"""``raftkv quota``: sets, deletes and lists the quotas of key prefixes."""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Final
+
+from raftkv_node.cli.tables import format_table
+from raftkv_node.config import EXIT_USAGE, values
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc
+from raftkv_node.remote import flags
+from raftkv_node.remote.client import Access, Remote, RemoteError
+from raftkv_node.util.key_text import key_text, text_key
+from raftkv_node.util.secret_files import read_password
+from raftkv_node.util.units import format_bytes
+from raftkv_node.util.usage import add_json, print_error
+
+EXIT_REFUSED: Final = 1
+MAX_LIMIT: Final = (1 << 63) - 1
+
+
+def _prefix(text: str) -> bytes:
+    try:
+        return text_key(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _limit(text: str, number: int) -> int:
+    if not 0 < number <= MAX_LIMIT:
+        raise argparse.ArgumentTypeError(f"{text!r} is not from 1 to {MAX_LIMIT}; omit the flag for no limit")
+    return number
+
+
+def _bytes_limit(text: str) -> int:
+    try:
+        return _limit(text, values.size(text))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _keys_limit(text: str) -> int:
+    try:
+        return _limit(text, values.integer(text))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def parser() -> argparse.ArgumentParser:
+    """Returns the argument parser of ``raftkv quota``."""
+    command = argparse.ArgumentParser(
+        prog="raftkv quota",
+        description="Limits the number and the size of the live keys under a prefix. History does not count.",
+    )
+    commands = command.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    setting = commands.add_parser("set", help="create a prefix's quota, or replace both of its limits")
+    deleting = commands.add_parser("delete", help="delete a prefix's quota and keep its keys")
+    listing = commands.add_parser("list", help="show all quotas with their usage")
+    for subcommand in (setting, deleting):
+        subcommand.add_argument(
+            "prefix", type=_prefix, metavar="PREFIX", help=r"key prefix; write any byte as \xNN and a backslash as \\"
+        )
+    setting.add_argument(
+        "--max-bytes",
+        type=_bytes_limit,
+        default=0,
+        metavar="SIZE",
+        help="maximum total size of the keys and their current values, for example 100Mi (default: no limit)",
+    )
+    setting.add_argument(
+        "--max-keys", type=_keys_limit, default=0, metavar="N", help="maximum number of keys (default: no limit)"
+    )
+    for subcommand in (setting, deleting, listing):
+        flags.add_endpoints(subcommand)
+        flags.add_root_user(subcommand)
+        flags.add_admin_token(subcommand, "--admin-token-file")
+        flags.add_tls(subcommand)
+    for subcommand in (setting, listing):
+        add_json(subcommand)
+    return command
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Runs one subcommand and returns the exit code."""
+    try:
+        args = parser().parse_args(arguments)
+    except SystemExit as end:
+        return EXIT_USAGE if end.code else 0
+    scheme = "https://" if args.cacert or args.cert else "http://"
+    urls = tuple(url if "://" in url else scheme + url for url in flags.split_endpoints(args.endpoints))
+    if not urls:
+        print_error("raftkv quota: --endpoints is empty")
+        return EXIT_USAGE
+    if args.command == "set" and not (args.max_bytes or args.max_keys):
+        print_error("raftkv quota: the quota has no limit; add --max-bytes, --max-keys or both")
+        return EXIT_USAGE
+    try:
+        password = read_password(args.password_file) if args.password_file else ""
+        access = Access(
+            ",".join(urls), urls, args.cacert, args.cert, args.key, args.user, password, args.admin_token_file
+        )
+        with closing(Remote(access)) as remote:
+            output = _run(args, remote)
+    except (RemoteError, OSError) as error:
+        print_error(f"raftkv quota: {error}")
+        return EXIT_REFUSED
+    print(output)
+    return 0
+
+
+def _run(args: argparse.Namespace, remote: Remote) -> str:
+    """Makes the subcommand's call and returns the text to print. Raises `RemoteError` if the call fails."""
+    stub = admin_pb2_grpc.AdminStub
+    if args.command == "delete":
+        # A missing quota is no error, because a call that was retried may have deleted it already.
+        deleted = remote.call(stub, "DeleteQuota", admin_pb2.DeleteQuotaRequest(prefix=args.prefix)).deleted
+        name = f'"{key_text(args.prefix)}"'
+        return f"Deleted the quota of prefix {name}." if deleted else f"Prefix {name} has no quota."
+    if args.command == "set":
+        quota = admin_pb2.Quota(prefix=args.prefix, max_bytes=args.max_bytes, max_keys=args.max_keys)
+        usages = [remote.call(stub, "SetQuota", quota)]
+    else:
+        usages = list(remote.call(stub, "ListQuotas", admin_pb2.ListQuotasRequest()).quotas)
+    if args.json:
+        return json.dumps({"quotas": [_document(usage) for usage in usages]}, indent=2)
+    if not usages:
+        return "The cluster has no quotas."
+    return format_table(("PREFIX", "KEYS", "MAX KEYS", "SIZE", "MAX SIZE", "USED", "SET BY"), map(_row, usages))
+
+
+def _document(usage: admin_pb2.QuotaUsage) -> dict[str, object]:
+    quota = usage.quota
+    return {
+        "prefix": key_text(quota.prefix),
+        "used_keys": usage.used_keys,
+        "max_keys": quota.max_keys or None,
+        "used_bytes": usage.used_bytes,
+        "max_bytes": quota.max_bytes or None,
+        "declared": quota.declared,
+    }
+
+
+def _row(usage: admin_pb2.QuotaUsage) -> tuple[str, ...]:
+    quota = usage.quota
+    shares = ((usage.used_keys, quota.max_keys), (usage.used_bytes, quota.max_bytes))
+    return (
+        key_text(quota.prefix),
+        *(f"{usage.used_keys:,}", f"{quota.max_keys:,}" if quota.max_keys else "-"),
+        *(format_bytes(usage.used_bytes), format_bytes(quota.max_bytes) if quota.max_bytes else "-"),
+        f"{max(100 * used // limit for used, limit in shares if limit)}%",
+        "spec.quotas" if quota.declared else "command",
+    )
