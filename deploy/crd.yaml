@@ -1119,6 +1119,33 @@ spec:
                             x-kubernetes-list-type: set
                             items: {type: string, maxLength: 63}
                           passwordSecretName: {description: "Name of a Secret whose password key holds the user's password. If unset, a random password is generated.", type: string, minLength: 1, maxLength: 253}
+                quotas:
+                  description: >-
+                    Limits on the live keys under key prefixes. A write that would exceed a limit is rejected. History
+                    does not count. Removing an entry deletes its quota and keeps its keys. If unset, the operator does
+                    not modify quotas. Changing it restarts no member. Requires version 0.3.0 or later.
+                  type: array
+                  maxItems: 500
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [prefix]
+                  items:
+                    type: object
+                    required: [prefix]
+                    x-kubernetes-validations:
+                      - rule: has(self.maxBytes) || has(self.maxKeys)
+                        message: "quotas: a quota must have maxBytes, maxKeys or both"
+                    properties:
+                      prefix: {description: "The quota covers all keys with this prefix. Prefixes may be nested.", type: string, minLength: 1, maxLength: 128}
+                      maxBytes:
+                        description: >-
+                          Maximum total size of the keys and their current values, for example 100Mi. If unset, the size
+                          is not limited.
+                        anyOf: [{type: integer}, {type: string}]
+                        x-kubernetes-int-or-string: true
+                        minimum: 1
+                        maxLength: 32
+                        pattern: '^([1-9][0-9]{0,14}|[1-9][0-9]{0,5}(\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|k|M|G|T))$'
+                      maxKeys: {description: "Maximum number of keys. If unset, the number is not limited.", type: integer, format: int64, minimum: 1}
                 pod:
                   description: >-
                     Additional settings for the members' pods. Changing them restarts the members one at a time.

@@ -174,9 +174,9 @@ def update_cluster(
     for entry in (status.get("tls") or {}).get("certificates", ()):
         expires = datetime.fromisoformat(entry["expires"].replace("Z", "+00:00")).timestamp()
         _CERTIFICATE.labels(namespace, name, entry["secret"]).set(expires)
-    # These conditions are present only while they are False.
+    # These conditions are not always present.
     present = {entry["type"] for entry in status.get("conditions", ())}
-    for kind in {"SpecApplied", "AuthManaged", "SecretsIntact"} - present:
+    for kind in {"SpecApplied", "AuthManaged", "SecretsIntact", "QuotasApplied"} - present:
         _CONDITION.remove_by_labels({"namespace": namespace, "cluster": name, "type": kind})
     for condition in status.get("conditions", ()):
         for value in ("True", "False", "Unknown"):

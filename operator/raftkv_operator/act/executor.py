@@ -45,6 +45,7 @@ from raftkv_operator.decide.actions.objects import (
     WriteCertificate,
 )
 from raftkv_operator.decide.decisions import Action, MemberAction
+from raftkv_operator.decide.quotas import DeleteQuota, SetQuota
 from raftkv_operator.decide.storage import buffer_claims, claims
 from raftkv_operator.observe.interfaces import (
     BACKUPS,
@@ -366,6 +367,10 @@ class Executor:
                 await self.members.remove_member(address, index, member_id)
             case SetSettings(address=address, decided_at=index, settings=settings):
                 await self.members.set_settings(address, index, settings)
+            case SetQuota(address=address, quota=quota):
+                await self.members.set_quota(address, quota)
+            case DeleteQuota(address=address, quota=quota):
+                await self.members.delete_quota(address, quota.prefix)
             case MoveLeader(address=address, target_id=target):
                 await self.members.move_leader(address, target)
             case StopWrites(address=address):

@@ -26,6 +26,7 @@ from raftkv_operator.api.log_buffer import DISK, ClaimTemplate, LogBuffer
 from raftkv_operator.api.options import NodeOptions
 from raftkv_operator.api.pods import NetworkPolicySpec, PodSettings, ServiceSettings
 from raftkv_operator.api.quantities import mebibytes, whole_bytes
+from raftkv_operator.api.quotas import Quota, parse_quotas
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.tls import Stage, Tls
@@ -151,6 +152,8 @@ class ClusterSpec:
     """All other member flags."""
     auth: Auth | None = None
     """Desired users and roles. If None, the operator does not manage them."""
+    quotas: tuple[Quota, ...] | None = None
+    """Desired quotas per key prefix. If None, the operator does not manage them."""
     pod: PodSettings = field(default_factory=PodSettings)
     helper_pods: Object = field(default_factory=dict)
     """``spec.helperPods`` as written. ``resources.helpers.customize`` applies it."""
@@ -229,6 +232,7 @@ class ClusterSpec:
             defragmentation=_defragmentation(spec["defragmentation"]) if "defragmentation" in spec else None,
             options=NodeOptions.parse(spec, spec.get("version", cls.version)),
             auth=Auth.parse(spec),
+            quotas=parse_quotas(spec),
             pod=PodSettings.parse(spec),
             helper_pods=dict(spec.get("helperPods", {})),
             service=ServiceSettings.parse(spec),

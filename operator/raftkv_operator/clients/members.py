@@ -21,6 +21,7 @@ from raftkv_node.pb import admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from raftkv_operator import metrics
 from raftkv_operator.api import constants
+from raftkv_operator.api.quotas import Quota
 from raftkv_operator.clients.write_guard import NOT_LEADING, WriteGuard
 from raftkv_operator.observe.admin_types import (
     Configuration,
@@ -206,6 +207,7 @@ class MemberClient:
             feature_level=answer.settings.feature_level,
             next_feature_level=answer.next_feature_level,
             level_waits_for=answer.level_waits_for,
+            quotas=tuple(Quota(q.prefix, q.max_bytes, q.max_keys, q.declared) for q in answer.quotas),
         )
 
     async def bootstrap(self, address: str, identity: NodeIdentity, settings: Settings) -> None:
@@ -233,6 +235,17 @@ class MemberClient:
         """Sets the replicated settings."""
         request = pb.SetSettingsRequest(decided_at_index=decided_at, settings=_settings(settings))
         await self._admin("SetSettings", address, request)
+
+    async def set_quota(self, address: str, quota: Quota) -> None:
+        """Creates or replaces the quota of a prefix."""
+        request = pb.Quota(
+            prefix=quota.prefix, max_bytes=quota.max_bytes, max_keys=quota.max_keys, declared=quota.declared
+        )
+        await self._admin("SetQuota", address, request)
+
+    async def delete_quota(self, address: str, prefix: bytes) -> None:
+        """Deletes the quota of a prefix, if it has one."""
+        await self._admin("DeleteQuota", address, pb.DeleteQuotaRequest(prefix=prefix))
 
     async def restart_ticket(self, address: str, decided_at: int, member_id: int) -> RestartTicket:
         """Requests the leader's permission to restart a member (M11)."""

@@ -24,7 +24,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide import deletion, hibernation, maintenance
+from raftkv_operator.decide import deletion, hibernation, maintenance, quotas
 from raftkv_operator.decide.bootstrap import (
     disk_preparation,
     from_backup,
@@ -90,6 +90,7 @@ RULES: Final[tuple[Rule, ...]] = (
     new_cluster.open_cluster,
     resize.grow,
     resize.shrinking,
+    quotas.sync,
     users.accounts,
     secret_owners.retain,
     replica_cluster.follower,
@@ -103,6 +104,7 @@ RULES: Final[tuple[Rule, ...]] = (
     reconfiguration.roles_reached,
     maintenance.all_ready,
     resize.growing,
+    quotas.unsupported,
 )
 
 IDLE_RULES: Final[tuple[Rule, ...]] = (defragmentation.defragment,)

@@ -5,6 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
+from typing import Final
+
+from raftkv_operator.api.quotas import Quota
+
+QUOTAS_LEVEL: Final = 2
+"""The feature level that quotas require."""
 
 
 class NodePhase(Enum):
@@ -165,6 +171,8 @@ class Configuration:
     0.1.0."""
     level_waits_for: str = ""
     """Why the cluster has not reached ``next_feature_level`` yet, in one sentence."""
+    quotas: tuple[Quota, ...] = ()
+    """The quotas in force, ordered by prefix."""
 
     def member(self, member_id: int) -> MemberState | None:
         """Returns the member with this ID, or None if it is not in the configuration."""

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import (
     Configuration,
@@ -157,6 +158,12 @@ class Members(Protocol):
 
     async def set_settings(self, address: str, decided_at: int, settings: Settings) -> None:
         """Sets the replicated settings."""
+
+    async def set_quota(self, address: str, quota: Quota) -> None:
+        """Creates or replaces the quota of a prefix."""
+
+    async def delete_quota(self, address: str, prefix: bytes) -> None:
+        """Deletes the quota of a prefix, if it has one."""
 
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
         """Calls the method ``rpc`` of etcd's Auth service.

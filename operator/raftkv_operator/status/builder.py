@@ -32,6 +32,7 @@ from raftkv_operator.status.notices import notices, with_notices
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
 from raftkv_operator.status.quorum_loss import advice, recovery_report
+from raftkv_operator.status.quotas import quota_conditions
 from raftkv_operator.status.spread import voters_spread
 from raftkv_operator.status.summary import DecisionSummary
 
@@ -67,6 +68,7 @@ def build_status(
         updated,
         upgrade.final(spec, observed, old),
         *tls.condition(observed),
+        *quota_conditions(spec, observed, old),
         *current_notices,
     ]
     status: Object = {

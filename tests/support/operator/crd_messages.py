@@ -28,6 +28,7 @@ MESSAGE_LEADER_PREFERENCE: Final = "consensus.leaderPreference: Writers must be 
 MESSAGE_STORAGE_SIZE: Final = "storage.size must be a size such as 20Gi, 1.5Ti or 500G"
 MESSAGE_QUOTA: Final = "options.quotaBackendBytes must be a size such as 8Gi, at most 1Ti"
 MESSAGE_MIN_RECLAIMABLE: Final = "defragmentation.minReclaimable must be a size such as 256Mi"
+MESSAGE_QUOTA_LIMIT: Final = "quotas: a quota must have maxBytes, maxKeys or both"
 MESSAGE_REQUESTS: Final = "resources.requests must be quantities such as 500m, 2Gi or 2G"
 MESSAGE_LIMITS: Final = "resources.limits must be quantities such as 500m, 2Gi or 2G"
 MESSAGE_ABOVE_LIMIT: Final = "resources: a request must not exceed its limit"

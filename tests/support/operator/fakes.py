@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
+from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import (
     Configuration,
@@ -384,6 +385,7 @@ class FakeMembers:
             feature_level=raft.feature_level,
             next_feature_level=next_level if next_level > raft.feature_level else 0,
             level_waits_for=f"member {raft.leader:x} has words" if next_level > raft.feature_level else "",
+            quotas=tuple(raft.quotas[prefix] for prefix in sorted(raft.quotas)),
         )
 
     async def bootstrap(self, address: str, identity: NodeIdentity, settings: Settings) -> None:
@@ -470,6 +472,16 @@ class FakeMembers:
             raft.index, raft.busy = raft.index + 1, 1
 
         self.world.side_effect(f"settings {settings}", run)
+
+    async def set_quota(self, address: str, quota: Quota) -> None:
+        raft = self._leader(address)
+        if raft.feature_level < 2:
+            raise ViolationError("a quota was set below feature level 2")
+        self.world.side_effect(f"set quota {quota.name}", lambda: raft.quotas.update({quota.prefix: quota}))
+
+    async def delete_quota(self, address: str, prefix: bytes) -> None:
+        raft = self._leader(address)
+        self.world.side_effect(f"delete quota {prefix.decode()}", lambda: raft.quotas.pop(prefix, None))
 
     async def stop_writes(self, address: str, *, stopped: bool) -> None:
         raft = self._leader(address)

@@ -61,6 +61,9 @@ def _broken_rules(schema: dict[str, Any], value: Any, old: Any) -> Iterator[str]
         for name, child in schema.get("properties", {}).items():
             if name in value:
                 yield from _broken_rules(child, value[name], old.get(name) if isinstance(old, dict) else None)
+    elif isinstance(value, list):
+        for item in value:
+            yield from _broken_rules(schema.get("items", {}), item, None)
 
 
 def _validate(spec: dict[str, Any], old: dict[str, Any] | None = None, name: str = "demo") -> list[str]:

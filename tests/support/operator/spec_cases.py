@@ -48,6 +48,8 @@ VALID_SPECS = [
     {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": "1000"}}},
     {"replicas": 3, "options": {"quotaBackendBytes": "512Mi"}},
     {"replicas": 3, "options": {"quotaBackendBytes": "1Ti"}},
+    {"replicas": 3, "quotas": [{"prefix": "/a/", "maxBytes": "1.5Gi"}, {"prefix": "/a/b/", "maxKeys": 10}]},
+    {"replicas": 3, "quotas": [{"prefix": "/a/", "maxBytes": 1000, "maxKeys": 1}]},
     {"replicas": 3, "options": {"quotaBackendBytes": 8000000000}},
     {"replicas": 3, "logBuffer": {**PMEM, "size": "65536Ki", "drain": {"size": 2000000}}},
     {"replicas": 3, "options": {"maxRequestBytes": "10Mi", "maxTxnOperations": 1000, "logLevel": "warn"}},
@@ -90,6 +92,7 @@ RULE_VIOLATIONS = [
     ({"replicas": 3, "options": {"quotaBackendBytes": "8GB"}}, crd_messages.MESSAGE_QUOTA),
     ({"replicas": 3, "options": {"quotaBackendBytes": "2Ti"}}, crd_messages.MESSAGE_QUOTA),
     ({"replicas": 3, "defragmentation": {"minReclaimable": "1GB"}}, crd_messages.MESSAGE_MIN_RECLAIMABLE),
+    ({"replicas": 3, "quotas": [{"prefix": "/a/"}]}, crd_messages.MESSAGE_QUOTA_LIMIT),
     ({"replicas": 3, "pod": {"labels": {"team": "a b"}}}, crd_messages.MESSAGE_POD_LABELS),
     ({"replicas": 3, "service": {"labels": {"a b": "c"}}}, crd_messages.MESSAGE_SERVICE_LABELS),
     ({"replicas": 3, "options": {"maxRequestBytes": "1G"}}, crd_messages.MESSAGE_REQUEST_BYTES),
@@ -168,6 +171,9 @@ RULE_VIOLATIONS = [
 ]
 
 SCHEMA_VIOLATIONS = [
+    {"replicas": 3, "quotas": [{"prefix": "", "maxKeys": 1}]},
+    {"replicas": 3, "quotas": [{"prefix": "/a/", "maxBytes": 0}]},
+    {"replicas": 3, "quotas": [{"prefix": "/a/", "maxBytes": "100m"}]},
     {"replicas": -1},
     {"replicas": 3, "bootstrap": {"identity": "Adopt"}},
     {"replicas": 3, "bootstrap": {"identity": "new"}},

@@ -18,6 +18,7 @@ from functools import cache
 from typing import Any
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide import Rest, Wait
@@ -66,6 +67,7 @@ class Raft:
     revision: int = 1
     """What clients have come to: they write as long as there is a leader."""
     writes_stopped: bool = False
+    quotas: dict[bytes, Quota] = field(default_factory=dict)
 
 
 class World(Machines):

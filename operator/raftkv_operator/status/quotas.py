@@ -1,0 +1,51 @@
+"""Reports whether the quotas in ``spec.quotas`` are in force. Their usage changes continuously and is a metric."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftkv_operator.api.quotas import quota_changes
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.observe.admin_types import QUOTAS_LEVEL, Configuration
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.condition import Condition
+
+QUOTAS_APPLIED: Final = "QuotasApplied"
+
+
+def quota_conditions(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> list[Condition]:
+    """Returns the ``QuotasApplied`` condition, or nothing if no quota is or was declared.
+
+    Only the leader reports the quotas. Without a leader, the condition keeps its value until the spec changes.
+    """
+    conf = observed.configuration
+    if spec is not None and conf is not None:
+        return _compared(spec, conf)
+    if old.get("observedGeneration") == observed.generation:
+        return [
+            Condition(QUOTAS_APPLIED, entry["status"], entry["reason"], entry.get("message", ""))
+            for entry in old.get("conditions", ())
+            if entry["type"] == QUOTAS_APPLIED
+        ]
+    return [] if spec is None or spec.quotas is None else [Condition(QUOTAS_APPLIED, "Unknown", "NotObserved", "")]
+
+
+def _compared(spec: ClusterSpec, conf: Configuration) -> list[Condition]:
+    to_set, to_delete = quota_changes(spec.quotas or (), conf.quotas)
+    if spec.quotas is None:
+        text = (
+            f"spec.quotas is unset, but declared quotas are still in force: {len(to_delete)}. List them in "
+            "spec.quotas, or set it to [] to delete them"
+        )
+        return [Condition(QUOTAS_APPLIED, "False", "QuotasNotInSpec", text)] if to_delete else []
+    if to_set and conf.feature_level < QUOTAS_LEVEL:
+        text = "Quotas require a finalized upgrade to version 0.3.0 or later. See the condition UpgradeFinal"
+        return [Condition(QUOTAS_APPLIED, "False", "UpgradeNotFinal", text)]
+    if pending := [*to_set, *to_delete]:
+        return [
+            Condition(QUOTAS_APPLIED, "False", "Pending", f"The quota of prefix {pending[0].name!r} is out of date")
+        ]
+    by_command = len(conf.quotas) - len(spec.quotas)
+    text = f"Quotas in force: {len(spec.quotas)} from spec.quotas, {by_command} set by command"
+    return [Condition(QUOTAS_APPLIED, "True", "Applied", text)]
