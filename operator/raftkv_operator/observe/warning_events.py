@@ -23,6 +23,12 @@ CACHE_SECONDS: Final = 60.0
 """How long the result of a lookup is cached."""
 MAX_OBJECTS: Final = 1000
 """Maximum number of cached results. At the limit, the cache is cleared."""
+IGNORED_REASONS: Final = ("FailedScheduling", "Unhealthy")
+"""Events that do not explain why a container has not started.
+
+The pod's status already has the scheduler's result, and its Event can be stale while the image is being pulled. A
+failed probe means that the container has started, and the Event can arrive before the pod's status shows that.
+"""
 
 
 class WarningEvents:
@@ -76,9 +82,7 @@ def _uid_to_inspect(observed: Observed, number: int) -> str:
 
 
 def _latest(events: list[Object]) -> str:
-    # The pod's status already has the scheduler's result. A FailedScheduling Event can be stale, for example while the
-    # image is being pulled.
-    newest = max((event for event in events if event.get("reason") != "FailedScheduling"), key=_when, default=None)
+    newest = max((event for event in events if event.get("reason") not in IGNORED_REASONS), key=_when, default=None)
     if newest is None:
         return ""
     # Keeps only the cause from a message such as:

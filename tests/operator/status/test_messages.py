@@ -123,7 +123,9 @@ def test_the_latest_warning_about_what_is_held_up(pod: PodView | None, about: st
         async def warnings(self, namespace: str, uid: str) -> list[dict[str, Any]]:
             asked.append(uid)
             old = {"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "message": "old"}
-            return [{"metadata": {}, "lastTimestamp": "2026-01-01T00:01:00Z", "message": words}, old]
+            # The kubelet probes a started container before the pod's status shows that it runs.
+            probe = {"metadata": {}, "lastTimestamp": "2026-01-01T00:02:00Z", "reason": "Unhealthy", "message": "probe"}
+            return [{"metadata": {}, "lastTimestamp": "2026-01-01T00:01:00Z", "message": words}, old, probe]
 
     now = datetime(2026, 1, 1, tzinfo=UTC)
     seen = Observed(
