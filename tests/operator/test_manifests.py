@@ -440,7 +440,7 @@ def test_every_pod_carries_the_hash_of_release_0_1_0(wished: str) -> None:
 
 def test_a_pod_of_a_later_release_is_compared_by_what_is_known_of_it() -> None:
     made = _template()
-    later = replace(made, whole="x", settings={**made.settings, "consensus.later": 1})
+    later = replace(made, pod_hash="x", settings={**made.settings, "consensus.later": 1})
     assert Template.read(later.annotations()) == later
     assert not made.outdates(later)
     assert _template(version="0.4.0").outdates(later)
