@@ -84,7 +84,7 @@ class ForgetsCompactions(SimStore):
         self.mvcc.compact_revision = -1
 
 
-_READ_WHOLE: Callable[..., Any] = Segments._read_whole
+_READ_WHOLE: Callable[..., Any] = Segments._read_segment
 
 
 def read_to_the_last_byte(self: Segments, path: Path, start: int, end: int, index: Any) -> Any:
@@ -170,7 +170,7 @@ MARK_BEFORE_SNAPSHOT = {install: {"complete": not_made_durable, "swap": swap_wha
 
 STALE_RECORDS = {
     SimFiles: {"truncate": lambda self, fd, size_bytes: None},
-    Segments: {"_read_whole": read_to_the_last_byte, "_replace": keep_the_file},
+    Segments: {"_read_segment": read_to_the_last_byte, "_replace": keep_the_file},
 }
 """What lies behind a dropped tail is not cut off, and is read again."""
 

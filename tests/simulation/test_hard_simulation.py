@@ -128,7 +128,7 @@ _sync = Segments.sync
 
 def end_when_in_trouble(self: Log) -> None:
     """Whatever the disk complained of, the next append ends the member: by no error of the disk's."""
-    if self._trouble is not None:
+    if self._drain_failure is not None:
         raise LogFailed("injected")
 
 

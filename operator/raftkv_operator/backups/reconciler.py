@@ -91,7 +91,7 @@ class BackupReconciler:
         self._completed: dict[tuple[str, str], dict[str, datetime]] = {}
         """Completion time of each completed backup, by namespace and cluster name, and then by backup name."""
 
-    def observed(self, resource: Resource, raw: Object, deleted: bool) -> None:
+    def observe(self, resource: Resource, raw: Object, deleted: bool) -> None:
         """Handles a watch event for a backup, a schedule or a pod, and schedules passes for the affected objects."""
         meta = raw["metadata"]
         labels = meta.get("labels") or {}

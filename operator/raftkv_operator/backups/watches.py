@@ -90,4 +90,4 @@ def _watch(registry: kopf.OperatorRegistry, reconciler: BackupReconciler, resour
         metrics.WATCH_LAST_EVENT.labels(plural).set_to_current_time()
         # A malformed object must not prevent the other objects from being handled.
         with contextlib.suppress(KeyError, TypeError, ValueError):
-            reconciler.observed(resource, dict(event["object"]), event["type"] == "DELETED")
+            reconciler.observe(resource, dict(event["object"]), event["type"] == "DELETED")

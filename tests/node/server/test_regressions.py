@@ -181,8 +181,8 @@ class Jobs:
 def test_m5_openings_count_as_stored_once_on_disk_and_damage_is_refused(tmp_path: Path) -> None:
     jobs, told = Jobs(), []
     first = PeerGenerations(tmp_path, jobs, lambda: told.append(dict(first.stored)), pytest.fail)
-    first.note(0xA1, 7, (1 << 64) - 1)
-    first.note(0xB2, 1, 5)
+    first.record(0xA1, 7, (1 << 64) - 1)
+    first.record(0xB2, 1, 5)
     assert first.stored == {}
     jobs.work()
     expected = {0xA1: (7, (1 << 64) - 1), 0xB2: (1, 5)}
@@ -199,7 +199,7 @@ def test_m5_openings_count_as_stored_once_on_disk_and_damage_is_refused(tmp_path
 def test_m5_an_opening_that_cannot_be_written_is_not_told_as_stored(tmp_path: Path) -> None:
     jobs, told, warned = Jobs(), [], []
     kept = PeerGenerations(tmp_path / "folder", jobs, lambda: told.append(1), warned.append)
-    kept.note(0xA1, 7, 1)
+    kept.record(0xA1, 7, 1)
     jobs.work()
     assert (kept.stored, told, len(warned)) == ({}, [], 1)
     (tmp_path / "folder").mkdir()

@@ -59,9 +59,9 @@ def test_a_watch_that_begins_anew_asks_only_for_what_has_not_ended() -> None:
     kept = {key: value for key, value in gone["metadata"].items() if key != "deletionTimestamp"}
     for raw, due in (({**gone, "metadata": kept}, False), (gone, True)):
         keeper = BackupReconciler(world, lambda: world.now)
-        keeper.seen(BACKUPS, raw, deleted=False)
+        keeper.observe(BACKUPS, raw, deleted=False)
         assert bool(keeper._due) == due
-    keeper.seen(BACKUPS, world.objects[BACKUPS.plural, "new"], deleted=False)
+    keeper.observe(BACKUPS, world.objects[BACKUPS.plural, "new"], deleted=False)
     assert len(keeper._due) == 2
 
 

@@ -58,7 +58,7 @@ class Early:
         self.node.metrics, self.node.member, self.node.stopping = Metrics(), self.member, False
         self.calls = unary_calls.UnaryDispatcher(self.node)
         self.node.auth_gate = SimpleNamespace(waiting=0)
-        self.node.corruption = SimpleNamespace(serves=True)
+        self.node.corruption = SimpleNamespace(may_serve=True)
         self.node.answers = SimpleNamespace(errors=self.refused.extend)
         cluster: Any = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
         self.calls.services = {Method.MEMBER_LIST: cluster}

@@ -18,7 +18,7 @@ from tests.support.server.processes import Cluster, NodeProcess, channel, wait_u
 PRETENDS = """
 import sys
 from raftkv_node.server.membership.feature_levels import FeatureLevels
-FeatureLevels.tick = FeatureLevels.look = lambda self, now: None
+FeatureLevels.tick = FeatureLevels.check = lambda self, now: None
 from raftkv_node.adr import feature_level
 feature_level.read_feature_level = lambda data_dir: 0
 from raftkv_node.server.datadir import feature_level as level_file, newer_data

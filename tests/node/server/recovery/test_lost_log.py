@@ -35,8 +35,8 @@ def term(node: NodeProcess) -> int:
 
 HEARD_ALL_THE_SAME = """import sys
 from raftkv_node.cli import main
-from raftkv_node.server.peers.hello import Judge
-Judge._broken_promise = lambda self, hello: None
+from raftkv_node.server.peers.hello import HelloValidator
+HelloValidator._lost_acknowledged_entries = lambda self, hello: None
 sys.exit(main())"""
 
 

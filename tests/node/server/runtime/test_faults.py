@@ -39,7 +39,7 @@ def _node(error: Exception) -> tuple[Node, _Recorder]:
     node.metrics, node.logger, node.answers, node.engine = Metrics(), recorder, recorder, recorder
     node.stopping, node.health = False, SimpleNamespace(streams={})
     node.calls, node.events = UnaryDispatcher(node), EventDispatcher(node)
-    node.corruption = SimpleNamespace(serves=True)
+    node.corruption = SimpleNamespace(may_serve=True)
     node.kv = node.probes = node.admin = SimpleNamespace(handle=fail)
     node.member = SimpleNamespace(
         is_learner=False,

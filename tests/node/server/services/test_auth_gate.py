@@ -44,7 +44,7 @@ def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple
         feature_level=99,
         store=SimpleNamespace(accounts=SimpleNamespace(enabled=True), follows=False),
     )
-    node.corruption = SimpleNamespace(serves=True)
+    node.corruption = SimpleNamespace(may_serve=True)
     node.answers = SimpleNamespace(errors=refused.extend)
     node.auth_gate = SimpleNamespace(dispatch=auth_gate)
     stale, sure = (rpc_pb2.RangeRequest(key=b"k", serializable=one).SerializeToString() for one in (True, False))
