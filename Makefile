@@ -321,7 +321,8 @@ cluster-down: venv
 ##@ Benchmarks (docs/internals/performance.md)
 
 ## Compare RaftKV with etcd on each benchmark target. This takes about 30 minutes.
-## ROWS=NAME,... ROUNDS=N SCALE=0.1
+## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY
+## ROWS=media compares the log buffer media. ROWS=large measures large databases of pods.
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
 

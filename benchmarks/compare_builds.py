@@ -25,9 +25,9 @@ from pathlib import Path
 from raftkv_node.bench import workloads
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.etcd_binary import etcd_directory
 from benchmarks.load_generator import run_plan
 from benchmarks.stages import look_at_fresh, wait_for_rest
-from tools.debian import unpacked
 from tools.releases import RELEASES, release
 
 KEYS = 50_000
@@ -42,7 +42,7 @@ def started(kind: str, stack: ExitStack) -> Cluster:
     os.environ.pop("PYTHONPATH", None)
     made: Cluster
     if kind == "etcd":
-        binaries = unpacked(("etcd-server", "etcd-client"))
+        binaries = etcd_directory()
         made = EtcdCluster(5, binaries, TMPFS, ("--unsafe-no-fsync",))
     elif kind in RELEASES:
         made = RaftKVCluster(5, TMPFS, TMPFS, program=release(kind).raftkv)

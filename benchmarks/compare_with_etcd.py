@@ -6,6 +6,7 @@ acknowledged write survives is named for each column, since only equals may be c
 
     make bench                            all rows that take half an hour together on a quiet machine of two cores
     make bench ROWS=puts-1000,one-client  some of them; ROWS=all for all; ROUNDS=5 for more rounds
+    make bench ETCD=/path/to/etcd         compares with that binary instead of Debian's
     python -m benchmarks.compare_with_etcd --list      their names
 
 The results go to build/bench/, with every sample, the machine and the commit.
@@ -28,11 +29,12 @@ from typing import Any
 
 from benchmarks.clusters import end_as_interrupted
 from benchmarks.engine_baseline import floor, told
+from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Row, Setup
 from benchmarks.targets import COLUMNS, ROWS, STAGES, chosen
-from tools.debian import PackageUnavailable, unpacked
+from tools.debian import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
 _ROUNDS = 2
@@ -157,7 +159,7 @@ def _times(ratio: float | None) -> str:
 def table(judged: list[Judged]) -> str:
     """The rows for people, in Markdown. Etcd without fsync, and RaftKV over it, are at the end: they are not judged."""
     lines = [
-        "| row | figure | etcd | RaftKV | ratio | bar | two thirds | verdict | etcd, no fsync | ratio |",
+        "| row | figure | baseline | RaftKV | ratio | bar | two thirds | verdict | etcd, no fsync | ratio |",
         "| --- | --- | ---: | ---: | ---: | ---: | ---: | --- | ---: | ---: |",
     ]
     for one in judged:
@@ -168,6 +170,8 @@ def table(judged: list[Judged]) -> str:
         else:
             bars = [f"{row.bar:.2f}x", "-" if row.floor == row.bar else f"{row.floor:.2f}x"]
             ratio = _times(one.value)
+        if not row.has_target:
+            bars = ["-", "-"]
         cells = [_form(one.base, row.unit), _form(one.subject, row.unit), ratio, *bars, one.verdict]
         cells += [_form(one.unsynced, row.unit), _times(one.unsynced_ratio)]
         lines.append(f"| {row.name} | {row.title} | {' | '.join(cells)} |")
@@ -243,8 +247,8 @@ def _save(
                 "subject_samples": one.subject,
                 "ratio": one.value if one.row.base else None,
                 "value": one.value,
-                "bar": one.row.bar,
-                "two_thirds": one.row.floor,
+                "bar": one.row.bar if one.row.has_target else None,
+                "two_thirds": one.row.floor if one.row.has_target else None,
                 "verdict": one.verdict,
                 "unsynced": one.row.unsynced,
                 "unsynced_samples": one.unsynced,
@@ -265,7 +269,7 @@ def _save(
 def main() -> int:
     """Prints the table. Exit code 0: all bars met; 1: some are not; 2: some could not be measured."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", default="", help="comma-separated names; all")
+    parser.add_argument("--rows", default="", help="comma-separated names of rows or groups: all, media, large")
     parser.add_argument("--rounds", type=int, default=_ROUNDS, help=f"at most so many (default {_ROUNDS})")
     parser.add_argument("--scale", type=float, default=1.0, help="of the numbers of calls and keys; below 1: a trial")
     parser.add_argument("--disk", type=Path, help="a folder on the plain disk (default: the temporary one)")
@@ -277,12 +281,12 @@ def main() -> int:
         return 0
     try:
         rows = chosen(options.rows)
-        setup = Setup(unpacked(("etcd-server", "etcd-client")), options.disk)
+        setup = Setup(etcd_directory(), options.disk)
     except (ValueError, PackageUnavailable) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 2
     end_as_interrupted()
-    machine, results, began = this_machine(), Results(), time.monotonic()
+    machine, results, began = this_machine() | {"etcd": etcd_version(setup.etcd)}, Results(), time.monotonic()
     with contextlib.ExitStack() as stack:
         if any(STAGES[row.stage].slow for row in rows):
             try:
@@ -305,7 +309,7 @@ def main() -> int:
         print("A trial, too short for verdicts: --scale is below 1.")
     print(f"{seconds:.0f} s; samples in {_save(options.into, machine, judged, results, seconds, options.scale)}")
     verdicts = {one.verdict for one in judged}
-    return 2 if "not measured" in verdicts else 0 if verdicts == {"met"} else 1
+    return 2 if "not measured" in verdicts else 0 if verdicts <= {"met", "no target"} else 1
 
 
 if __name__ == "__main__":

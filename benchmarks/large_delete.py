@@ -1,6 +1,6 @@
 """How long others wait while one client deletes very many keys: etcd and RaftKV in one run, one after the other.
 
-    python -m benchmarks.large_delete [--keys 100000] [--size 1] [--rounds 3] [--etcd /usr/bin] [--folder /dev/shm]
+    python -m benchmarks.large_delete [--keys 100000] [--size 1] [--rounds 3] [--folder /dev/shm]
 
 Three clients, each with a connection of its own, repeat one request: a put, a linearizable read, a serializable read.
 Told is the longest answer of each from the moment of the deletion until a second after its answer, the shortest and the
@@ -20,6 +20,7 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.etcd_binary import etcd_directory
 
 PUTS_IN_TXN = 128
 VALUE = bytes(256)
@@ -102,12 +103,11 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--size", type=int, default=1, help="members")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--etcd", type=Path, default=Path("/usr/bin"), help="folder of the etcd binary")
     parser.add_argument("--folder", type=Path, help="where the members' disks are")
     chosen = parser.parse_args()
     end_as_interrupted()
     kinds: dict[str, Callable[[], Cluster]] = {
-        "etcd": lambda: EtcdCluster(chosen.size, chosen.etcd, chosen.folder),
+        "etcd": lambda: EtcdCluster(chosen.size, etcd_directory(), chosen.folder),
         "RaftKV": lambda: RaftKVCluster(chosen.size, chosen.folder),
     }
     seconds: dict[str, list[dict[str, float]]] = {kind: [] for kind in kinds}

@@ -20,12 +20,13 @@ from pathlib import Path
 
 from benchmarks.clusters import end_as_interrupted
 from benchmarks.compare_with_etcd import this_machine
+from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import STALL_AFTER_SECONDS, STALL_SECONDS, Session, Wanted, look_at_fresh, run_through_stall
 from benchmarks.svg import Axis, Line, chart
 from benchmarks.target_types import Setup
 from benchmarks.targets import COLUMNS
-from tools.debian import PackageUnavailable, unpacked
+from tools.debian import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
 _COLUMNS = ("etcd", "adr", "disk", "etcd-nofsync")
@@ -188,12 +189,12 @@ def main() -> int:
         document = json.loads(options.draw.read_text())
     else:
         try:
-            setup = Setup(unpacked(("etcd-server", "etcd-client")), options.disk)
-        except PackageUnavailable as error:
+            setup = Setup(etcd_directory(), options.disk)
+        except (ValueError, PackageUnavailable) as error:
             print(f"bench-plots: {error}", file=sys.stderr)
             return 2
         document = {
-            "machine": this_machine(),
+            "machine": this_machine() | {"etcd": etcd_version(setup.etcd)},
             "clients": measure(setup, options.rounds, options.scale),
             "stall": {},
             "flushes": {},

@@ -26,7 +26,7 @@ from raftkv_node.backup.builder import BackendBuilder
 from raftkv_node.backup.etcd_file import write_snapshot
 from raftkv_node.store.encoding import record, record_id
 
-from tools.debian import unpacked
+from benchmarks.etcd_binary import etcd_directory
 
 RAFTKV = Path(sys.executable).with_name("raftkv")
 
@@ -75,7 +75,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
     chosen = parser.parse_args()
-    etcdutl = unpacked(("etcd-server", "etcd-client")) / "etcdutl"
+    etcdutl = etcd_directory() / "etcdutl"
     with TemporaryDirectory(dir=chosen.folder) as made:
         folder = Path(made)
         file, target = folder / "snapshot.db", folder / "data"

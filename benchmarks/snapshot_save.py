@@ -23,11 +23,11 @@ from tempfile import TemporaryDirectory
 from raftkv_node.bench import workloads
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.etcd_binary import etcd_directory
 from benchmarks.load_generator import Result, run_plan
 from benchmarks.snapshot_restore import make
 from benchmarks.stages import look_at_fresh, wait_for_rest
 from tests.support.machine import memory_bytes
-from tools.debian import unpacked
 
 COMPILED = Path(__file__).parents[1] / "build" / "compiled"
 RAFTKV = Path(sys.executable).with_name("raftkv")
@@ -109,7 +109,7 @@ def main() -> None:
     parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
     chosen = parser.parse_args()
     end_as_interrupted()
-    binaries = unpacked(("etcd-server", "etcd-client"))
+    binaries = etcd_directory()
     if any((COMPILED / "raftkv_node" / "raft").glob("core.*.so")):
         os.environ["PYTHONPATH"] = str(COMPILED)
     else:

@@ -82,6 +82,8 @@ class Row:
     unsynced: str | None = None
     """A column of etcd without fsync, measured in the same stage and shown, not judged: like a ring on tmpfs, it loses
     what it acknowledged when the power goes."""
+    has_target: bool = True
+    """False for a ratio that is published for reference. Its ``bar`` is not used."""
 
     @property
     def columns(self) -> list[str]:
@@ -96,11 +98,13 @@ class Row:
         return self.bar if self.base is None or worse else 1 + (self.bar - 1) * 2 / 3
 
     def verdict(self, value: float) -> str:
-        """What a ratio (or an absolute figure) means: met, two thirds, missed."""
+        """What a ratio (or an absolute figure) means: met, two thirds, missed, no target."""
 
         def reaches(bar: float) -> bool:
             return value >= bar if self.more_is_better else value <= bar
 
+        if not self.has_target:
+            return "no target"
         if reaches(self.bar):
             return "met"
         return "two thirds" if reaches(self.floor) else "missed"

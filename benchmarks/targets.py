@@ -12,6 +12,8 @@ from pathlib import Path
 from benchmarks import stages
 from benchmarks.clusters import EtcdCluster, RaftKVCluster
 from benchmarks.kubernetes_targets import NODE_COLUMNS, NODE_ROWS, NODE_STAGES
+from benchmarks.large_database_targets import LARGE_COLUMNS, LARGE_ROWS, LARGE_STAGES
+from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, MEDIA_STAGES
 from benchmarks.target_types import WITHOUT_RING, Column, Row, Stage
 from benchmarks.target_types import plain as _plain
 
@@ -54,6 +56,8 @@ COLUMNS: dict[str, Column] = {
     ),
     "adr-1": Column("RaftKV, one member, ring on tmpfs", "process", lambda s: RaftKVCluster(1, s.disk, _TMPFS)),
     **NODE_COLUMNS,
+    **MEDIA_COLUMNS,
+    **LARGE_COLUMNS,
 }
 
 
@@ -78,6 +82,8 @@ STAGES: dict[str, Stage] = {
     "ring-recovery": Stage(alone=lambda setup: stages.ring_recovery(setup.disk, _TMPFS), rounds=3),
     "memory-300000": _plain(stages.memory(300_000), 1),
     **NODE_STAGES,
+    **MEDIA_STAGES,
+    **LARGE_STAGES,
 }
 
 
@@ -260,6 +266,8 @@ _ROWS: list[Row] = [
     _growth("cpu-growth", "1,000,000", "cpu-growth"),
     _growth("cpu-growth-5m", "5,000,000", "cpu-growth-5m", "adr-large"),
     *NODE_ROWS,
+    *MEDIA_ROWS,
+    *LARGE_ROWS,
 ]
 
 _UNSYNCED = {
@@ -278,21 +286,22 @@ def _with_unsynced(row: Row) -> Row:
 
 
 ROWS: list[Row] = [_with_unsynced(row) for row in _ROWS]
+_GROUPS = {"all": ROWS, "media": MEDIA_ROWS, "large": LARGE_ROWS}
 
 
 def chosen(names: str) -> list[Row]:
-    """The rows of these names (comma-separated; "" are those by default, "all" is all).
+    """Returns the rows for comma-separated names of rows or groups. An empty string selects the default rows.
 
     Raises:
         ValueError: names one that is not there.
     """
     if not names:
         return [row for row in ROWS if row.by_default]
-    if names == "all":
-        return list(ROWS)
     known = {row.name: row for row in ROWS}
-    wanted = [name.strip() for name in names.split(",")]
+    wanted: list[str] = []
+    for name in map(str.strip, names.split(",")):
+        wanted += [row.name for row in _GROUPS[name]] if name in _GROUPS else [name]
     for name in wanted:
         if name not in known:
             raise ValueError(f"no row is called {name!r}; there are: {', '.join(known)}")
-    return [known[name] for name in wanted]
+    return [known[name] for name in dict.fromkeys(wanted)]

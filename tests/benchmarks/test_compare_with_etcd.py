@@ -19,6 +19,8 @@ from benchmarks import compare_with_etcd, stages
 from benchmarks.clusters import RaftKVCluster
 from benchmarks.compare_with_etcd import Results, judge, legend, measure, table
 from benchmarks.kubernetes_targets import NODE_STAGES
+from benchmarks.large_database_targets import LARGE_STAGES
+from benchmarks.media_targets import MEDIA_STAGES
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Row, Setup, Stage
@@ -40,6 +42,7 @@ _ALONE = Row("c", "t", "ring-recovery", "ring-recovery", "s", "", None, 2.0, Fal
         (_LESS, 0.61, "missed"),
         (_ALONE, 1.9, "met"),
         (_ALONE, 2.1, "missed"),
+        (replace(_MORE, has_target=False), 0.1, "no target"),
     ],
 )
 def test_a_verdict_tells_the_bar_from_two_thirds_of_the_way(row: Row, value: float, verdict: str) -> None:
@@ -68,7 +71,7 @@ _RINGS = {
     "watch-p50 watch-p99 watch-events memory-100000 memory-1000000 memory-300000 check-perf-xl": "etcd-nofsync",
     "paced-rate paced-slowest paced-stddev check-perf-l range-stream-memory memory-100000-ring": "etcd-nofsync",
     "stall-p99 stall-slowest stall-elections": "etcd-nofsync",
-    "slow-100 slow-one": "etcd-nofsync",
+    "slow-100 slow-one spread-reads-100 spread-reads-1000": "etcd-nofsync",
     "renewals-1000 renewals-100 renewal-follower": "etcd-nofsync",
     "grants-1000 grants-100 keep-alives-1000 keep-alives-100": "etcd-nofsync",
     "tls-1000 tls-100": "etcd-tls-nofsync",
@@ -308,6 +311,8 @@ def stages_alone(alone: object) -> object:
 def test_rows_are_chosen_by_name() -> None:
     assert [row.name for row in chosen("one-client, puts-1000")] == ["one-client", "puts-1000"]
     assert chosen("all") == ROWS
+    assert {row.stage for row in chosen("large,pod-puts")} == set(LARGE_STAGES)
+    assert {row.stage for row in chosen("media")} == {"slow-5ms", *MEDIA_STAGES}
     assert all(row.by_default for row in chosen(""))
     with pytest.raises(ValueError, match="no row is called 'puts-9'"):
         chosen("puts-9")
@@ -352,6 +357,7 @@ _MEASURED: dict[str, Callable[[Any, Wanted], dict[str, float]]] = {
 
 
 _MEASURED_ELSEWHERE = {"slow-5ms", "stall", "ring-recovery", "check-perf-l", "check-perf-xl", *NODE_STAGES}
+_MEASURED_ELSEWHERE |= {*MEDIA_STAGES, *LARGE_STAGES}
 
 
 def test_every_stage_is_measured_by_a_test() -> None:

@@ -8,7 +8,9 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
+from raftkv_client import Client
 
+from benchmarks.pods import Pod
 from tests.e2e.kube import ScenarioError, wait_until
 from tests.kubernetes.control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer
 from tests.support.server.processes import Cluster
@@ -180,3 +182,21 @@ def test_history_that_was_compacted_is_gone(api: ApiServer) -> None:
 
 def test_the_store_gave_the_api_server_no_other_errors_than_etcd(api: ApiServer) -> None:
     assert not [line for line in api.complaints() if not any(text in line for text in _PASSING)]
+
+
+def test_the_api_server_decodes_the_pods_that_benchmarks_write(api: ApiServer, store: Cluster) -> None:
+    pod = Pod(1)
+    name = f"{pod.name_prefix}abc"
+    key = f"/registry/pods/{pod.namespace}/{name}"
+    with Client(store.leader().endpoint) as client:
+        client.put(key, pod.encode(b"abc"))
+        decoded = _get(api, f"/api/v1/namespaces/{pod.namespace}/pods/{name}")
+        client.delete(key)
+    metadata, spec, status = decoded["metadata"], decoded["spec"], decoded["status"]
+    assert (metadata["name"], metadata["ownerReferences"][0]["kind"]) == (name, "ReplicaSet")
+    assert [entry["manager"] for entry in metadata["managedFields"]] == ["kube-controller-manager", "kubelet"]
+    assert len(spec["containers"]) == len(status["containerStatuses"]) == 3
+    assert len(spec["containers"][0]["env"]) >= 16
+    assert spec["containers"][0]["resources"]["requests"].keys() == {"cpu", "memory"}
+    assert spec["volumes"][0]["secret"]["defaultMode"] == 0o644
+    assert status["containerStatuses"][0]["containerID"].startswith("containerd://")
