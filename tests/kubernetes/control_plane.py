@@ -85,11 +85,12 @@ class ApiServer(Process):
         tokens = folder / "tokens.csv"
         tokens.write_text("".join(f"{name},{name},{name},{group}\n" for name, group in _TOKENS.items()))
         tokens.chmod(0o600)
+        urls = [endpoint if "://" in endpoint else f"http://{endpoint}" for endpoint in endpoints]
         super().__init__(
             "kube-apiserver",
             folder,
             [
-                f"--etcd-servers={','.join(f'http://{endpoint}' for endpoint in endpoints)}",
+                f"--etcd-servers={','.join(urls)}",
                 *("--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", f"--secure-port={port}"),
                 f"--tls-cert-file={serving.cert}",
                 f"--tls-private-key-file={serving.key}",
