@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
+from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.state import Observed
 
@@ -50,10 +51,16 @@ def recovery_report(
         return None
     known = [member_status for member_status in remaining if member_status["disk"] == "there"]
     best = max(known, key=lambda member_status: [member_status.get(name, 0) for name in _POSITION_FIELDS], default=None)
+    without_buffer = {
+        f"{observed.name}-{number}"
+        for number, pod in observed.pods.items()
+        if pod.log_buffer.volatile and pod.exit_code in (constants.EXIT_ABSENT, constants.EXIT_PROVEN_LOST)
+    }
     return {
         "clusterID": hex_id(cluster_identity.cluster_id),
         "members": remaining,
-        "message": _message(remaining, best) + (_DECLINED if best and cluster_identity.declined else ""),
+        "message": _message(remaining, best, without_buffer)
+        + (_DECLINED if best and cluster_identity.declined else ""),
         **(
             {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
             if best
@@ -117,8 +124,12 @@ def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: Clu
     return f"kubectl patch rkv {observed.name} -n {observed.namespace} --type merge -p '{text}'"
 
 
-def _message(members: Sequence[Object], best: Object | None) -> str:
-    others = ", ".join(f"{member['name']} ({_disk_text(member['disk'])})" for member in members if member is not best)
+def _message(members: Sequence[Object], best: Object | None, without_buffer: Collection[str]) -> str:
+    others = ", ".join(
+        f"{member['name']} ({'log buffer lost' if member['name'] in without_buffer else _disk_text(member['disk'])})"
+        for member in members
+        if member is not best
+    )
     problem = (
         f"The quorum is lost. The cluster resumes automatically if enough of these members return: {others}"
         if others
@@ -129,6 +140,8 @@ def _message(members: Sequence[Object], best: Object | None) -> str:
     revision = f", revision {best['revision']}" if "revision" in best else ""
     position = f"log index {best['lastIndex']}{revision}" if "lastIndex" in best else "log index unknown"
     risk = ". Acknowledged writes that this member did not receive are then lost" if others else ""
+    if best["name"] in without_buffer:
+        risk = ". Its log buffer was lost, so the newest acknowledged writes may be missing"
     return (
         f"{problem}. If the failure is permanent, re-create the cluster from the data of {best['name']} "
         f"({position}){risk}"

@@ -55,11 +55,16 @@ def restart(view: ClusterView) -> RuleResult | None:
     A live member restarts only if all other members are ready and caught up, and a quorum of live voters remains
     without it. The leader checks this again immediately before the restart (M11). A sole voter also restarts, because
     the change implies that pause. No member restarts while the version in the spec is too old to start.
+
+    A rejected log buffer does not block other changes, because one of them may be the upgrade that it requires. The
+    exception is a buffer in memory, which might not fit in the new memory limit.
     """
     rejected = rejection(view)
     if rejected is not None:
         return rejected
-    old = _outdated(view)
+    old, problem = _outdated(view), view.observed.rejected_log_buffer
+    if problem and (not old or view.spec.log_buffer.volatile):
+        return Stall(constants.REASON_LOG_BUFFER, f"{problem}. The members keep their current log buffers")
     return _restart_live(view, old) if old else None
 
 

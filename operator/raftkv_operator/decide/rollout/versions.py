@@ -51,12 +51,10 @@ def _present(observed: Observed) -> str:
 
 
 def rejection(view: ClusterView) -> Stall | None:
-    """Returns a stall if the spec's options, log buffer or version are rejected, otherwise None."""
+    """Returns a stall if the options in the spec are invalid or its version is too old, otherwise None."""
     observed = view.observed
     if observed.rejected_options:
         return Stall(constants.REASON_OPTIONS, f"{observed.rejected_options}. No member was restarted")
-    if observed.rejected_log_buffer:
-        return Stall(constants.REASON_LOG_BUFFER, f"{observed.rejected_log_buffer}. No member was restarted")
     if not observed.rejected_version:
         return None
     text = (

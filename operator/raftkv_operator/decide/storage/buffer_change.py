@@ -126,7 +126,7 @@ def _release_problem(spec: ClusterSpec, observed: Observed) -> str:
         return ""
     return (
         f"{setting} would prevent a rollback, because the upgrade to {MEDIA_RELEASE} is not finalized. "
-        "Finish the upgrade and wait for upgrade.finalizeAfter, or undo the change"
+        "The change is applied after upgrade.finalizeAfter"
     )
 
 

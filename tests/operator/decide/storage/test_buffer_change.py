@@ -28,7 +28,12 @@ from tests.support.operator.world import World, sample
 DURABLE_CHANGES = [("disk", "claim"), ("disk", "memory"), ("pmem", "disk"), ("pmem", "local-disk"), ("claim", "pmem")]
 
 
-@pytest.mark.parametrize(("old", "new"), list(permutations(BUFFERS, 2)))
+def _quick_and_long(changes: list[tuple[str, str]], every: int) -> list[object]:
+    """Returns the changes as test parameters, of which only each ``every``-th runs in the short form."""
+    return [pytest.param(*change, marks=pytest.mark.long if i % every else ()) for i, change in enumerate(changes)]
+
+
+@pytest.mark.parametrize(("old", "new"), _quick_and_long(list(permutations(BUFFERS, 2)), every=3))
 def test_members_change_their_buffer_one_at_a_time_and_keep_their_disks(old: str, new: str) -> None:
     world = settled_on(old)
     edit(world, logBuffer=BUFFERS[new])
@@ -53,7 +58,7 @@ def test_members_that_stopped_without_a_drain_recover_on_the_old_buffer_first(ol
     assert not [event for event in world.events if event["reason"] in ("ReplacingMember", "Stalled")]
 
 
-@pytest.mark.parametrize(("old", "new"), DURABLE_CHANGES)
+@pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=3))
 def test_a_member_that_is_down_during_the_change_keeps_its_entries(old: str, new: str) -> None:
     world = settled_on(old)
     world.refusals[claim_uid(world, 2)] = (KILLED, "killed")
@@ -119,11 +124,8 @@ def test_a_recovery_during_a_change_reads_the_old_buffer() -> None:
     assert {buffer.place for buffer in pod_buffers(world)} == {world.spec.log_buffer.place}
 
 
-@pytest.mark.parametrize("when", ["before", "after"])
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [("claim", "memory"), *(pytest.param(*change, marks=pytest.mark.long) for change in DURABLE_CHANGES)],
-)
+@pytest.mark.parametrize("when", [pytest.param("before", marks=pytest.mark.long), "after"])
+@pytest.mark.parametrize(("old", "new"), _quick_and_long([("claim", "memory"), *DURABLE_CHANGES], every=6))
 def test_a_change_survives_a_crash_of_the_operator_at_any_side_effect(old: str, new: str, when: str) -> None:
     start = settled_on(old)
     edit(start, logBuffer=BUFFERS[new])
@@ -150,16 +152,14 @@ def test_a_new_medium_is_rejected_until_the_upgrade_is_finalized(new: str) -> No
     before = pod_uids(world)
     run(world, 5)
     assert "requires version 0.3.0 or later, but spec.version is 0.2.0" in _rejection(world)
-    edit(world, version="0.3.0")
-    run(world, 10)
-    assert "the upgrade to 0.3.0 is not finalized" in _rejection(world)
     assert pod_uids(world) == before
-
-    edit(world, logBuffer=sample(3)["logBuffer"])
-    world.settle()
-    edit(world, logBuffer=BUFFERS[new])
-    run(world, 5)
+    edit(world, version="0.3.0")
+    run(world, 30)
     assert "the upgrade to 0.3.0 is not finalized" in _rejection(world)
+    assert (world.status["version"], {buffer.medium for buffer in pod_buffers(world)}) == (
+        "0.3.0",
+        {"PersistentMemory"},
+    )
     world.now += timedelta(hours=25)
     world.settle()
     check_changed(world)
@@ -181,8 +181,8 @@ def test_nothing_is_created_for_a_new_cluster_whose_version_lacks_the_medium() -
 
 
 def test_a_buffer_in_memory_must_fit_in_the_memory_limit() -> None:
-    world = settled_on("disk")
-    edit(world, logBuffer=MEMORY, resources={"limits": {"memory": "255Mi"}})
+    world = settled_on("memory")
+    edit(world, resources={"limits": {"memory": "255Mi"}})
     before = pod_uids(world)
     run(world, 10)
     assert "a log buffer of 64Mi in memory requires at least 256Mi" in _rejection(world)
