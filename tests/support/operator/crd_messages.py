@@ -10,7 +10,7 @@ MESSAGE_DRAIN_SIZE: Final = "logBuffer.drain.size must be a size from 1Mi to 100
 MESSAGE_SOURCE: Final = (
     "logBuffer.source is required for the media PersistentMemory and LocalDisk, and not allowed otherwise"
 )
-MESSAGE_ONE_SOURCE: Final = "logBuffer.source must set exactly one of hostPath and volumeClaimTemplate"
+MESSAGE_ONE_BUFFER_SOURCE: Final = "logBuffer.source must set exactly one of hostPath and volumeClaimTemplate"
 MESSAGE_CLAIM_SIZE: Final = "the storage request of logBuffer.source.volumeClaimTemplate must be a size above 4Mi"
 MESSAGE_MEMORY_LEVEL: Final = (
     "logBuffer.medium Memory loses entries when a host fails: set logBuffer.minimumDurability to process to accept that"

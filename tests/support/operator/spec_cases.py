@@ -121,10 +121,10 @@ RULE_VIOLATIONS = [
     ({"replicas": 3, "logBuffer": {**LOCAL_DISK, "size": "1025Mi"}}, crd_messages.MESSAGE_SIZE),
     ({"replicas": 3, "logBuffer": {**LOCAL_DISK, "minimumDurability": "power"}}, crd_messages.MESSAGE_LOCAL_DISK_LEVEL),
     ({"replicas": 3, "logBuffer": {**PMEM, "survivesPowerLoss": True}}, crd_messages.MESSAGE_SURVIVES),
-    ({"replicas": 3, "logBuffer": {**PMEM, "source": {}}}, crd_messages.MESSAGE_ONE_SOURCE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "source": {}}}, crd_messages.MESSAGE_ONE_BUFFER_SOURCE),
     (
         {"replicas": 3, "logBuffer": {**PMEM, "source": {**PMEM["source"], **on_claim()["source"]}}},
-        crd_messages.MESSAGE_ONE_SOURCE,
+        crd_messages.MESSAGE_ONE_BUFFER_SOURCE,
     ),
     (
         {"replicas": 3, "logBuffer": on_claim(resources={"requests": {"storage": "1Mi"}})},
