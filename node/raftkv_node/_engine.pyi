@@ -187,7 +187,8 @@ class Engine:
         peer_backoff_*: the bounds of the jittered exponential backoff between attempts to connect a link.
         capture_metadata: the lower-case names of the request headers to pass to Python. The first value of each is
             passed as raw bytes, so values of "-bin" headers stay in base64. ":common-name" is not a real header. See
-            tell_common_names().
+            tell_common_names(). Neither is ":timeout" followed by a method's path. Its value is the number of
+            milliseconds, in decimal, that remain until the deadline of a call to that method.
         rounds: selects where socket I/O runs. "thread" uses the engine's I/O thread. "inline" runs it inside poll(),
             which avoids handoffs between threads under light load. "auto" switches between the two, based on how much
             recent polls returned.

@@ -204,6 +204,18 @@ def test_metadata_is_captured(launch: Callable[..., Harness]) -> None:
     assert server.event(native.EV_STREAM_OPEN)[3] == (b"s", None)
 
 
+def test_only_calls_to_the_named_method_report_their_remaining_time(launch: Callable[..., Harness]) -> None:
+    server = launch(capture_metadata=["token", f":timeout{ECHO}"]).start()
+    with grpc.insecure_channel(server.target) as channel:
+        channel.unary_unary(ECHO)(b"with a deadline", timeout=600)
+        channel.unary_unary(ECHO)(b"without a deadline")
+        list(channel.stream_stream(CHAT)(iter(()), timeout=600))
+    limited, unlimited = (metadata for *_, metadata in server.unary)
+    assert 300_000 < int(limited[1]) <= 610_000  # gRPC rounds timeouts up
+    assert unlimited == (None, None)
+    assert server.event(native.EV_STREAM_OPEN)[3] is None
+
+
 def test_slow_reader_is_held_back_and_reported(launch: Callable[..., Harness]) -> None:
     server = launch(stream_queue_high_bytes=MIB).start()
     with grpc.insecure_channel(server.target) as channel:

@@ -38,6 +38,8 @@ pub enum Kind {
 pub struct Method {
     pub id: u32,
     pub streaming: bool,
+    /// The position in `Config::capture` at which calls to this method report their remaining time, if they do.
+    pub timeout_capture: Option<u8>,
 }
 
 /// How the response ends once `out` is drained.

@@ -17,7 +17,7 @@ use super::scope::Scope;
 use super::serve::{headers_are_safe, World};
 use super::shared::{
     add, lock, Command, Config, Deferral, Health, HttpReply, Inbox, LinkGauge, ListenKind, Message,
-    Outbox, PeerTarget, Shared,
+    Outbox, PeerTarget, Shared, TIMEOUT_PREFIX,
 };
 use super::stream::Listener;
 use super::tls::{self, TlsConfig};
@@ -167,9 +167,17 @@ impl Engine {
                 "method id {id} of {path} is not below {MAX_METHOD_ID}"
             )));
         }
-        let entries = methods
-            .into_iter()
-            .map(|(path, id, streaming)| (path.into_bytes(), Method { id, streaming }));
+        let capture = &self.shared.config.capture;
+        let entries = methods.into_iter().map(|(path, id, streaming)| {
+            let name = [TIMEOUT_PREFIX, path.to_ascii_lowercase().as_bytes()].concat();
+            let position = capture.iter().position(|captured| *captured == name);
+            let method = Method {
+                id,
+                streaming,
+                timeout_capture: position.and_then(|at| u8::try_from(at).ok()),
+            };
+            (path.into_bytes(), method)
+        });
         lock(&self.methods).extend(entries);
         Ok(())
     }

@@ -415,14 +415,22 @@ impl Server<'_> {
         });
     }
 
-    /// Takes the metadata to pass to Python with a call, and adds the client certificate's common name if that is
-    /// enabled.
+    /// Takes the metadata to pass to Python with a call, and adds the call's remaining time and the client
+    /// certificate's common name if those are enabled.
     ///
     /// Gateway calls never get the common name. Their certificate may belong to an intermediary, or may not have been
     /// presented as the caller's identity.
     pub(super) fn metadata(&mut self, slot: usize) -> Metadata {
         let call = self.w.calls.get(slot);
         let mut metadata = call.metadata.take();
+        if let Some(position) = call.method.and_then(|method| method.timeout_capture) {
+            let count = self.w.shared.config.capture.len();
+            let left = call
+                .deadline
+                .map(|at| at.saturating_duration_since(self.w.now));
+            metadata.get_or_insert_with(|| vec![None; count].into())[usize::from(position)] =
+                left.map(|left| left.as_millis().to_string().into_bytes());
+        }
         if let Some(name) = &self.c.common_name {
             let shared = &self.w.shared;
             if call.json.is_none() && shared.report_common_names.load(Ordering::Relaxed) {

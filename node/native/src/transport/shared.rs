@@ -148,6 +148,10 @@ impl Arena {
 /// name.
 pub const COMMON_NAME: &[u8] = b":common-name";
 
+/// The prefix of the pseudo-header names in `Config::capture` for the milliseconds that remain until a call's deadline.
+/// The path of a method follows it, so that calls to other methods pay nothing.
+pub const TIMEOUT_PREFIX: &[u8] = b":timeout";
+
 /// Captured request headers in the order of `Config::capture`; None when there are none.
 pub type Metadata = Option<Box<[Option<Vec<u8>>]>>;
 

@@ -27,7 +27,7 @@ from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 
 MAX_WAITING_CALLS: Final = 100
-DEADLINE_MARGIN_SECONDS: Final = 1.0
+DEADLINE_MARGIN_SECONDS: Final = 2.0
 """A call is answered this long before its deadline, or after half of its timeout if that is later."""
 MAX_PURGE_WAIT_SECONDS: Final = 600.0
 """Maximum time to wait for compactions. A member that compacts continuously would otherwise never start."""

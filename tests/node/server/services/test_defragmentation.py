@@ -1,0 +1,236 @@
+"""Maintenance.Defragment: when it starts, when it responds, and what real members do meanwhile."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+from raftkv_node.adr.files import Files
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.calls import ClientCall
+from raftkv_node.server.services.defragmentation import (
+    MAX_PURGE_WAIT_SECONDS,
+    MAX_WAITING_CALLS,
+    Defragmenter,
+    describe_defragmentation,
+)
+from raftkv_node.store.backend.defragment import COPY_FILE, stable_files
+from raftkv_node.store.backend.install import BACKEND
+from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
+
+from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.store.driver import Driver
+
+VALUE = bytes(range(256)) * 200
+
+
+class RecordedCall(ClientCall):
+    def __init__(self, timeout_seconds: float) -> None:
+        self.timeout_seconds = timeout_seconds
+        self.results: list[bytes | EtcdError] = []
+
+    def ok(self, message: bytes) -> None:
+        self.results.append(message)
+
+    def error(self, error: EtcdError) -> None:
+        self.results.append(error)
+
+
+class Rig(Files):
+    """A `Defragmenter` on a real store. The test runs the backend's steps and sets the free space."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self.free = 1 << 40
+        self.driver = Driver(data_dir / BACKEND)
+        for number in range(20):
+            self.driver.put(b"key", b"%d" % number + VALUE)
+        self.driver.commit()
+        self.reads: list[Callable[[EtcdError | None], None]] = []
+        self.member: Any = SimpleNamespace(
+            store=self.driver.store,
+            metrics=Metrics(),
+            leader_id=0,
+            reads=SimpleNamespace(add=lambda done, _now: self.reads.append(done)),
+            snapshot_receiver=SimpleNamespace(renaming=False),
+        )
+        logger = SimpleNamespace(info=lambda *_, **__: None, error=lambda *_, **__: None)
+        self.service = Defragmenter(data_dir, self.member, cast(Any, logger), self)
+
+    def free_bytes(self, path: Path) -> int:
+        return self.free
+
+    def request(self, timeout_seconds: float = math.inf) -> RecordedCall:
+        call = RecordedCall(timeout_seconds)
+        self.service.request(call, 0.0)
+        return call
+
+    def advance(self, now: float = 0.0) -> None:
+        """Runs a tick, all possible steps of the backend, and another tick."""
+        self.service.tick(now)
+        while self.driver.store.backend.step_task():
+            pass
+        self.service.tick(now)
+
+    def compact(self) -> None:
+        self.driver.compact(self.driver.store.revision)
+
+    def purge(self) -> None:
+        self.driver.sweep()
+        self.driver.commit()
+
+    @property
+    def completed(self) -> int:
+        return int(self.member.metrics.defragmentation.seconds.count)
+
+
+@pytest.fixture
+def rig(tmp_path: Path) -> Iterator[Rig]:
+    made = Rig(tmp_path)
+    with closing(made.driver):
+        yield made
+
+
+def test_it_starts_after_earlier_compactions_are_applied_and_their_records_are_deleted(rig: Rig) -> None:
+    rig.member.leader_id = 1
+    call = rig.request()
+    for step in (rig.compact, lambda: rig.reads.pop()(None), rig.driver.sweep, rig.driver.commit):
+        rig.advance()
+        assert not call.results and describe_defragmentation(rig.member).active
+        step()
+    reclaimable_bytes = describe_defragmentation(rig.member).reclaimable_bytes
+    rig.advance()
+    assert call.results == [b""]
+    state = describe_defragmentation(rig.member)
+    assert min(reclaimable_bytes, state.reclaimed_bytes) > 18 * len(VALUE)
+    assert state.finished_unix_seconds and not state.active and not state.error
+
+
+def test_it_does_not_wait_for_compactions_forever(rig: Rig) -> None:
+    rig.compact()
+    call = rig.request()
+    rig.advance(MAX_PURGE_WAIT_SECONDS)
+    assert call.results == [b""] and rig.completed == 1
+
+
+def test_each_call_succeeds_before_its_own_deadline_and_the_work_continues(rig: Rig) -> None:
+    calls = [rig.request(timeout) for timeout in (1.0, 5.0, 600.0)]
+    for now, answered in ((0.4, 0), (0.5, 1), (2.9, 1), (3.0, 2), (500.0, 2)):
+        rig.service.tick(now)
+        assert [call.results for call in calls] == [[b""]] * answered + [[]] * (3 - answered)
+    rig.advance(501.0)
+    assert [call.results for call in calls] == [[b""]] * 3 and rig.completed == 1
+
+
+@pytest.mark.parametrize("compacted", [False, True])
+def test_a_call_joins_the_running_defragmentation_unless_a_compaction_came_between(rig: Rig, compacted: bool) -> None:
+    first = rig.request()
+    rig.service.tick(0.0)
+    if compacted:
+        rig.compact()
+        rig.purge()
+    second = rig.request()
+    rig.advance()
+    rig.advance()
+    assert first.results == second.results == [b""]
+    assert rig.completed == 1 + compacted
+
+
+def test_a_lack_of_space_is_the_response_and_is_reported(rig: Rig) -> None:
+    rig.free = 1000
+    call = rig.request(5.0)
+    rig.advance()
+    (error,) = call.results
+    assert isinstance(error, EtcdError) and error.grpc_code == RESOURCE_EXHAUSTED
+    assert error.message == f"raftkv: {describe_defragmentation(rig.member).error}"
+    assert "but only 1000 are free" in error.message
+    assert rig.member.metrics.defragmentation.failures == 1 and not rig.completed
+
+
+def test_it_starts_again_after_a_snapshot_has_replaced_the_backend_and_its_directory(rig: Rig) -> None:
+    call = rig.request()
+    rig.service.tick(0.0)
+    rig.member.snapshot_receiver.renaming = True
+    rig.driver.store.backend.retire()
+    rig.advance()
+    assert not call.results and not rig.completed
+    rig.member.snapshot_receiver.renaming = False
+    rig.advance()
+    assert call.results == [b""] and rig.completed == 1
+
+
+def test_the_number_of_waiting_calls_is_limited(rig: Rig) -> None:
+    calls = [rig.request() for _ in range(MAX_WAITING_CALLS + 1)]
+    assert [call.results for call in calls] == [[]] * MAX_WAITING_CALLS + [[TOO_MANY_REQUESTS]]
+
+
+# -- a real member ---------------------------------------------------------------------------------------------------
+
+
+def data_file(node: NodeProcess) -> Path:
+    return node.data_dir / BACKEND / "data.mdb"
+
+
+@pytest.mark.slow
+def test_a_member_shrinks_its_file_while_it_serves_and_survives_a_kill_meanwhile(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk") as running, channel(running.members[0].endpoint) as connection:
+        (node,) = running.members
+        kv, maintenance = rpc_pb2_grpc.KVStub(connection), rpc_pb2_grpc.MaintenanceStub(connection)
+        for number in range(200):
+            kv.Put(rpc_pb2.PutRequest(key=b"%d/%d" % (number % 20 > 0, number), value=VALUE), timeout=60)
+        wait_until("commit", lambda: data_file(node).stat().st_size > 200 * len(VALUE))
+        revision = kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"1/", range_end=b"10"), timeout=60).header.revision
+        kv.Compact(rpc_pb2.CompactionRequest(revision=revision), timeout=60)
+        written = 0
+
+        def write() -> bool:
+            nonlocal written
+            kv.Put(rpc_pb2.PutRequest(key=b"written/%d" % written), timeout=60)
+            written += 1
+            return True
+
+        # While another process is opening the backend, the copy cannot replace it. The call succeeds nevertheless.
+        with stable_files(node.data_dir / BACKEND):
+            maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=5)
+            wait_until("copy", lambda: write() and (node.data_dir / BACKEND / COPY_FILE).exists())
+            assert node.metric("etcd_disk_defrag_inflight") == 1
+            node.kill()
+        node.start()
+        running.wait_healthy()
+        assert not (node.data_dir / BACKEND / COPY_FILE).exists()
+        kv.Range(rpc_pb2.RangeRequest(key=b"key"), timeout=60, wait_for_ready=True)
+
+        watch = rpc_pb2.WatchCreateRequest(key=b"written/", range_end=b"written0", start_revision=revision)
+        responses = rpc_pb2_grpc.WatchStub(connection).Watch(
+            iter([rpc_pb2.WatchRequest(create_request=watch)]), timeout=120
+        )
+        snapshot = maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=120)
+        call = maintenance.Defragment.future(rpc_pb2.DefragmentRequest(), timeout=120)
+        wait_until("response", lambda: write() and call.done(), 120)
+        call.result()
+        status = maintenance.Status(rpc_pb2.StatusRequest(), timeout=60)
+        assert 10 * len(VALUE) < status.dbSizeInUse <= status.dbSize < 30 * len(VALUE)
+        assert data_file(node).stat().st_size < 30 * len(VALUE)
+        assert node.metric("etcd_disk_defrag_inflight") == 0
+        assert node.metric("etcd_disk_backend_defrag_duration_seconds_count") == 1
+        state = admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=60).defragmentation
+        assert node.metric("raftkv_defrag_reclaimed_bytes_total") == state.reclaimed_bytes > 150 * len(VALUE)
+
+        saved = b"".join(response.blob for response in snapshot)
+        assert hashlib.sha256(saved[:-32]).digest() == saved[-32:] and len(saved) > 10 * len(VALUE)
+        events = (event.kv.key for response in responses for event in response.events)
+        assert list(islice(events, written)) == [b"written/%d" % number for number in range(written)]
+        responses.cancel()
+
+        node.kill()
+        node.start()
+        running.wait_healthy()
+        found = kv.Range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"), timeout=60, wait_for_ready=True).kvs
+        assert [pair.value for pair in found] == [VALUE] * 10 + [b""] * written
