@@ -261,14 +261,17 @@ class Machines:
         pod["spec"]["nodeName"] = host
         status.pop("phase", None)
         status.update(conditions=[], podIP=f"{self.pod_network}{self.next()}")
-        for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
-            self._provide_volume(claim, host)
+        self._provide_volume(pod, host)
 
     def next(self) -> int:
         """A number never given before."""
         raise NotImplementedError
 
-    def _provide_volume(self, claim: Object | None, host: str) -> None:
+    def _provide_volume(self, pod: Object, host: str) -> None:
+        for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
+            self._bind(claim, host)
+
+    def _bind(self, claim: Object | None, host: str) -> None:
         if claim is None or claim["spec"].get("volumeName"):
             return
         name = f"pv-{self.next()}"

@@ -59,7 +59,7 @@ def test_the_cluster_stops_and_offers_a_recovery_when_a_majority_is_lost(lost: t
     run(world, 80)
     assert numbers(world) == [1, 2, 3]
     assert world.condition("Available")["status"] == "False"
-    recovery = world.status["recovery"]
+    recovery = dict(world.status["recovery"])
     assert f"{NAME}-2 (log buffer lost)" in recovery["message"]
     assert recovery["member"] == f"{NAME}-{1 if 3 in lost else 3}"
     assert ("the newest acknowledged writes may be missing" in recovery["message"]) == (3 in lost)
