@@ -313,6 +313,13 @@ class Engine:
         The queued bytes do not count towards the connection's quota.
         """
 
+    def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
+        """Splits the calls into runs of consecutive calls on one connection. Returns (connection, length) for each run.
+
+        A connection's number is positive, and may be reused after the connection closes. IDs below 1 belong to
+        connection 0. The result for a call that has ended is unspecified.
+        """
+
     def answers_queued_bytes(self) -> int:
         """Returns the bytes of unary responses that the engine has taken from Python but not yet sent."""
 

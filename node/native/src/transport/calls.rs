@@ -11,12 +11,17 @@ use std::time::Instant;
 
 const SLOT_BITS: u32 = 24;
 /// Maximum number of slots that a call id can address.
-const MAX_SLOTS: usize = 1 << SLOT_BITS;
+pub const MAX_SLOTS: usize = 1 << SLOT_BITS;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 /// A buffer with a larger capacity is freed when its call closes, instead of staying with the slot.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// Capacity to which the send buffer of an open call shrinks after a burst. A stream may stay open for weeks.
 const KEPT_STREAM_BUFFER_BYTES: usize = 128 << 10;
+
+/// Returns the slot that a call id addresses.
+pub fn slot_of(id: u64) -> usize {
+    (id & SLOT_MASK) as usize
+}
 
 /// The type of a call, as far as it is known.
 #[derive(Default)]
@@ -193,7 +198,7 @@ impl Calls {
 
     /// Returns the slot of the call `id`, or `None` if that call no longer exists.
     pub fn find(&self, id: u64) -> Option<usize> {
-        let slot = (id & SLOT_MASK) as usize;
+        let slot = slot_of(id);
         let call = self.slots.get(slot)?;
         (call.id == id && !matches!(call.kind, Kind::Free)).then_some(slot)
     }

@@ -14,6 +14,7 @@
 //!
 //! - [`client`] handles one client connection, and [`serve`] interprets its streams as calls.
 //! - [`calls`] stores the calls, [`intake`] decides which of them wait, and [`answer`] completes them.
+//! - [`callers`] records the connection of each call.
 //! - [`links`] manages the outbound connections to peers.
 //! - [`http1`], [`grpc`], [`gzip`] and [`peer`] implement wire formats.
 //! - [`wheel`] holds the timers.
@@ -28,6 +29,7 @@ use pyo3::prelude::*;
 
 mod answer;
 mod batch;
+mod callers;
 mod calls;
 mod client;
 mod descriptors;

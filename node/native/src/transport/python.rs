@@ -37,6 +37,9 @@ use std::time::{Duration, Instant};
 const MAX_METHOD_ID: u32 = 4096;
 const LISTEN_BACKLOG: i32 = 1024;
 const MAX_LISTENERS: usize = 64;
+/// A single reply of at least this size is copied without the GIL and outside the outbox lock. The copy would otherwise
+/// stall the event loop and every other reply.
+const DETACHED_REPLY_BYTES: usize = 2 << 20;
 
 /// The transport as a Python object: it owns the listeners, the peer links and the I/O thread. `_engine.pyi` documents
 /// its methods.
@@ -347,6 +350,15 @@ impl Engine {
         for (id, message) in ids.iter().zip(messages.iter()) {
             replies.push((id.extract::<u64>()?, message.cast_into::<PyBytes>()?));
         }
+        if let [(call, bytes)] = &replies[..] {
+            let (call, bytes) = (*call, bytes.as_bytes());
+            if bytes.len() >= DETACHED_REPLY_BYTES {
+                let message = call_ids.py().detach(|| Message::framed(bytes));
+                let command = Command::Reply { call, message };
+                self.shared.submit(|outbox| outbox.commands.push(command));
+                return Ok(());
+            }
+        }
         self.shared.submit(|outbox| {
             for (call, bytes) in &replies {
                 let message = outbox.arena.put_framed(bytes.as_bytes());
@@ -428,6 +440,10 @@ impl Engine {
                 gauge,
             })
         });
+    }
+
+    fn connection_runs(&self, call_ids: Vec<i64>) -> Vec<(u32, usize)> {
+        self.shared.callers.runs(&call_ids)
     }
 
     fn answers_queued_bytes(&self) -> u64 {

@@ -384,6 +384,7 @@ impl Server<'_> {
     pub fn open(&mut self, stream_id: i32) -> Option<usize> {
         let counters = &self.w.shared.counters;
         let slot = self.w.calls.open(self.c.token, stream_id)?;
+        self.w.shared.callers.set(slot, self.c.token);
         self.w.calls.get(slot).place = self.c.calls.len();
         self.c.calls.push(slot as u32);
         add(&counters.calls, 1);

@@ -9,6 +9,7 @@
 //! Wake-ups are sent only when needed. The I/O thread notifies the condition variable only while a poll is waiting, and
 //! Python writes the eventfd only while the I/O thread sleeps. Under load, neither happens.
 
+use super::callers::Callers;
 use super::gauge::StreamGauge;
 use super::grpc;
 use super::handshakes::Handshakes;
@@ -75,6 +76,13 @@ pub enum Message {
 }
 
 impl Message {
+    /// Copies a message for a client to a buffer of its own, after the gRPC prefix.
+    pub fn framed(bytes: &[u8]) -> Message {
+        let mut buf = Vec::with_capacity(grpc::PREFIX_BYTES + bytes.len());
+        buf.extend_from_slice(&grpc::prefix(bytes.len()));
+        buf.extend_from_slice(bytes);
+        Message::Framed(buf)
+    }
     pub fn len(&self) -> usize {
         match self {
             Message::Arena { len, .. } => *len,
@@ -120,10 +128,7 @@ impl Arena {
         if bytes.len() < FRAMED_MESSAGE_BYTES {
             return self.put(bytes);
         }
-        let mut buf = Vec::with_capacity(grpc::PREFIX_BYTES + bytes.len());
-        buf.extend_from_slice(&grpc::prefix(bytes.len()));
-        buf.extend_from_slice(bytes);
-        Message::Framed(buf)
+        Message::framed(bytes)
     }
     /// Stores `buf[start..]` as a message, and leaves `buf` empty. A large message takes over the buffer instead of
     /// being copied.
@@ -545,6 +550,7 @@ pub enum Health {
 pub struct Shared {
     pub config: Config,
     pub counters: Counters,
+    pub callers: Callers,
     pub streams: Mutex<HashMap<u64, Arc<StreamGauge>>>,
     /// Bytes queued on all streaming calls.
     pub streams_queued: Arc<AtomicI64>,
@@ -586,6 +592,7 @@ impl Shared {
         Shared {
             config,
             counters: Counters::default(),
+            callers: Callers::default(),
             streams: Mutex::default(),
             streams_queued: Arc::default(),
             answers_queued: AtomicU64::new(0),
