@@ -41,6 +41,12 @@ EV_PEER_REJECTED: int  # (kind, link_id, reason): the peer rejected this side's 
 EV_PEER_DOWN: int  # (kind, link_id): only follows EV_PEER_UP; the engine reconnects automatically
 EV_PEER_INBOUND: int  # (kind, inbound_id, hello, remote_address): answer with peer_accept or peer_reject
 EV_PEER_INBOUND_CLOSED: int  # (kind, inbound_id): also emitted after peer_reject
+EV_CALL_ENDED: int
+# (kind, call_id, method_id, status_code, status_message, response_bytes, response_head, slow): see report_calls.
+# `response_head` is the first 64 bytes of a unary response that was sent in one piece. `slow` is None, or for a slow
+# call (client, metadata, request_head, request_bytes, began_at, ended_at, slow_calls). `request_head` is the first 512
+# bytes of the first request message. The times are on the clock of time.monotonic(). `slow_calls` counts all slow calls
+# so far, including those that were not reported.
 
 EventTuple = tuple[Any, ...]
 Metadata = tuple[bytes | None, ...] | None
@@ -206,6 +212,23 @@ class Engine:
 
         Method IDs must be below 4096. Calls to unregistered paths fail with UNIMPLEMENTED. Raises RuntimeError after
         start().
+        """
+
+    def report_calls(
+        self, method_id: int, *, slow_seconds: float = 0.0, every_end: bool = False, with_client: bool = False
+    ) -> None:
+        """Selects the calls to a registered method that emit EV_CALL_ENDED. Initially no call does.
+
+        A call begins when it is queued for poll(). It ends when its status is decided, which may be before its client
+        has read the response. Requests that the engine rejects itself never begin.
+
+        slow_seconds: a call that takes this long is slow. Each connection reports at most one slow call per method and
+            second. Zero disables these reports.
+        every_end: every call is reported.
+        with_client: calls carry the value ":client" of capture_metadata. It is the remote address, or "unix", followed
+            by a space and the common name if the client has presented a verified certificate.
+
+        Raises ValueError if the method is not registered, and RuntimeError after start().
         """
 
     def register_gateway(self, routes: Sequence[tuple[str, str]], descriptors: bytes) -> None:

@@ -14,6 +14,7 @@ use super::wire::Wire;
 
 pub const STATUS_200: Header = Header::fixed(b":status", b"200");
 const CONTENT_TYPE_GRPC: Header = Header::fixed(b"content-type", b"application/grpc");
+const DEADLINE_TEXT: &str = "context deadline exceeded";
 
 impl Server<'_> {
     /// Fails a call on the engine's own initiative. If Python knows about the call, it receives a cancellation event.
@@ -71,6 +72,8 @@ impl Server<'_> {
         if call.finished {
             return;
         }
+        self.end_trace(slot, status, text, &[]);
+        let call = self.w.calls.get(slot);
         if call.remaining_bytes > 0 {
             // A status cannot follow a partial message. Clients treat the reset as a transport failure and retry.
             return self.abort(ops, slot, code::INTERNAL_ERROR);
@@ -111,7 +114,9 @@ impl Server<'_> {
             let text = "the response exceeds the maximum gRPC message size";
             return self.finish(ops, slot, status::RESOURCE_EXHAUSTED, text);
         }
-        if !call.is_grpc && self.reply_json(ops, slot, message.bytes(arena)) {
+        let is_grpc = call.is_grpc;
+        self.end_trace(slot, 0, "", message.bytes(arena));
+        if !is_grpc && self.reply_json(ops, slot, message.bytes(arena)) {
             return;
         }
         self.close_request(slot);
@@ -140,6 +145,8 @@ impl Server<'_> {
             return;
         }
         self.c.sent_since_ping = true;
+        call.trace
+            .count_response(&message, call.remaining_bytes == 0);
         push_message(call, message, arena);
         if !call.headers_sent {
             call.headers_sent = true;
@@ -202,14 +209,10 @@ impl Server<'_> {
             if call.announced {
                 self.w.inbox.push(Event::Cancelled { call: call.id });
             }
+            self.end_trace(slot, status::DEADLINE_EXCEEDED, DEADLINE_TEXT, &[]);
             return self.abort(ops, slot, code::CANCEL);
         }
-        self.fail(
-            ops,
-            slot,
-            status::DEADLINE_EXCEEDED,
-            "context deadline exceeded",
-        );
+        self.fail(ops, slot, status::DEADLINE_EXCEEDED, DEADLINE_TEXT);
     }
 
     /// Resets a stream and drops its queued data. nghttp2 reports the stream as closed later.

@@ -3,6 +3,7 @@
 //! Unary calls are grouped by method, as a list of ids and a list of messages. That form is the cheapest to build and
 //! to iterate over (docs/decisions/0002-batch-crossing.md). All other events form one ordered list of tuples.
 
+use super::reports::{Report, SlowCall};
 use super::shared::{Arena, Event, Inbox, Message, Metadata, UnaryGroup};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
@@ -30,6 +31,7 @@ kinds!(
     EV_PEER_DOWN = 9,
     EV_PEER_INBOUND = 10,
     EV_PEER_INBOUND_CLOSED = 11,
+    EV_CALL_ENDED = 12,
 );
 
 /// The unary calls, events and peer frames that arrived since the last poll. `_engine.pyi` describes the fields.
@@ -117,6 +119,32 @@ fn metadata_to_python<'py>(
     metadata.as_deref().map(values).transpose()
 }
 
+fn report_to_python<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyAny>> {
+    let details = |slow: &SlowCall| {
+        (
+            PyBytes::new(py, &slow.client),
+            metadata_to_python(py, &slow.metadata)?,
+            PyBytes::new(py, &slow.request_head),
+            slow.request_bytes,
+            slow.began_at,
+            slow.ended_at,
+            slow.slow_calls,
+        )
+            .into_bound_py_any(py)
+    };
+    (
+        kind::EV_CALL_ENDED,
+        report.call,
+        report.method,
+        report.status,
+        &report.text,
+        report.response_bytes,
+        PyBytes::new(py, &report.response_head),
+        report.slow.as_ref().map(details).transpose()?,
+    )
+        .into_bound_py_any(py)
+}
+
 fn event_to_python<'py>(
     py: Python<'py>,
     event: Event,
@@ -142,6 +170,7 @@ fn event_to_python<'py>(
         Event::StreamHalfClose { call } => (EV_STREAM_HALF_CLOSE, call).into_bound_py_any(py),
         Event::StreamDrained { call } => (EV_STREAM_DRAINED, call).into_bound_py_any(py),
         Event::Cancelled { call } => (EV_CANCELLED, call).into_bound_py_any(py),
+        Event::CallEnded(report) => report_to_python(py, &report),
         Event::Http { call, request } => {
             let metadata = metadata_to_python(py, &request.metadata)?;
             (

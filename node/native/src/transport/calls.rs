@@ -5,6 +5,7 @@
 
 use super::gateway::JsonAnswer;
 use super::gauge::StreamGauge;
+use super::reports::{Reporting, Trace};
 use super::shared::{HttpRequest, Metadata};
 use std::sync::Arc;
 use std::time::Instant;
@@ -45,6 +46,7 @@ pub struct Method {
     pub streaming: bool,
     /// The position in `Config::capture` at which calls to this method report their remaining time, if they do.
     pub timeout_capture: Option<u8>,
+    pub reporting: Reporting,
 }
 
 /// How the response ends once `out` is drained.
@@ -95,6 +97,7 @@ pub struct Call {
     pub gauge: Option<Arc<StreamGauge>>,
     /// Set for a JSON gateway call. Converts the protobuf in the send buffer to JSON as it is sent.
     pub json: Option<Box<JsonAnswer>>,
+    pub trace: Trace,
 }
 
 impl Call {
@@ -183,12 +186,15 @@ impl Calls {
                 *buf = Vec::new();
             }
         }
+        let mut request_head = std::mem::take(&mut call.trace.request_head);
+        request_head.clear();
         *call = Call {
             id: call.id,
             received,
             out,
             ..Call::default()
         };
+        call.trace.request_head = request_head;
         self.free.push(slot as u32);
     }
 

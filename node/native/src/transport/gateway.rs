@@ -297,7 +297,11 @@ impl Server<'_> {
             return Ok(());
         }
         self.begin_stream(slot, method);
-        let call = self.w.calls.get(slot).id;
+        let call = self.w.calls.get(slot);
+        if let (true, Some(request)) = (call.trace.awaits_request, transcoded.messages.first()) {
+            call.trace.keep_request(request);
+        }
+        let call = call.id;
         for message in transcoded.messages {
             let message = self.w.inbox.arena.put(&message);
             self.w.inbox.push(Event::StreamMessage { call, message });

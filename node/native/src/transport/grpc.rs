@@ -11,6 +11,7 @@ pub const MAX_MESSAGE_BYTES: usize = u32::MAX as usize;
 
 /// The gRPC status codes that the engine itself returns.
 pub mod status {
+    pub const CANCELLED: u32 = 1;
     pub const INVALID_ARGUMENT: u32 = 3;
     pub const DEADLINE_EXCEEDED: u32 = 4;
     pub const NOT_FOUND: u32 = 5;

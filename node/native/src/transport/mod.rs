@@ -15,6 +15,7 @@
 //! - [`client`] handles one client connection, and [`serve`] interprets its streams as calls.
 //! - [`calls`] stores the calls, [`intake`] decides which of them wait, and [`answer`] completes them.
 //! - [`callers`] records the connection of each call.
+//! - [`reports`] reports the end of slow and audited calls.
 //! - [`links`] manages the outbound connections to peers.
 //! - [`http1`], [`grpc`], [`gzip`] and [`peer`] implement wire formats.
 //! - [`wheel`] holds the timers.
@@ -49,6 +50,7 @@ mod links;
 mod peer;
 mod python;
 mod reactor;
+mod reports;
 mod scope;
 mod serve;
 mod shared;

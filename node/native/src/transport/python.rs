@@ -13,6 +13,7 @@ use super::grpc;
 use super::handshakes::Failure;
 use super::peer::{framed_bytes, MAX_HELLO_BYTES};
 use super::reactor::{Reactor, FIRST_INBOUND, WAKER};
+use super::reports::Reporting;
 use super::scope::Scope;
 use super::serve::{headers_are_safe, World};
 use super::shared::{
@@ -178,10 +179,42 @@ impl Engine {
                 id,
                 streaming,
                 timeout_capture: position.and_then(|at| u8::try_from(at).ok()),
+                reporting: Reporting::default(),
             };
             (path.into_bytes(), method)
         });
         lock(&self.methods).extend(entries);
+        Ok(())
+    }
+
+    #[pyo3(signature = (method_id, *, slow_seconds=0.0, every_end=false, with_client=false))]
+    fn report_calls(
+        &self,
+        method_id: u32,
+        slow_seconds: f64,
+        every_end: bool,
+        with_client: bool,
+    ) -> PyResult<()> {
+        if self.started.load(Ordering::SeqCst) {
+            return Err(PyRuntimeError::new_err(
+                "reports must be requested before start()",
+            ));
+        }
+        let slow_micros = seconds("slow_seconds", slow_seconds)?
+            .as_nanos()
+            .div_ceil(1000);
+        let reporting = Reporting {
+            slow_micros: slow_micros.try_into().unwrap_or(u32::MAX),
+            every_end,
+            with_client,
+        };
+        let mut methods = lock(&self.methods);
+        let Some(method) = methods.values_mut().find(|method| method.id == method_id) else {
+            return Err(PyValueError::new_err(format!(
+                "method id {method_id} is not registered"
+            )));
+        };
+        method.reporting = reporting;
         Ok(())
     }
 

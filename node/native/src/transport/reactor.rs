@@ -376,7 +376,9 @@ impl Reactor {
             (Some(scope), _) => {
                 add(&shared.counters.connections_accepted, 1);
                 let template = self.template.clone();
-                let client = Client::new(token, self.serial, sock, scope, template, &mut self.w);
+                let mut client =
+                    Client::new(token, self.serial, sock, scope, template, &mut self.w);
+                client.state.remote = remote;
                 Conn::Client(Box::new(client))
             }
             (None, Some(remote)) => {

@@ -18,6 +18,7 @@ use super::gzip;
 use super::h2::{code, Body, Handler, Header, Ops, Sink};
 use super::http1;
 use super::intake::Intake;
+use super::reports::ConnectionTrace;
 use super::scope::Scope;
 use super::shared::{
     add, lock, sub, Event, HttpReply, HttpRequest, Inbox, Metadata, Shared, COMMON_NAME,
@@ -25,6 +26,7 @@ use super::shared::{
 use super::wheel::{Timer, Wheel};
 use super::wire::{Put, Wire};
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
@@ -61,6 +63,9 @@ pub struct ConnectionState {
     pub is_authenticated: bool,
     /// The common name of the client's certificate.
     pub common_name: Option<Vec<u8>>,
+    /// The client's address. `None` on a Unix socket.
+    pub remote: Option<SocketAddr>,
+    pub(super) trace: ConnectionTrace,
     /// Bytes of non-streaming responses that are still unsent.
     pub queued: usize,
     pub(super) intake: Intake,
@@ -87,6 +92,8 @@ impl ConnectionState {
             scope,
             is_authenticated: false,
             common_name: None,
+            remote: None,
+            trace: ConnectionTrace::default(),
             queued: 0,
             intake: Intake::default(),
             calls: Vec::new(),
@@ -417,7 +424,7 @@ impl Server<'_> {
     }
 
     /// Takes the metadata to pass to Python with a call, and adds the call's remaining time and the client
-    /// certificate's common name if those are enabled.
+    /// certificate's common name if those are enabled. Also starts the call's trace.
     ///
     /// Gateway calls never get the common name. Their certificate may belong to an intermediary, or may not have been
     /// presented as the caller's identity.
@@ -446,6 +453,7 @@ impl Server<'_> {
                 }
             }
         }
+        self.begin_trace(slot, &mut metadata);
         metadata
     }
 
@@ -500,6 +508,7 @@ impl Server<'_> {
 
     /// Frees the slot of a closed request. Reports a cancellation to Python if the call was announced and not finished.
     pub fn forget(&mut self, slot: usize) {
+        self.end_trace(slot, status::CANCELLED, "context canceled", &[]);
         self.drop_request(slot);
         let call = self.w.calls.get(slot);
         let place = call.place;
@@ -531,6 +540,10 @@ impl Server<'_> {
             match grpc::front(&call.received[at..], max) {
                 Front::Message(len) => {
                     let end = at + grpc::PREFIX_BYTES + len;
+                    if call.trace.awaits_request {
+                        let request = &call.received[at + grpc::PREFIX_BYTES..end];
+                        call.trace.keep_request(request);
+                    }
                     let message = if at == 0 && end == call.received.len() {
                         self.w
                             .inbox
@@ -556,6 +569,10 @@ impl Server<'_> {
                     let end = at + grpc::PREFIX_BYTES + len;
                     match self.plain(slot, at + grpc::PREFIX_BYTES..end) {
                         Ok(message) => {
+                            let trace = &mut self.w.calls.get(slot).trace;
+                            if trace.awaits_request {
+                                trace.keep_request(&message);
+                            }
                             let message = self.w.inbox.arena.put(&message);
                             let call = self.w.calls.get(slot).id;
                             self.w.inbox.push(Event::StreamMessage { call, message });

@@ -13,6 +13,7 @@ use super::callers::Callers;
 use super::gauge::StreamGauge;
 use super::grpc;
 use super::handshakes::Handshakes;
+use super::reports::Report;
 use super::scope::Scope;
 use super::stream::Listener;
 use super::tls::{ClientTls, ServerTls};
@@ -188,6 +189,7 @@ pub enum Event {
     Cancelled {
         call: u64,
     },
+    CallEnded(Box<Report>),
     Http {
         call: u64,
         request: Box<HttpRequest>,
@@ -469,6 +471,7 @@ counters!(
     calls_rejected,
     calls_cancelled,
     deadline_exceeded,
+    slow_calls,
     too_many_pings,
     keepalive_timeouts,
     handshakes_deferred,
