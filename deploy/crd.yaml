@@ -940,6 +940,26 @@ spec:
                         - rule: >-
                             !self.exists(one, one.matches('^--(name|data-dir|number|namespace|cluster-name|zone|host-name|operated|force-new.*|found-anew|initial-.*cluster.*|(listen|initial-advertise|advertise)-.*|.*-file|.*client-cert-auth|config-file|resolver|newest-disk-patience|adr-drain-dir)(=|$)'))
                           message: "options.extraArgs must not set identity, recovery, address or certificate flags, which the operator manages"
+                audit:
+                  description: >-
+                    Enables the audit log, which each member writes to its standard output as JSON lines. It records
+                    logins and all changes to users, roles, membership and settings, and never values, passwords or
+                    tokens. If unset, there is no audit log. Requires version 0.3.0 or later. Changing it restarts the
+                    members one at a time.
+                  type: object
+                  properties:
+                    writePrefixes:
+                      description: Key prefixes under which writes are also recorded, for example /registry/secrets/.
+                      type: array
+                      maxItems: 50
+                      x-kubernetes-list-type: set
+                      items: {type: string, minLength: 1, maxLength: 256}
+                    readPrefixes:
+                      description: Key prefixes under which reads and watches are also recorded.
+                      type: array
+                      maxItems: 50
+                      x-kubernetes-list-type: set
+                      items: {type: string, minLength: 1, maxLength: 256}
                 upgrade:
                   description: Controls how long an upgrade can be rolled back.
                   type: object

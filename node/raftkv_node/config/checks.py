@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from pathlib import Path
 
 from raftkv_node.config.errors import ConfigError
 from raftkv_node.config.node_config import NodeConfig
@@ -25,6 +26,7 @@ def check(config: NodeConfig, given: Collection[str]) -> None:
     _check_log_buffer(config)
     _check_times_and_sizes(config)
     _check_tls(config)
+    _check_audit_log(config)
     if config.force_new_cluster_accept_loss and not config.force_new_cluster:
         raise ConfigError("--force-new-cluster-accept-loss requires --force-new-cluster")
     if config.found_anew and not config.operated:
@@ -102,6 +104,20 @@ def _check_times_and_sizes(config: NodeConfig) -> None:
         raise ConfigError("--max-request-bytes is more than three eighths of --adr-size")
     if config.max_request_bytes > MAX_REQUEST_BYTES:
         raise ConfigError(f"--max-request-bytes is more than the maximum of {MAX_REQUEST_BYTES} (48 MiB)")
+
+
+def _check_audit_log(config: NodeConfig) -> None:
+    for field in ("audit_write_prefixes", "audit_read_prefixes"):
+        if getattr(config, field) and not config.audit_log_path:
+            raise ConfigError(f"{_flag(field)} requires --audit-log-path")
+    if config.audit_log_max_size < 1 << 20:
+        raise ConfigError("--audit-log-max-size is less than 1Mi")
+    if config.audit_log_path and Path(config.audit_log_path).absolute() in {
+        Path(name).absolute() for name in config.log_outputs
+    }:
+        raise ConfigError(
+            f"--audit-log-path: {config.audit_log_path} is also in --log-outputs; use another destination"
+        )
 
 
 def _check_urls(config: NodeConfig) -> None:

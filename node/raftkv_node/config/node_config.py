@@ -88,6 +88,12 @@ class NodeConfig:
     log_outputs: tuple[str, ...]
     enable_log_rotation: bool
     log_rotation_config_json: LogRotation
+    warning_unary_request_duration: float
+    audit_log_path: str
+    audit_log_max_size: int
+    audit_log_max_backups: int
+    audit_write_prefixes: tuple[bytes, ...]
+    audit_read_prefixes: tuple[bytes, ...]
     log_retention_entries: int
     log_retention_bytes: int
     adr_path: Path | None
@@ -175,6 +181,16 @@ class NodeConfig:
     def log_files(self) -> tuple[Path, ...]:
         """The files among ``--log-outputs``."""
         return tuple(Path(name) for name in self.log_outputs if name not in ("stderr", "stdout"))
+
+    @property
+    def audit_files(self) -> tuple[Path, ...]:
+        """The file of ``--audit-log-path``, if it names one."""
+        return () if self.audit_log_path in ("", "stdout") else (Path(self.audit_log_path),)
+
+    @property
+    def slow_request_seconds(self) -> float:
+        """The duration from which a request is logged as slow. As in etcd, a setting of 0 selects the default."""
+        return self.warning_unary_request_duration or 0.3
 
     @property
     def peer_url(self) -> str:

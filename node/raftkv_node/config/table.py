@@ -32,7 +32,6 @@ _GATEWAY_CERTIFICATE = (
     "etcd's JSON gateway connects to its own member with this key pair. RaftKV's needs no connection."
 )
 _DOWNGRADE = "A rollback needs no preparation until the upgrade is finalized. See --finalize-upgrade-after."
-_SLOW_REQUESTS = "Slow requests are not logged. The metrics report request latency."
 _TRACING = "Traces are not exported."
 _V2 = "The v2 API and its proxy are not supported."
 _DISCOVERY_OPTION = "Discovery is not supported."
@@ -485,6 +484,35 @@ SETTINGS: tuple[Flag, ...] = (
         "JSON object with maxsize (MiB, defaults to 100), maxbackups and maxage (days; both unlimited by default), "
         "localtime and compress.",
     ),
+    _etcd(
+        "warning-unary-request-duration",
+        parse_duration,
+        "300ms",
+        "Duration from which a request is logged as slow. 0 selects the default.",
+        former="experimental-warning-unary-request-duration",
+    ),
+    Flag(
+        "audit-log-path",
+        values.audit_destination,
+        "",
+        "File for the audit log, or stdout. If unset, there is no audit log.",
+    ),
+    Flag(
+        "audit-log-max-size", values.size, "100Mi", "Size at which the audit log file is rotated. The minimum is 1Mi."
+    ),
+    Flag("audit-log-max-backups", values.positive, "5", "Number of rotated audit log files that are kept."),
+    Flag(
+        "audit-write-prefixes",
+        values.prefixes,
+        "",
+        "Comma-separated key prefixes under which the audit log records writes. The maximum is 50 prefixes.",
+    ),
+    Flag(
+        "audit-read-prefixes",
+        values.prefixes,
+        "",
+        "Comma-separated key prefixes under which the audit log records reads and watches. The maximum is 50 prefixes.",
+    ),
     Flag(
         "log-retention-entries",
         values.positive,
@@ -672,8 +700,11 @@ SETTINGS: tuple[Flag, ...] = (
     _ignored("next-cluster-version-compatible", _DOWNGRADE, switch=True),
     _ignored("logger", "There is one logger. Use --log-format and --log-outputs."),
     _ignored("log-package-levels", "--log-level applies to all log lines."),
-    _ignored("warning-apply-duration", _SLOW_REQUESTS, former="experimental-warning-apply-duration"),
-    _ignored("warning-unary-request-duration", _SLOW_REQUESTS, former="experimental-warning-unary-request-duration"),
+    _ignored(
+        "warning-apply-duration",
+        "--warning-unary-request-duration selects the slow requests. Their log lines include the time to apply.",
+        former="experimental-warning-apply-duration",
+    ),
     _ignored("metrics", "The set of metrics is not configurable."),
     _ignored("enable-pprof", "Go's profiling endpoints are not served.", switch=True),
     _ignored("enable-distributed-tracing", _TRACING, former="experimental-enable-distributed-tracing", switch=True),

@@ -194,6 +194,13 @@ def log_outputs(text: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(streams.get(name, name) for name in names(text))) or ("stderr",)
 
 
+def audit_destination(text: str) -> str:
+    """Parses the destination of the audit log into ``stdout``, a file name, or an empty string for none."""
+    if text in ("stderr", "/dev/stderr"):
+        raise ValueError(f"{text!r} is reserved for the member's own messages; use stdout or a file")
+    return "stdout" if text in ("-", "/dev/stdout") else text
+
+
 @dataclass(frozen=True)
 class LogRotation:
     """The value of ``--log-rotation-config-json``. A limit of 0 for backups or age means unlimited."""

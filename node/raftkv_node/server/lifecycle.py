@@ -21,7 +21,6 @@ import sys
 import traceback
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -76,6 +75,7 @@ from raftkv_node.server.node.node import Node
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
 from raftkv_node.server.recovery.recreate import found_anew
+from raftkv_node.server.request_logs.audit_log import open_audit_output
 from raftkv_node.server.runtime import systemd
 from raftkv_node.server.runtime.descriptors import raise_limit
 from raftkv_node.server.runtime.garbage_collection import GarbageCollection
@@ -83,9 +83,8 @@ from raftkv_node.server.runtime.heap import HeapTrimmer, keep_free_blocks
 from raftkv_node.server.runtime.huge_pages import HugePages
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log_outputs import open_logger
-from raftkv_node.server.runtime.output import drain, non_blocking_descriptor, outputs
+from raftkv_node.server.runtime.output import Output, drain, non_blocking_descriptor, outputs
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
-from raftkv_node.server.services.startup_probes import listening_during_start
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
@@ -228,16 +227,18 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     if config.enable_grpc_gateway:
         engine.register_gateway(gateway.routes(), gateway.descriptors())
     certificates = _load_certificates(config)
-    with listening_during_start(config, engine, partial(_listen, certificates=certificates)):
-        # The member saves an identity derived from the flags once its log is open, and before any peer learns of it.
-        # A failed start therefore does not bind the data directory to these flags.
-        try:
-            node = Node(config, identity, initial, engine, logger, certificates, signed)
-        except Refused as refused:
-            if refused.kind == Refusal.PROVEN_LOST:
-                _record_loss(config, identity, refused.finding, logger)
-            raise data_loss.explained(config, identity, refused) from refused
+    audit_output = _open_audit_log(config)
+    _listen(config, engine, certificates)
+    # The member saves an identity derived from the flags once its log is open, and before any peer learns of it. A
+    # failed start therefore does not bind the data directory to these flags.
+    try:
+        node = Node(config, identity, initial, engine, logger, certificates, signed, audit_output)
+    except Refused as refused:
+        if refused.kind == Refusal.PROVEN_LOST:
+            _record_loss(config, identity, refused.finding, logger)
+        raise data_loss.explained(config, identity, refused) from refused
     _clear_stale_log_buffers(node, logger)
+    node.request_logs.request_reports(engine)
     engine.start()
     certificates.start(engine, logger, node.metrics)
     kind = Environment().disks.mount_of(config.data_dir).kind
@@ -356,6 +357,19 @@ def _load_signed_tokens(config: NodeConfig, logger: Logger) -> SignedTokens | No
     return signed
 
 
+def _open_audit_log(config: NodeConfig) -> Output | None:
+    """Returns the destination of the audit log, or None if it is off. A member never starts without a requested one."""
+    if not config.audit_log_path:
+        return None
+    try:
+        return open_audit_output(config)
+    except OSError as error:
+        raise StartError(
+            f"cannot open the audit log {config.audit_log_path}: {error.strerror}. "
+            "Set --audit-log-path to a writable file in an existing directory"
+        ) from None
+
+
 def _listen(config: NodeConfig, engine: _engine.Engine, certificates: Certificates) -> None:
     """Binds all ports. No connection is accepted until the engine is started."""
     try:
@@ -450,8 +464,10 @@ def _shut_down(node: Node, logger: Logger) -> int:
     stopper = daemon("shutdown", lambda: node.engine.shutdown(DRAIN_SECONDS / 2))
     stopper.start()
     while stopper.is_alive():
-        node.engine.poll(0.05)
+        node.request_logs.drain(node.engine.poll(0.05))
     stopper.join()
+    node.request_logs.drain(node.engine.poll(0.0))
+    node.request_logs.close()
     node.workers.close()
     if node.retiring is not None:
         _retire(node, node.retiring)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from raftkv_operator.api import crd_defaults
+from raftkv_operator.api.audit import audit_error, audit_flags
 from raftkv_operator.api.log_buffer import DISK
 from raftkv_operator.api.quantities import quantity, whole_bytes
 from raftkv_operator.api.versions import older
@@ -61,6 +62,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "strict-reconfig-check": (_BOOLEAN, "true or false", "0.1.0"),
     "tls-max-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
     "tls-min-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
+    "warning-unary-request-duration": (f"0|{_DURATION}", "a duration such as 300ms", "0.3.0"),
     "watch-progress-notify-interval": (f"0|{_DURATION}", "a duration such as 10m", "0.2.0"),
 }
 """Flags allowed in ``extraArgs``. Each maps to its value's pattern, a description of that pattern for error messages,
@@ -78,10 +80,12 @@ _WITHOUT_EFFECT_NAMES: Final = """
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout raft-read-timeout
     raft-write-timeout retry-interval snapshot snapshot-catchup-entries snapshot-count socket-reuse-address
     socket-reuse-port stop-grpc-service-on-defrag txn-mode-write-with-shared-buffer unsafe-no-fsync v v2-deprecation
-    vv warning-apply-duration warning-unary-request-duration
+    vv warning-apply-duration
 """
 WITHOUT_EFFECT: Final = frozenset(_WITHOUT_EFFECT_NAMES.split())
 """etcd's flags that a member ignores, without the prefix ``experimental-``. They restart no member."""
+_SLOW_REQUESTS: Final = "warning-unary-request-duration"
+"""An etcd flag that has no effect on older members. As with the flags above, it neither stalls nor restarts them."""
 FIELDS: Final[Mapping[str, str]] = {
     "adr-drain-interval": "logBuffer.drain.interval",
     "adr-drain-size": "logBuffer.drain.size",
@@ -90,6 +94,9 @@ FIELDS: Final[Mapping[str, str]] = {
     "adr-restorable": "logBuffer.source",
     "adr-size": "logBuffer.size",
     "adr-survives-power-loss": "logBuffer.survivesPowerLoss",
+    "audit-log-path": "audit",
+    "audit-read-prefixes": "audit.readPrefixes",
+    "audit-write-prefixes": "audit.writePrefixes",
     "auto-compaction-mode": "options.autoCompaction.mode",
     "auto-compaction-retention": "options.autoCompaction.retention",
     "client-tls": "tls.clients",
@@ -111,7 +118,7 @@ FIELDS: Final[Mapping[str, str]] = {
 RESERVED: Final = re.compile(
     r"wal-dir|log-outputs?|enable-log-rotation|log-rotation-config-json|discovery(-.+)?|proxy|host-whitelist"
     r"|listen-.+|.+-file|(peer-)?auto-tls|self-signed-cert-validity|.+-cert-(auth|allowed-.+)"
-    r"|peer-skip-client-san-verification"
+    r"|peer-skip-client-san-verification|audit-log-max-.+"
 )
 """Settings for directories, identity and certificates that are refused for every version. The CRD rejects others."""
 
@@ -131,17 +138,17 @@ class NodeOptions:
         """Parses the options from a whole validated ``spec``, and checks them for members of ``version``."""
         options: Mapping[str, Any] = spec.get("options", {})
         retention: Mapping[str, Any] = options.get("logRetention", {})
-        flags: dict[str, str] = {}
+        flags = audit_flags(spec)
         for flag, group, name, format_value in _FIELD_FLAGS:
             given = (retention if group else options).get(name)
             if given is not None:
                 flags[flag] = format_value(given)
-        validation_error = _request_size_error(flags, spec, version)
+        validation_error = _request_size_error(flags, spec, version) or audit_error(spec, version)
         ignored = []
         for argument in options.get("extraArgs", ()):
             written_name, _, value = argument.removeprefix("--").partition("=")
             name = _current_name(written_name)
-            if name in WITHOUT_EFFECT:
+            if name in WITHOUT_EFFECT or (name == _SLOW_REQUESTS and older(version, EXTRA[name][2])):
                 ignored.append(written_name)
                 continue
             if "=" not in argument and name in SWITCHES:

@@ -24,6 +24,8 @@ from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS, KubeError
 
+AUDIT_RECORD: Final = b',"event":"audit",'
+"""Identifies a line of the audit log, which is meant for the cluster's owner and not for a report's readers."""
 LOG_LINES: Final = 20_000
 LOG_BYTES: Final = 8 << 20
 """Size limits for each log. The most recent lines matter most."""
@@ -121,13 +123,15 @@ async def _logs(bundle: Bundle, client: ApiClient, pod: Object, missing: list[st
 
 
 async def _newest(lines: AsyncIterator[bytes]) -> bytes:
-    """Returns the last whole lines that fit in ``LOG_BYTES``.
+    """Returns the last whole lines that fit in ``LOG_BYTES``, without audit records.
 
     The API's ``limitBytes`` cannot be used, because it keeps the oldest lines.
     """
     kept: deque[bytes] = deque()
     size = 0
     async for line in lines:
+        if AUDIT_RECORD in line:
+            continue
         kept.append(line)
         size += len(line)
         while size > LOG_BYTES:

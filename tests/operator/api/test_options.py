@@ -46,6 +46,7 @@ GOOD = {
     "metrics-prefixes": ["/registry/pods/", r"/a b/,\xff\x2c,\\", ",".join("x" * 250 + str(n) for n in range(50))],
     "pre-vote": ["false"],
     "strict-reconfig-check": ["1"],
+    "warning-unary-request-duration": ["0", "1s"],
     "watch-progress-notify-interval": ["0", "500ms"],
 }
 

@@ -33,6 +33,8 @@ VALID_SPECS = [
     {"replicas": 3, "logBuffer": {**on_claim(selector={"matchLabels": {"a": "b"}}), "medium": "PersistentMemory"}},
     {"replicas": 0},
     {"replicas": 1},
+    {"replicas": 3, "audit": {}},
+    {"replicas": 3, "audit": {"writePrefixes": ["/registry/"], "readPrefixes": ["/registry/secrets/"]}},
     {"replicas": 3, "bootstrap": {"identity": "New"}},
     {"replicas": 3, "bootstrap": {"identity": "Adopt 00000000000000a1"}},
     {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["https://a:2379", "https://[fd00::1]:2379"]}}},

@@ -16,7 +16,7 @@ from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetcher
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Proposal, Writes
-from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.metrics.counters import STAGES, Metrics
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
@@ -204,11 +204,14 @@ class Applier:
         """Responds to the clients of an applied entry. The entry's stage timings are recorded once per request."""
         applied_at = self._clock()
         call_ids = proposal.call_ids
+        answered_later: list[int] = []
         if all(type(result) is bytes for result in results) and NO_CALL not in call_ids:
             self._answers.ok(call_ids, results)  # type: ignore[arg-type]  # checked above to be bytes
         else:
             for call_id, kind, result in zip(call_ids, proposal.kinds, results, strict=True):
                 self._answer_one(call_id, kind, result)
+                if not isinstance(result, bytes) and not isinstance(result, EtcdError):
+                    answered_later.append(call_id)
         uncounted = len(proposal.kinds)
         for kind, method in METHOD_OF_KIND.items():
             if not uncounted:
@@ -218,6 +221,8 @@ class Applier:
                 self._metrics.handled(method, 0, number)
                 uncounted -= number
         self._record_latency(proposal, committed_at, applied_at)
+        for call_id in answered_later:
+            self._metrics.stage_times.keep(call_id)
 
     def _answer_one(self, call_id: int, kind: int, result: Result) -> None:
         if call_id == NO_CALL:
@@ -263,6 +268,8 @@ class Applier:
         self._applied.add(applied_at - committed_at, weight)
         self._reply.add(self._clock() - applied_at, weight)
         self._metrics.commit.add(committed_at - proposal.received, weight)
+        boundaries = [logged, durable, acknowledged, committed_at, applied_at]
+        self._metrics.stage_times.note(proposal.call_ids, STAGES, boundaries)
 
     def finish_compactions(self) -> None:
         """Responds to physical compaction requests whose purge has finished."""

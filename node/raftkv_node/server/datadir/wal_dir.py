@@ -51,11 +51,11 @@ def create(config: NodeConfig) -> None:
 
 
 def configured_entries(config: NodeConfig) -> frozenset[str]:
-    """Names in the data directory that exist only because of ``--wal-dir`` and ``--log-outputs``.
+    """Names in the data directory that exist only because of ``--wal-dir``, ``--log-outputs`` and the audit log.
 
     They are no sign of an earlier member. A ``--wal-dir`` that holds files is not included.
     """
-    names = {path.name for path in config.log_files if _same_path(path.parent, config.data_dir)}
+    names = {path.name for path in (*config.log_files, *config.audit_files) if _same_path(path.parent, config.data_dir)}
     wal_dir = config.wal_dir
     if wal_dir is not None:
         if _same_path(wal_dir.parent, config.data_dir) and _is_empty(wal_dir):

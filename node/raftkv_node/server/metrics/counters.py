@@ -7,7 +7,9 @@ histograms have buckets that start at microseconds.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
+from typing import Final
 
 STAGES = ("queue", "append", "replicate", "quorum", "apply", "reply")
 """The stages of a write. docs/reference/metrics.md defines where each stage begins and ends."""
@@ -128,11 +130,52 @@ class DefragmentationStats:
         """The reason why the last defragmentation failed. Empty if it succeeded."""
 
 
+READ_STAGES: Final = ("queue", "read_index", "read")
+OTHER_STAGES: Final = ("queue", "handle")
+MAX_RECENT_BATCHES: Final = 256
+MAX_RUNNING_CALLS: Final = 4096
+
+
+class StageTimes:
+    """The times at which recent calls passed from one stage to the next, for the slow-request log.
+
+    The engine reports a slow call a turn or two after its response, so only the latest batches are needed. A call has
+    one boundary fewer than stages, because the engine knows when the first stage begins and the last one ends.
+    """
+
+    def __init__(self) -> None:
+        self._recent: deque[tuple[list[int], Sequence[str], Sequence[float]]] = deque(maxlen=MAX_RECENT_BATCHES)
+        self._running: dict[int, tuple[Sequence[str], Sequence[float]]] = {}
+
+    def note(self, call_ids: list[int], stages: Sequence[str], boundaries: Sequence[float]) -> None:
+        """Notes the boundaries of a batch of calls that are about to be answered."""
+        self._recent.append((call_ids, stages, boundaries))
+
+    def running(self, call_id: int, stages: Sequence[str], boundaries: Sequence[float]) -> None:
+        """Notes the boundaries of a call whose last stage may take many turns. The oldest such call is forgotten."""
+        self._running[call_id] = (stages, boundaries)
+        if len(self._running) > MAX_RUNNING_CALLS:
+            del self._running[next(iter(self._running))]
+
+    def keep(self, call_id: int) -> None:
+        """Keeps the boundaries of a call from a recent batch, because a worker will answer it."""
+        stages, boundaries = self.find(call_id)
+        self.running(call_id, stages, boundaries)
+
+    def find(self, call_id: int) -> tuple[Sequence[str], Sequence[float]]:
+        """Returns the stages and boundaries of a call. Both are empty if the call is unknown."""
+        for call_ids, stages, boundaries in reversed(self._recent):
+            if call_id in call_ids:
+                return stages, boundaries
+        return self._running.get(call_id, ((), ()))
+
+
 class Metrics:
     """All counters and histograms that the node updates while it runs."""
 
     def __init__(self) -> None:
         self.stages = {stage: Histogram(COMMIT_BUCKETS) for stage in STAGES}
+        self.stage_times = StageTimes()
         self.commit = Histogram(COMMIT_BUCKETS)
         """Time from receipt to commit, for the writes of this member's own clients."""
         self.append = Histogram(APPEND_BUCKETS)
@@ -151,6 +194,9 @@ class Metrics:
         self.peer_disconnections: dict[int, int] = {}
         self.learner_promote_successes = 0
         self.corruption_checks = 0
+        self.audit_records = 0
+        self.audit_dropped_records = 0
+        self.password_queue_calls = 0
         self.health_success = 0
         self.health_failures = 0
         self.huge_page_bytes = 0

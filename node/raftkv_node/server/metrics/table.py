@@ -335,6 +335,16 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "raftkv_log_dropped_lines_total",
             "Log lines that were dropped because the member's log output was not read in time.",
         ),
+        _counter(
+            "raftkv_slow_requests_total",
+            "Requests that took at least `--warning-unary-request-duration`, including those that were not logged.",
+        ),
+        _counter("raftkv_audit_records_total", "Requests selected for the audit log, including dropped records."),
+        _counter(
+            "raftkv_audit_dropped_records_total",
+            "Audit records that were dropped because the destination was too slow or could not be written.",
+        ),
+        _gauge("raftkv_password_queue_calls", "Logins and password changes that wait for bcrypt."),
     ),
     "replica": (
         _gauge(

@@ -33,6 +33,7 @@ _CLIENT_EVENTS: Final = frozenset(
         _engine.EV_STREAM_MESSAGE,
         _engine.EV_STREAM_HALF_CLOSE,
         _engine.EV_STREAM_DRAINED,
+        _engine.EV_CALL_ENDED,
     }
 )
 _MAX_BUFFERED_EVENTS: Final = 100
@@ -100,6 +101,8 @@ class EventDispatcher:
             self._health.streams.pop(number, None)
             if member is not None and not member.stream_closed(number):
                 self.cancelled.add(number)
+        elif kind == _engine.EV_CALL_ENDED:
+            self._node.request_logs.call_ended(event)
         elif member is not None:
             member.peers.handle(event)
         elif self._node.discovery is not None:

@@ -22,6 +22,7 @@ from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import ADMIN_METHODS
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
+from raftkv_node.server.auth.password_queue import PasswordQueue
 from raftkv_node.server.consensus.replica import EntriesUnavailable
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
@@ -34,10 +35,12 @@ from raftkv_node.server.node.health import HealthService
 from raftkv_node.server.node.unary_calls import UnaryDispatcher
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.links import PeerTls
+from raftkv_node.server.request_logs.observer import RequestLogs
 from raftkv_node.server.runtime.descriptors import ConnectionLimitLog
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
+from raftkv_node.server.runtime.output import Output
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.admin import AdminService
@@ -99,6 +102,7 @@ class Node:
         logger: Logger,
         certificates: Certificates | None = None,
         signer: SignedTokens | None = None,
+        audit_output: Output | None = None,
     ) -> None:
         self.config = config
         self._token_signer: Any = signer
@@ -116,7 +120,10 @@ class Node:
         self.metrics = Metrics()
         self.answers = Responses(engine)
         self.workers = Workers(WORKER_THREADS, engine.wake)
+        self.passwords = PasswordQueue(self.workers)
         self.admin = AdminService(self)
+        self.request_logs: RequestLogs = RequestLogs(self, audit_output)
+        self.audit = self.request_logs.audit
         self.registry = CollectorRegistry(auto_describe=False)
         self.registry.register(Collector(lambda: metric_values(self)))
         self.probes = Probes(self)
@@ -181,7 +188,7 @@ class Node:
             self.calls.reject,
             self._token_signer,
         )
-        auth = AuthService(self.config, member, self.answers, self.workers, self._token_signer)
+        auth = AuthService(self.config, member, self.answers, self.passwords, self._token_signer)
         leases = LeaseService(self.config, member, self.workers)
         self.calls.leader_services = {
             **dict.fromkeys(self.cluster.handlers, self.cluster),
@@ -252,6 +259,8 @@ class Node:
         batch = self._poll()
         started = monotonic()
         if batch:
+            if self.audit is not None:
+                self.request_logs.audit_arrivals(batch)
             self._handle_batch(batch, started)
             cancelled = self.events.cancelled
             if cancelled:
@@ -277,6 +286,8 @@ class Node:
             self._work_left = True
         if member is not None:
             self._work_left = member.watches.flush() or self._work_left
+        if self.audit is not None:
+            self.request_logs.flush_audit()
         if batch:
             self.metrics.turns += 1
             self.metrics.turn.add(monotonic() - started)
@@ -350,6 +361,7 @@ class Node:
         elif self.discovery is not None:
             self.discovery.tick(now)
         self.calls.tick()
+        self.metrics.password_queue_calls = self.passwords.waiting
         if self.health.streams:
             self.health.broadcast()
         self._client_limit.tick(now)

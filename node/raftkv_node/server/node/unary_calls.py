@@ -13,13 +13,16 @@ from raftkv_node import _engine
 from raftkv_node.api.errors import NO_LEADER, learner_error
 from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.metrics.counters import OTHER_STAGES
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS
 from raftkv_node.server.services.auth_gate import (
     API_VERSION,
     AUTHORIZATION,
+    CLIENT,
     DEFRAGMENT_TIMEOUT,
     HAS_LEADER,
     CallBatch,
@@ -63,6 +66,7 @@ class UnaryDispatcher:
     def cancel(self, member: Member, call_ids: set[int]) -> None:
         """Drops the queued writes and the waiting calls that their clients have cancelled."""
         member.writes.cancel(call_ids)
+        self._node.passwords.cancel(call_ids)
         if self._waiting_for_level or self._node.auth_gate.waiting:
             self._cancelled_while_waiting |= call_ids
 
@@ -108,6 +112,8 @@ class UnaryDispatcher:
 
     def serve_calls(self, calls: CallBatch, now: float, user: str) -> None:
         """Serves authorized calls that all belong to `user`, which is empty for anonymous calls."""
+        if self._node.audit is not None:
+            self._node.audit.identified(calls.call_ids, user)
         if calls.method in KEY_SPACE:
             current_user = self._node.auth_gate.current_user_of(calls, user)
             self._node.kv.handle(calls.method, calls.call_ids, calls.messages, now, user, current_user)
@@ -177,13 +183,15 @@ class UnaryDispatcher:
     ) -> None:
         for position, (call_id, message) in enumerate(zip(call_ids, messages, strict=True)):
             call = ClientCall(call_id, method, self._node.answers, self._node.metrics, user)
+            self._node.metrics.stage_times.running(call_id, OTHER_STAGES, [monotonic()])
+            values = metadata[position] if metadata is not None else None
+            if method == Method.AUTHENTICATE and values is not None:
+                call.host = host_of(values[CLIENT])
             if method in ADMIN_METHODS:
-                values = metadata[position] if metadata is not None else None
                 self._node.admin.handle(call, message, values[AUTHORIZATION] if values else None, now)
             elif method == Method.HEALTH_CHECK:
                 self._node.health.check(call, message)
             else:
-                values = metadata[position] if metadata is not None else None
                 if method == Method.DEFRAGMENT and values and (milliseconds := values[DEFRAGMENT_TIMEOUT]):
                     call.timeout_seconds = int(milliseconds) / 1000
                 self.services[method].dispatch(call, message, now)

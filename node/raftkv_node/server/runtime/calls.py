@@ -43,6 +43,8 @@ class ClientCall:
     forwarded = False
     timeout_seconds = math.inf
     """The time that remained until the call's deadline when it arrived. The engine reports it only for Defragment."""
+    host = ""
+    """The client's IP address. It is set only for logins, which take turns by host."""
 
     def __init__(self, call_id: int, method: int, answers: Responses, metrics: Metrics, user: str = "") -> None:
         self.call_id = call_id

@@ -1,4 +1,4 @@
-"""The process logger, which writes one line per event as text or JSON. Nothing is logged on the request path.
+"""The process logger, which writes one line per event as text or JSON. Only slow requests are logged.
 
 A slow destination never blocks the caller (see `output`).
 """
@@ -70,11 +70,16 @@ class Logger:
                 stream.flush()
 
     def _line(self, level: str, event: str, fields: dict[str, Any]) -> str:
-        timestamp = datetime.fromtimestamp(self._clock(), UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        now = timestamp(self._clock())
         if self._json:
-            return json.dumps({"time": timestamp, "level": level, "event": event, **fields}, default=str)
+            return json.dumps({"time": now, "level": level, "event": event, **fields}, default=str)
         pairs = "".join(f" {name}={_format_value(value)}" for name, value in fields.items())
-        return f"{timestamp} {level.upper():5} {event}{pairs}"
+        return f"{now} {level.upper():5} {event}{pairs}"
+
+
+def timestamp(unix_time: float) -> str:
+    """Formats a time as in RFC 3339, in UTC and with milliseconds."""
+    return datetime.fromtimestamp(unix_time, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _format_value(value: Any) -> str:

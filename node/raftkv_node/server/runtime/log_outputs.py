@@ -17,7 +17,7 @@ from typing import TextIO
 
 from raftkv_node.config import LogRotation, NodeConfig
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.output import Output, drain_at_exit
+from raftkv_node.server.runtime.output import MAX_WAITING_BYTES, Output, drain_at_exit
 
 _FILE_MODE = 0o600
 _DAY_SECONDS = 24 * 3600
@@ -53,10 +53,14 @@ class LogFile(Output):
     Backups are named as etcd names them: ``etcd.log`` becomes ``etcd-2026-01-31T23-59-59.999.log``.
     """
 
-    def __init__(self, path: Path, rotation: LogRotation | None) -> None:
+    def __init__(
+        self, path: Path, rotation: LogRotation | None, limit_bytes: int = MAX_WAITING_BYTES, strict_size: bool = False
+    ) -> None:
+        """If a rotation fails, the next write retries it. With `strict_size`, lines are dropped until it succeeds."""
+        self._strict_size = strict_size
         self._path = path
         self._rotation = rotation
-        super().__init__(self._open())
+        super().__init__(self._open(), limit_bytes)
 
     def _open(self) -> int:
         # Without O_NONBLOCK, opening a named pipe that has no reader would block forever.
@@ -66,8 +70,11 @@ class LogFile(Output):
         if self._rotation is not None:
             status = os.fstat(self.fileno())
             if stat.S_ISREG(status.st_mode) and status.st_size > max(0, self._rotation.max_bytes - len(data)):
-                with contextlib.suppress(OSError):  # The line is still written, and the next line retries.
+                try:
                     self._rotate(self._rotation)
+                except OSError:
+                    if self._strict_size:
+                        raise
         super()._write_all(data)
 
     def _rotate(self, rotation: LogRotation) -> None:

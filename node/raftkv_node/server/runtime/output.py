@@ -49,6 +49,8 @@ class Output(io.RawIOBase):
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._writing = False
+        self._line_is_cut_off = False
+        """Whether a write failed in the middle of a line. The next write then starts with a line break."""
         self._unreported_lines = 0
         self.dropped_lines = 0
         """Total number of lines that were dropped."""
@@ -79,6 +81,20 @@ class Output(io.RawIOBase):
                 self._drop(old)
             self._changed.notify_all()
         return len(chunk)
+
+    def offer(self, lines: bytes, limit_bytes: int) -> None:
+        """Queues `lines`, or drops them if the queue would exceed `limit_bytes`. Older lines are kept."""
+        with self._changed:
+            if self._queued_bytes + len(lines) > limit_bytes:
+                self._drop(lines)
+            else:
+                self.write(lines)
+
+    def count_dropped(self, lines: int) -> None:
+        """Counts lines that were dropped. The next drop notice includes them."""
+        with self._changed:
+            self._unreported_lines += lines
+            self.dropped_lines += lines
 
     def drain(self, seconds: float = DRAIN_TIMEOUT_SECONDS) -> bool:
         """Waits up to `seconds` for the queue to be written. Returns True if everything was written."""
@@ -113,12 +129,10 @@ class Output(io.RawIOBase):
                     self._drop(data)
 
     def _drop(self, data: bytes) -> None:
-        lines = data.count(b"\n")
-        self._unreported_lines += lines
-        self.dropped_lines += lines
+        self.count_dropped(data.count(b"\n"))
 
     def _write_all(self, data: bytes) -> None:
-        view = memoryview(data)
+        whole = view = memoryview(b"\n" + data if self._line_is_cut_off else data)
         while view:
             try:
                 view = view[os.write(self._descriptor, view) :]
@@ -126,6 +140,11 @@ class Output(io.RawIOBase):
                 poll = select.poll()
                 poll.register(self._descriptor, select.POLLOUT)
                 poll.poll()
+            except OSError:
+                if len(view) < len(whole):
+                    self._line_is_cut_off = whole[len(whole) - len(view) - 1] != ord("\n")
+                raise
+        self._line_is_cut_off = False
 
 
 @contextlib.contextmanager

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from queue import Full
 from secrets import token_hex
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message
@@ -17,12 +17,11 @@ from google.protobuf.message import Message
 from raftkv_node.api.methods import AUTH
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import auth_pb2, rpc_pb2
+from raftkv_node.server.auth.password_queue import Job, PasswordQueue
 from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, hash_password, password_matches
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.responses import Responses
-from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
 from raftkv_node.store.auth.apply import encode_login
@@ -47,6 +46,9 @@ if TYPE_CHECKING:
     from raftkv_node.server.auth.signed_tokens import SignedTokens
 
 TOKEN_BYTES = 16
+LARGE_REQUEST_BYTES = 4096
+MAX_CALLS_AHEAD_OF_LARGE_REQUEST = 100
+"""A large request to set a password joins only a short queue, which bounds the memory of the waiting requests."""
 VERIFY_ONLY_KEY = EtcdError(UNKNOWN, "auth: token signing attempted with verify-only key")
 ALL_KEYS = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, range_end=b"\0")
 """The permission that etcd reports for the `root` role: read and write access to all keys."""
@@ -69,12 +71,12 @@ class AuthService(MemberService):
         config: NodeConfig,
         member: Member,
         answers: Responses,
-        workers: Workers,
+        passwords: PasswordQueue,
         signed_tokens: SignedTokens | None = None,
     ) -> None:
         self._signed_tokens = signed_tokens
         self._answers = answers
-        self._workers = workers
+        self._passwords = passwords
         super().__init__(config, member, (AUTH,))
 
     # -- changes ------------------------------------------------------------------------------------------------------
@@ -105,13 +107,13 @@ class AuthService(MemberService):
         if request.options.no_password:
             self._without_password(commands.USER_ADD, call, request, now)
         else:
-            self._with_password(commands.USER_ADD, call, request, now)
+            self._with_password(commands.USER_ADD, call, request)
 
     def _user_change_password(
         self, call: ClientCall, request: rpc_pb2.AuthUserChangePasswordRequest, now: float
     ) -> None:
         if request.password:
-            self._with_password(commands.USER_CHANGE_PASSWORD, call, request, now)
+            self._with_password(commands.USER_CHANGE_PASSWORD, call, request)
         else:  # as in etcd, the user can no longer log in with any password
             self._without_password(commands.USER_CHANGE_PASSWORD, call, request, now)
 
@@ -120,7 +122,7 @@ class AuthService(MemberService):
         request.ClearField("hashedPassword")
         self.propose(kind, call, request, now)
 
-    def _with_password(self, kind: int, call: ClientCall, request: Any, now: float) -> None:
+    def _with_password(self, kind: int, call: ClientCall, request: Any) -> None:
         """Hashes the password on a worker thread, and proposes the request with the hash in its place.
 
         All members thus store the same hash, and no log contains the password.
@@ -129,59 +131,56 @@ class AuthService(MemberService):
         if len(password.encode()) > MAX_PASSWORD_BYTES:
             call.error(PASSWORD_TOO_LONG)
             return
+        if request.ByteSize() > LARGE_REQUEST_BYTES and self._passwords.waiting >= MAX_CALLS_AHEAD_OF_LARGE_REQUEST:
+            call.error(TOO_MANY_REQUESTS)
+            return
 
-        def job() -> None:
-            with fault_guard(call.method, lambda error: self._workers.done.append(partial(call.error, error))):
-                request.hashedPassword = hash_password(password, cost)
-            self._workers.done.append(partial(self.propose, kind, call, request, now))
+        def job() -> Callable[[], None]:
+            request.hashedPassword = hash_password(password, cost)
+            return lambda: self.propose(kind, call, request, monotonic())
 
         request.ClearField("password")
-        try:
-            self._workers.submit_long(job)
-        except Full:
-            call.error(TOO_MANY_REQUESTS)
+        self._passwords.submit(call, call.user, lambda: job)
 
     # -- logging in ---------------------------------------------------------------------------------------------------
 
     def _authenticate(self, call: ClientCall, request: rpc_pb2.AuthenticateRequest, now: float) -> None:
         """Checks a password after a linearizable read. Neither the password nor the token is ever stored."""
-        name, password = request.name, request.password
-        self._member.reads.add(lambda error: self._check_user(call, name, password, now, error), now)
+        # An overlong password never matches, so a waiting call does not need to keep all of it.
+        name, password = request.name, request.password[: MAX_PASSWORD_BYTES + 1]
+        self._member.reads.add(partial(self._queue_login, call, name, password), now)
 
-    def _check_user(
-        self, call: ClientCall, name: str, password: str, received_at: float, error: EtcdError | None
-    ) -> None:
+    def _queue_login(self, call: ClientCall, name: str, password: str, error: EtcdError | None) -> None:
+        user = error or self._user_with_password(name)
+        if isinstance(user, EtcdError):
+            call.error(user)
+        else:
+            self._passwords.submit(call, name, partial(self._password_check, call, name, password))
+
+    def _user_with_password(self, name: str) -> auth_pb2.User | EtcdError:
+        """Returns the user `name`, or the error if no password can log in as that user."""
         accounts = self._member.store.accounts
         user = accounts.users.get(name)
-        if error is not None:
-            call.error(error)
-        elif not accounts.enabled:  # on this error, etcd's clients continue without a token
-            call.error(AUTH_NOT_ENABLED)
-        elif user is None:
-            call.error(AUTH_FAILED)
-        elif user.options.no_password:
-            call.error(NO_PASSWORD_USER)
-        else:
-            self._check_password(call, user, password, received_at)
+        if not accounts.enabled:  # on this error, etcd's clients continue without a token
+            return AUTH_NOT_ENABLED
+        if user is None:
+            return AUTH_FAILED
+        return NO_PASSWORD_USER if user.options.no_password else user
 
-    def _check_password(self, call: ClientCall, user: auth_pb2.User, password: str, received_at: float) -> None:
-        revision = self._member.store.accounts.revision
+    def _password_check(self, call: ClientCall, name: str, password: str) -> Job | EtcdError:
+        """Returns the job that checks a login against the user's current password, which may have changed by now."""
+        user, revision = self._user_with_password(name), self._member.store.accounts.revision
+        if isinstance(user, EtcdError):
+            return user
 
-        def job() -> None:
-            with fault_guard(call.method, lambda error: self._workers.done.append(partial(call.error, error))):
-                matches = password_matches(password, user.password)
-            if not matches:
-                callback = partial(call.error, AUTH_FAILED)
-            elif self._signed_tokens is None:
-                callback = partial(self._log_in, call, user, received_at)
-            else:
-                callback = partial(self._sign, call, user.name.decode(), revision)
-            self._workers.done.append(callback)
+        def job() -> Callable[[], None]:
+            if not password_matches(password, user.password):
+                return partial(call.error, AUTH_FAILED)
+            if self._signed_tokens is None:
+                return partial(self._log_in, call, user)
+            return partial(self._sign, call, name, revision)
 
-        try:
-            self._workers.submit_long(job)
-        except Full:
-            call.error(TOO_MANY_REQUESTS)
+        return job
 
     def _sign(self, call: ClientCall, user: str, revision: int) -> None:
         """Responds with a signed token for the auth revision at which the password was checked. Any member can verify
@@ -191,8 +190,11 @@ class AuthService(MemberService):
         else:
             call.ok(self.respond(rpc_pb2.AuthenticateResponse(token=self._signed_tokens.sign(user, revision))))
 
-    def _log_in(self, call: ClientCall, user: auth_pb2.User, received_at: float) -> None:
-        """Generates a token, replicates its hash to all members through the log, and then responds with the token."""
+    def _log_in(self, call: ClientCall, user: auth_pb2.User) -> None:
+        """Generates a token, replicates its hash to all members through the log, and then responds with the token.
+
+        The request timeout starts now. The wait for bcrypt may take longer, and only the client's deadline limits it.
+        """
         token = token_hex(TOKEN_BYTES).encode()
 
         def replicated(result: bytes | EtcdError) -> None:
@@ -203,7 +205,7 @@ class AuthService(MemberService):
 
         internal_call = self._answers.expect(replicated)
         payload = encode_login(hash_token(token), user)
-        self._answers.errors(self._member.writes.accept(commands.LOG_IN, [internal_call], [payload], received_at))
+        self._answers.errors(self._member.writes.accept(commands.LOG_IN, [internal_call], [payload], monotonic()))
 
     # -- queries -------------------------------------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node import _engine
 from raftkv_node.api.access import ACCESS, KEY_ACCESS_METHODS, Access, authorize_call
 from raftkv_node.api.methods import ADMIN_METHODS, Method
+from raftkv_node.server.auth.clients import CLIENT_HEADER
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.store.auth.checks import user_for_key_access, user_of
@@ -31,6 +32,7 @@ CAPTURED_METADATA: Final = (
     *("hasleader", "authorization", "token", "grpcgateway-accept", ":common-name"),
     API_VERSION_HEADER,
     f":timeout{Method.DEFRAGMENT.path}",
+    CLIENT_HEADER,
 )
 """The metadata of a call that the engine captures. `:common-name` is the CN of the client's certificate."""
 HAS_LEADER: Final = 0
@@ -40,6 +42,7 @@ _GATEWAY: Final = 3
 _COMMON_NAME: Final = 4
 API_VERSION: Final = 5
 DEFRAGMENT_TIMEOUT: Final = 6
+CLIENT: Final = 7
 _BEARER: Final = b"Bearer "
 _PER_REQUEST_ERRORS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 """Errors that are reported for each request on a stream, instead of rejecting the stream itself."""
@@ -154,6 +157,11 @@ class AuthGate:
             # a gateway's certificate identifies the gateway, not the client behind it (CVE-2018-16886)
             return encode_proof(name.decode()) if name and metadata[_GATEWAY] is None else b""
         return hash_token(token) if self._signed_tokens is None else self._signed_tokens.proof_of(token)
+
+    def user_of(self, metadata: _engine.Metadata) -> str:
+        """Returns the user whose valid credentials a call carries, or an empty string. Authorizes nothing."""
+        accounts = self._member.store.accounts
+        return accounts.sessions.user_of(self._token(metadata)) if accounts.enabled else ""
 
     def _identify(self, method: int, metadata: _engine.Metadata) -> str:
         accounts, token = self._member.store.accounts, self._token(metadata)

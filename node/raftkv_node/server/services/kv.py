@@ -25,7 +25,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.metrics.counters import READ_STAGES, Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import ColdKeyReads, cold_job
@@ -118,9 +118,10 @@ class KVService:
         ranges = admit_ranges(call_ids, payloads, self._config.max_request_bytes)
         self._reject(Method.RANGE, ranges.errors)
         if ranges.serializable:
-            self._serve(Method.RANGE, ranges.serializable, user, None, None)
+            self._serve(Method.RANGE, ranges.serializable, user, None, now, None)
         if ranges.linearizable:
-            self._member.reads.add(partial(self._serve, Method.RANGE, ranges.linearizable, user, current_user_of), now)
+            resume = partial(self._serve, Method.RANGE, ranges.linearizable, user, current_user_of, now)
+            self._member.reads.add(resume, now)
 
     def _txns(
         self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
@@ -128,9 +129,9 @@ class KVService:
         txns = admit_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
         self._write(commands.TXN, Method.TXN, txns.writes, now, user)
         if txns.serializable:
-            self._serve(Method.TXN, txns.serializable, user, None, None)
+            self._serve(Method.TXN, txns.serializable, user, None, now, None)
         if txns.linearizable:
-            self._member.reads.add(partial(self._serve, Method.TXN, txns.linearizable, user, current_user_of), now)
+            self._member.reads.add(partial(self._serve, Method.TXN, txns.linearizable, user, current_user_of, now), now)
 
     def _serve(
         self,
@@ -138,12 +139,14 @@ class KVService:
         reads: Sequence[Read],
         user: str,
         current_user_of: CurrentUser | None,
+        received_at: float,
         error: EtcdError | None,
     ) -> None:
         """Queues reads that may now be answered from the applied state, or fails all of them if `error` is set."""
         if error is not None:
             self._reject(method, [(call_id, error) for call_id, _ in reads])
         else:
+            self._metrics.stage_times.note([read[0] for read in reads], READ_STAGES, [received_at, monotonic()])
             self._to_serve.append((method, reads, user, current_user_of))
 
     @property
@@ -205,6 +208,7 @@ class KVService:
         self, method: int, call_id: int, cold: ColdRead, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str
     ) -> None:
         """Hands a read that needs the backend to a worker thread, which sends the response."""
+        self._metrics.stage_times.keep(call_id)
         job = cold_job(cold, method, call_id, self._answers)
         if isinstance(request, rpc_pb2.RangeRequest):
             job = self._member.chunked_ranges.job_for(job, cold, call_id, request, user)

@@ -59,6 +59,7 @@ class Early:
         self.calls = unary_calls.UnaryDispatcher(self.node)
         self.node.auth_gate = SimpleNamespace(waiting=0)
         self.node.corruption = SimpleNamespace(may_serve=True)
+        self.node.passwords = SimpleNamespace(cancel=lambda _call_ids: None)
         self.node.answers = SimpleNamespace(errors=self.refused.extend)
         cluster: Any = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
         self.calls.services = {Method.MEMBER_LIST: cluster}

@@ -1,0 +1,42 @@
+"""Translates ``spec.audit`` into member flags."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftkv_operator.api.versions import older
+
+SINCE: Final = "0.3.0"
+MAX_PREFIX_BYTES: Final = 256
+_PREFIX_FLAGS: Final = {"writePrefixes": "audit-write-prefixes", "readPrefixes": "audit-read-prefixes"}
+_ESCAPED: Final = b"\\,$"
+"""Bytes with a meaning in a flag's value, or in a container's environment, where Kubernetes expands ``$(NAME)``."""
+
+
+def audit_flags(spec: Mapping[str, Any]) -> dict[str, str]:
+    """Returns the flags for ``spec.audit``. Members write to standard output, which the kubelet rotates."""
+    audit = spec.get("audit")
+    if audit is None:
+        return {}
+    prefixes = {flag: ",".join(map(_escaped, audit[name])) for name, flag in _PREFIX_FLAGS.items() if audit.get(name)}
+    return {"audit-log-path": "stdout", **prefixes}
+
+
+def audit_error(spec: Mapping[str, Any], version: str) -> str:
+    """Returns why members of ``version`` cannot apply ``spec.audit``, or an empty string if they can."""
+    audit = spec.get("audit")
+    if audit is None:
+        return ""
+    if older(version, SINCE):  # such a member would ignore the variables and run without an audit log
+        return f"audit: version {version} has no audit log. Set version to {SINCE} or later, or remove audit"
+    for name in _PREFIX_FLAGS:
+        if any(len(prefix.encode()) > MAX_PREFIX_BYTES for prefix in audit.get(name, ())):
+            return f"audit.{name}: a prefix is longer than {MAX_PREFIX_BYTES} bytes in UTF-8. Shorten it"
+    return ""
+
+
+def _escaped(prefix: str) -> str:
+    return "".join(
+        chr(byte) if 0x20 < byte < 0x7F and byte not in _ESCAPED else f"\\x{byte:02x}" for byte in prefix.encode()
+    )

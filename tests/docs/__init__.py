@@ -1,1 +1,0 @@
-"""Tests of the manual: its manifests, quoted messages, released links and site."""

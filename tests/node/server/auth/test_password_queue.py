@@ -1,0 +1,151 @@
+"""Logins wait for bcrypt in a bounded queue in which hosts and user names take turns."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.api.methods import Method
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.auth.clients import host_of
+from raftkv_node.server.auth.password_queue import PasswordQueue
+from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.calls import ClientCall
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
+from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.store.errors import AUTH_FAILED, TOO_MANY_REQUESTS
+
+from tests.support.server.processes import cluster, wait_until
+from tests.support.server.users import Client, add_user, enable
+
+LOGIN_SECONDS = 600.0
+
+
+class Logins:
+    """A queue whose jobs run when the test says so. It is also the queue's workers and its engine."""
+
+    def __init__(self, max_waiting_calls: int = 100) -> None:
+        stand_in: Any = self
+        self.queue = PasswordQueue(stand_in, max_waiting_calls)
+        self.done: deque[Callable[[], None]] = deque()
+        self.jobs: deque[Callable[[], None]] = deque()
+        self.checked: list[str] = []
+        self.errors: dict[int, str] = {}
+        self._answers = Responses(stand_in)
+        self._calls = 0
+
+    def submit_long(self, job: Callable[[], None]) -> None:
+        self.jobs.append(job)
+
+    def reply_errors(self, errors: list[tuple[int, int, str]]) -> None:
+        self.errors |= {call_id: message for call_id, _, message in errors}
+
+    def log_in(self, host: str, user: str, prepare: Any = None) -> int:
+        self._calls += 1
+        call = ClientCall(self._calls, Method.AUTHENTICATE, self._answers, Metrics())
+        call.host = host
+
+        def job() -> Callable[[], None]:
+            return lambda: self.checked.append(f"{user}@{host}")
+
+        self.queue.submit(call, user, prepare or (lambda: job))
+        return self._calls
+
+    def run(self) -> None:
+        while self.jobs or self.done:
+            assert len(self.jobs) <= 1, "a job that is handed to the worker can no longer be overtaken"
+            (self.done or self.jobs).popleft()()
+        self._answers.flush()
+
+
+def test_user_names_take_turns() -> None:
+    logins = Logins()
+    for user in ["eve"] * 5 + ["ann", "bob", "ann"]:
+        logins.log_in("a", user)
+    logins.run()
+    assert [name[:3] for name in logins.checked] == ["eve", "eve", "ann", "bob", "eve", "ann", "eve", "eve"]
+
+
+def test_a_host_that_tries_every_name_delays_another_host_by_one_check() -> None:
+    logins = Logins()
+    for number in range(20):
+        logins.log_in("a", "ann")
+        logins.log_in("a", f"user{number}")
+    logins.log_in("b", "ann")
+    logins.run()
+    assert logins.checked.index("ann@b") == 2, "after the running check and one more"
+
+
+def test_a_full_queue_rejects_the_newest_call_of_the_longest_queue() -> None:
+    logins = Logins(max_waiting_calls=4)
+    flood = [logins.log_in("a", "eve") for _ in range(6)]
+    logins.log_in("a", "ann")
+    logins.log_in("b", "eve")
+    assert logins.queue.waiting == 4
+    logins.run()
+    assert logins.errors == dict.fromkeys(flood[3:], TOO_MANY_REQUESTS.message)
+    assert sorted(logins.checked) == ["ann@a", "eve@a", "eve@a", "eve@a", "eve@b"]
+
+
+def test_a_cancelled_login_is_not_checked() -> None:
+    logins = Logins()
+    calls = [logins.log_in(host, "ann") for host in "abcd"]
+    logins.queue.cancel({calls[1], calls[3], 999})
+    logins.run()
+    assert (logins.checked, logins.queue.waiting) == (["ann@a", "ann@c"], 0)
+
+
+def test_the_queue_continues_after_a_call_fails() -> None:
+    logins = Logins()
+    faulty = logins.log_in("a", "ann", lambda: lambda: int("not a number"))
+    deleted = logins.log_in("a", "bob", lambda: AUTH_FAILED)
+    logins.log_in("a", "eve")
+    with pytest.raises(RequestFault):
+        logins.run()
+    logins.run()
+    assert logins.errors == {faulty: INTERNAL_FAULT.message, deleted: AUTH_FAILED.message}
+    assert logins.checked == ["eve@a"]
+
+
+@pytest.mark.parametrize(
+    ("client", "host"),
+    [(b"10.0.0.7:5123", "10.0.0.7"), (b"[fd00::1]:5123 a name: b", "[fd00::1]"), (b"unix", ""), (None, "")],
+)
+def test_the_host_excludes_the_port_and_the_certificate(client: bytes | None, host: str) -> None:
+    assert host_of(client) == host
+
+
+def start_logins(client: Client, count: int, name: str, password: str) -> list[Any]:
+    request = rpc_pb2.AuthenticateRequest(name=name, password=password)
+    return [client.auth.stub.Authenticate.future(request, timeout=LOGIN_SECONDS) for _ in range(count)]
+
+
+@pytest.mark.parametrize("cost", [4, pytest.param(10, marks=pytest.mark.long)])
+def test_a_thousand_concurrent_logins_get_their_tokens(tmp_path: Path, cost: int) -> None:
+    """At the default cost of 10, most of them wait longer than the request timeout."""
+    with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", str(cost))) as single:
+        root = enable(single.members[0])
+        tokens = {login.result().token for login in start_logins(root, 1000, "root", "pw")}
+        assert len(tokens) == 1000
+        assert Client(single.members[0], tokens.pop()).auth.AuthStatus(rpc_pb2.AuthStatusRequest()).enabled
+
+
+def test_wrong_passwords_do_not_lock_another_user_out(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr") as single:
+        (member,) = single.members
+        root = enable(member)
+        add_user(root, "ann")
+        wrong = start_logins(Client(member), 2000, "root", "wrong")
+        wait_until("backlog of logins", lambda: member.metric("raftkv_password_queue_calls") > 1000)
+        assert Client(member).log_in("ann").token
+        finished = [login for login in wrong if login.done()]
+        assert len(finished) < 2000, "the correct login overtook the backlog"
+        assert {login.code() for login in finished} <= {grpc.StatusCode.INVALID_ARGUMENT}
+        for login in wrong:
+            login.cancel()
+        wait_until("empty queue", lambda: member.metric("raftkv_password_queue_calls") == 0)
+        assert Client(member).log_in("root").token

@@ -1,0 +1,66 @@
+"""`spec.audit` and the slow-request threshold, from the custom resource to the member's configuration."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_operator.api.template import settings
+from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.kubectl import bug_report
+from raftkv_operator.resources import member as member_objects
+from raftkv_operator.resources.common import Owner
+
+
+def spec_with(**fields: Any) -> ClusterSpec:
+    return ClusterSpec.parse({"replicas": 3, **fields})
+
+
+def member_config(spec: ClusterSpec) -> NodeConfig:
+    body = member_objects.stateful_set(spec, Owner(Names("default", "demo"), "uid", 1), 1)
+    (container,) = body["spec"]["template"]["spec"]["containers"]
+    variables = {variable["name"]: variable["value"] for variable in container["env"] if "value" in variable}
+    assert not any("$" in value for name, value in variables.items() if "AUDIT" in name)
+    return parse_arguments([], variables)
+
+
+def test_there_is_no_audit_log_and_no_new_setting_by_default() -> None:
+    assert member_config(spec_with()).audit_log_path == ""
+    assert "options" not in settings(spec_with())
+
+
+def test_an_empty_audit_field_enables_the_log_and_requires_a_restart() -> None:
+    spec = spec_with(audit={})
+    config = member_config(spec)
+    assert (config.audit_log_path, config.audit_write_prefixes, config.audit_read_prefixes) == ("stdout", (), ())
+    assert member_objects.template(spec).outdates(member_objects.template(spec_with()))
+
+
+def test_prefixes_reach_the_member_unchanged() -> None:
+    prefixes = ["/a,b", "$(POD_IP)", "\\x41", " /\u00e4\n"]
+    config = member_config(spec_with(audit={"writePrefixes": prefixes, "readPrefixes": ["/secrets/"]}))
+    assert config.audit_write_prefixes == tuple(prefix.encode() for prefix in prefixes)
+    assert config.audit_read_prefixes == (b"/secrets/",)
+
+
+def test_a_spec_that_members_cannot_apply_is_rejected() -> None:
+    assert "version 0.2.0 has no audit log" in spec_with(audit={}, version="0.2.0").options.validation_error
+    assert "longer than 256 bytes" in spec_with(audit={"readPrefixes": ["\u00e4" * 129]}).options.validation_error
+    assert "Set audit instead" in spec_with(options={"extraArgs": ["--audit-log-path=/a"]}).options.validation_error
+
+
+def test_the_slow_request_threshold_restarts_only_members_that_apply_it() -> None:
+    options = {"extraArgs": ["--warning-unary-request-duration=1s"]}
+    assert member_config(spec_with(options=options)).slow_request_seconds == 1.0
+    old = spec_with(options=options, version="0.2.0").options
+    assert (old.flags, old.validation_error, old.ignored) == ({}, "", ("warning-unary-request-duration",))
+
+
+def test_a_bug_report_contains_no_audit_records() -> None:
+    async def lines() -> AsyncIterator[bytes]:
+        yield b'2026-01-01T00:00:00Z {"time":"2026-01-01T00:00:00.000Z","event":"audit","member":"demo-1"}\n'
+        yield b"2026-01-01T00:00:01Z INFO  leader\n"
+
+    assert asyncio.run(bug_report._newest(lines())) == b"2026-01-01T00:00:01Z INFO  leader\n"
