@@ -129,19 +129,29 @@ def test_task_05_scales_from_three_to_five(demo: Trial) -> None:
         _wait_for(demo, 3)
 
 
-def test_task_06_changes_the_version_in_both_directions(demo: Trial) -> None:
+@pytest.mark.usefixtures("demo")
+def test_task_06_changes_the_version_in_both_directions() -> None:
+    """The cluster starts at the previous release, because one that this release creates cannot be rolled back."""
     upgrade_operator, set_version = commands(6)
-    read_version = inline(6, "kubectl get rkv")
+    read_version, name = inline(6, "kubectl get rkv"), {"demo": "upgraded"}
     load_previous_release()
-    with _writes(demo):
-        pods = demo.pods()
-        shell(upgrade_operator)
-        setup.wait_for_operator()
-        assert shell(read_version) == VERSION
-        assert demo.pods() == pods, "upgrading the operator restarts no member"
-        for version in (PREVIOUS, VERSION):
-            shell(set_version, {"NEW": version})
-            demo.wait(version, lambda version=version: shell(read_version) == version and settled(KUBECTL, 3))
+    retention = {"retentionPolicy": {"whenDeleted": "Delete"}}
+    trial = _create(KUBECTL, "upgraded", {"replicas": 3, "version": PREVIOUS, "storage": retention})
+    try:
+        _wait_for(trial, 3)
+        with _writes(trial):
+            pods = trial.pods()
+            shell(upgrade_operator)
+            setup.wait_for_operator()
+            assert shell(read_version, name) == PREVIOUS
+            assert trial.pods() == pods, "upgrading the operator restarts no member"
+            for version in (VERSION, PREVIOUS):
+                shell(set_version, {**name, "NEW": version})
+                trial.wait(
+                    version, lambda v=version: shell(read_version, name) == v and settled(KUBECTL, 3, trial.name)
+                )
+    finally:
+        trial.remove()
 
 
 def test_task_07_backs_up_to_s3_and_restores(demo: Trial) -> None:
