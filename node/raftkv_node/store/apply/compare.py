@@ -45,16 +45,20 @@ def range_compare_holds(compare: Compare, mvcc: Mvcc, budget: Budget) -> Generat
     keys = mvcc.index.live.slice(compare.key, end, budget.slice_keys)
     if not keys:
         return _holds_without_keys(compare)
+    entries, target, result, value = mvcc.index.entries, compare.target, compare.result, compare.value
     while keys:
-        for key in keys:
-            entry, cost = mvcc.index.entries[key], 1
-            if compare.target == Compare.VALUE:
-                record = mvcc.record_of(entry)
-                holds = _compare_kv(compare, KeyValue.FromString(record))
-                cost += len(record) // BYTES_PER_KEY
-            else:
-                holds = _compare_entry(compare, entry, mvcc)
-            if budget.spend(cost):
+        if target == Compare.VALUE:
+            for key in keys:
+                record = mvcc.record_of(entries[key])
+                holds = _holds(result, KeyValue.FromString(record).value, value)
+                if budget.spend(1 + len(record) // BYTES_PER_KEY):
+                    yield
+                if not holds:
+                    return False
+        else:
+            found, expected = _numbers(compare, [entries[key] for key in keys], mvcc)
+            holds = all(_holds(result, number, expected) for number in found)
+            if budget.spend(len(keys)):
                 yield
             if not holds:
                 return False
@@ -66,17 +70,18 @@ def _holds_without_keys(compare: Compare) -> bool:
     return compare.target != Compare.VALUE and _compare_kv(compare, KeyValue())
 
 
-def _compare_entry(compare: Compare, entry: Entry, mvcc: Mvcc) -> bool:
+def _numbers(compare: Compare, entries: list[Entry], mvcc: Mvcc) -> tuple[set[int], int]:
+    """Returns the numbers that `entries` have for the comparison's target, and the number to compare them with."""
     target = compare.target
     if target == Compare.VERSION:
-        return _holds(compare.result, entry.version, compare.version)
+        return {entry.version for entry in entries}, compare.version
     if target == Compare.CREATE:
-        return _holds(compare.result, entry.create, compare.create_revision)
+        return {entry.create for entry in entries}, compare.create_revision
     if target == Compare.MOD:
-        return _holds(compare.result, entry.main, compare.mod_revision)
+        return {entry.main for entry in entries}, compare.mod_revision
     if target == Compare.LEASE:
-        return _holds(compare.result, mvcc.leases.lease_of.get(entry.key, 0), compare.lease)
-    return _holds(compare.result, 0, 0)
+        return {mvcc.leases.lease_of.get(entry.key, 0) for entry in entries}, compare.lease
+    return {0}, 0
 
 
 def _compare_kv(compare: Compare, kv: KeyValue) -> bool:

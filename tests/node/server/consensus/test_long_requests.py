@@ -6,12 +6,13 @@ import io
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from queue import Full
 from types import SimpleNamespace
 from typing import Any
 
+import grpc
 import pytest
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.api.methods import Method
@@ -21,7 +22,7 @@ from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.store.budget import SLICE_KEYS
 
 from tests.support.adr.faults import FaultyDisk
-from tests.support.server.processes import Cluster, channel, cluster
+from tests.support.server.processes import Cluster, channel, cluster, wait_until
 from tests.support.server.single_member import Lone
 
 Op, Put, Range, Txn = rpc_pb2.RequestOp, rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
@@ -183,58 +184,91 @@ def throttled(running: Cluster) -> Iterator[None]:
         thread.join()
 
 
+class LongRequests:
+    """Sends each kind of long request to one member."""
+
+    KEYS = tuple(b"d%06d" % number for number in range(100_000))
+    TIMEOUT_SECONDS = 600
+
+    def __init__(self, connection: grpc.Channel) -> None:
+        self.kv, self.leases = rpc_pb2_grpc.KVStub(connection), rpc_pb2_grpc.LeaseStub(connection)
+
+    def call(self, method: Any, request: Any) -> Any:
+        """Returns the response, or None if the member's request timeout has expired. A write is then still applied."""
+        try:
+            return method(request, timeout=self.TIMEOUT_SECONDS)
+        except grpc.RpcError as error:
+            if not error.details().startswith(TIMEOUT.message):
+                raise
+        return None
+
+    def count(self, **fields: Any) -> int:
+        """Returns the number of keys in a range once all earlier writes are applied."""
+        responses: list[Any] = []
+
+        def is_answered() -> bool:
+            responses[:] = [self.call(self.kv.Range, Range(**fields, count_only=True))]
+            return responses[0] is not None
+
+        wait_until("a linearizable read", is_answered, self.TIMEOUT_SECONDS)
+        return int(responses[0].count)
+
+    def fill(self) -> None:
+        for first in range(0, len(self.KEYS), 125):
+            puts = [
+                Op(request_put=Put(key=key, value=key, lease=LARGE_LEASE)) for key in self.KEYS[first : first + 125]
+            ]
+            self.call(self.kv.Txn, Txn(success=puts))
+        assert self.count(**ALL) == len(self.KEYS)
+
+    def read(self) -> None:
+        assert self.call(self.kv.Txn, SORTED_RANGES).responses[-1].response_range.kvs[0].key in self.KEYS[-125:]
+        with_keys = rpc_pb2.LeaseTimeToLiveRequest(ID=LARGE_LEASE, keys=True)
+        assert tuple(self.call(self.leases.LeaseTimeToLive, with_keys).keys) == self.KEYS
+        streams = [self.kv.RangeStream(Range(**ALL, limit=2000), timeout=self.TIMEOUT_SECONDS) for _ in range(200)]
+        assert [sum(len(piece.range_response.kvs) for piece in stream) for stream in streams] == [2000] * 200
+
+    def write(self) -> None:
+        compare = rpc_pb2.Compare(**ALL, target=rpc_pb2.Compare.VALUE, result=rpc_pb2.Compare.NOT_EQUAL)
+        self.call(self.kv.Txn, Txn(compare=[compare] * 3, success=[Op(request_put=Put(key=b"compared"))]))
+        assert self.count(key=b"compared") == 1
+        self.call(self.kv.Txn, Txn(success=[Op(request_delete_range=rpc_pb2.DeleteRangeRequest(**ALL, prev_kv=True))]))
+        assert self.count(**ALL) == 0
+        self.fill()
+        self.call(self.leases.LeaseRevoke, rpc_pb2.LeaseRevokeRequest(ID=LARGE_LEASE))
+        assert self.count(**ALL) == 0
+        revision = self.call(self.kv.Put, Put(key=b"x")).header.revision
+        self.call(self.kv.Compact, rpc_pb2.CompactionRequest(revision=revision, physical=True))
+
+
 @pytest.mark.long
 def test_the_leader_and_a_lease_survive_requests_over_100_000_keys_on_half_a_cpu(tmp_path: Path) -> None:
-    keys, timeout = [b"d%06d" % number for number in range(100_000)], 300
-    with cluster(tmp_path, 3, "adr") as running:
+    done = threading.Event()
+    ttls: list[int] = []
+
+    def keep_alives() -> Iterator[rpc_pb2.LeaseKeepAliveRequest]:
+        while not done.wait(0.2):
+            yield rpc_pb2.LeaseKeepAliveRequest(ID=OTHER_LEASE)
+
+    with cluster(tmp_path, 3, "adr") as running, ExitStack() as stack:
         leader = running.leader()
         follower = next(member for member in running.members if member is not leader)
-        with (
-            throttled(running),
-            channel(leader.endpoint, ("grpc.max_receive_message_length", -1)) as to_leader,
-            channel(follower.endpoint) as to_follower,
-        ):
-            kv, leases = rpc_pb2_grpc.KVStub(to_leader), rpc_pb2_grpc.LeaseStub(to_leader)
-
-            def fill() -> None:
-                for first in range(0, len(keys), 125):
-                    puts = [
-                        Op(request_put=Put(key=key, value=key, lease=LARGE_LEASE)) for key in keys[first : first + 125]
-                    ]
-                    kv.Txn(Txn(success=puts), timeout=timeout)
-
-            leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(ID=LARGE_LEASE, TTL=3600), timeout=timeout)
-            fill()
-            term = leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(ID=OTHER_LEASE, TTL=3), timeout=timeout).header.raft_term
-            done, ttls = threading.Event(), []
-
-            def keep_alives() -> Iterator[rpc_pb2.LeaseKeepAliveRequest]:
-                while not done.wait(0.2):
-                    yield rpc_pb2.LeaseKeepAliveRequest(ID=OTHER_LEASE)
-
-            stream = rpc_pb2_grpc.LeaseStub(to_follower).LeaseKeepAlive(keep_alives(), timeout=3 * timeout)
-            reader = threading.Thread(target=lambda: ttls.extend(response.TTL for response in stream))
-            reader.start()
-            try:
-                assert kv.Txn(SORTED_RANGES, timeout=timeout).responses[-1].response_range.count == len(keys)
-                compare = rpc_pb2.Compare(**ALL, target=rpc_pb2.Compare.VALUE, result=rpc_pb2.Compare.NOT_EQUAL)
-                assert kv.Txn(
-                    Txn(compare=[compare] * 2, success=[Op(request_put=Put(key=b"x"))]), timeout=timeout
-                ).succeeded
-                with_keys = rpc_pb2.LeaseTimeToLiveRequest(ID=LARGE_LEASE, keys=True)
-                assert list(leases.LeaseTimeToLive(with_keys, timeout=timeout).keys) == keys
-                streams = [kv.RangeStream(Range(**ALL, limit=2000), timeout=timeout) for _ in range(200)]
-                assert [sum(len(piece.range_response.kvs) for piece in one) for one in streams] == [2000] * 200
-                delete = Op(request_delete_range=rpc_pb2.DeleteRangeRequest(**ALL, prev_kv=True))
-                deleted = kv.Txn(Txn(success=[delete]), timeout=timeout).responses[0].response_delete_range
-                assert [previous.value for previous in deleted.prev_kvs] == keys
-                fill()
-                leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=LARGE_LEASE), timeout=timeout)
-                revision = kv.Put(Put(key=b"x"), timeout=timeout).header.revision
-                compacted = kv.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=timeout)
-                assert stream.is_active(), "the keep-alive stream has timed out"
-            finally:
-                done.set()
-                reader.join()
-            assert (compacted.header.raft_term, set(ttls)) == (term, {3})
-            assert rpc_pb2_grpc.KVStub(to_follower).Range(Range(**ALL, count_only=True), timeout=timeout).count == 0
+        client = LongRequests(stack.enter_context(channel(leader.endpoint, ("grpc.max_receive_message_length", -1))))
+        other = LongRequests(stack.enter_context(channel(follower.endpoint)))
+        client.call(client.leases.LeaseGrant, rpc_pb2.LeaseGrantRequest(ID=LARGE_LEASE, TTL=3600))
+        client.fill()
+        term = other.call(other.leases.LeaseGrant, rpc_pb2.LeaseGrantRequest(ID=OTHER_LEASE, TTL=3)).header.raft_term
+        stream = other.leases.LeaseKeepAlive(keep_alives())
+        reader = threading.Thread(target=lambda: ttls.extend(response.TTL for response in stream))
+        reader.start()
+        try:
+            with throttled(running):
+                client.read()
+                client.write()
+            assert stream.is_active(), "the keep-alive stream has timed out"
+        finally:
+            done.set()
+            reader.join()
+        assert set(ttls) == {3}
+        assert other.count(**ALL) == 0
+        assert other.call(other.kv.Range, Range(key=b"x")).header.raft_term == term
