@@ -40,7 +40,7 @@ from raftkv_operator.observe.replication import FollowPhase, FollowState
 
 READ_TIMEOUT_SECONDS: Final = 2.0
 CHANGE_TIMEOUT_SECONDS: Final = 10.0
-DEFRAGMENT_TIMEOUT_SECONDS: Final = 3.0
+DEFRAGMENT_TIMEOUT_SECONDS: Final = 4.0
 """A member responds shortly before this deadline, and continues to defragment."""
 MAX_CALLS: Final = 400
 """Maximum number of calls in flight across all clusters. Further calls wait."""

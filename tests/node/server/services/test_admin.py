@@ -16,7 +16,7 @@ from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities
 from raftkv_operator.clients.members import Channels
-from raftkv_operator.observe.admin_types import NodeView
+from raftkv_operator.observe.admin_types import DefragmentationState, NodeView
 
 from tests.support.server.operated import CLUSTER_ID, TOKEN, Cluster, form, put, settings
 from tests.support.server.processes import channel, wait_until
@@ -255,9 +255,25 @@ def test_the_operator_goes_on_while_users_have_to_log_in(cluster: Cluster) -> No
             assert refusal(found.kv.Put, rpc_pb2.PutRequest(key=b"k"))[1] == "etcdserver: corrupt cluster"
         else:
             assert found.kv.Put(rpc_pb2.PutRequest(key=b"k")).header.revision == view.revision + 1
+    assert (
+        refusal(Client(heir).maintenance.Defragment, rpc_pb2.DefragmentRequest())[0] == grpc.StatusCode.INVALID_ARGUMENT
+    )
+    state = asyncio.run(_defragment(heir.endpoint))
+    assert state is not None and state.file_bytes and (state.active or state.finished_at) and not state.error
     for token in (root.token, "", "wrong"):
         code, text = refusal(heir.call, "Describe", admin_pb2.DescribeRequest(), token)
         assert (code, "--admin-token-file" in text) == (grpc.StatusCode.UNAUTHENTICATED, True)
+
+
+async def _defragment(address: str) -> DefragmentationState | None:
+    """Starts a defragmentation with the operator's client, and returns the state that it observes afterwards."""
+    channels = Channels()
+    client = channels.for_cluster(TOKEN)
+    try:
+        await client.defragment(address)
+        return (await client.describe(address)).defragmentation
+    finally:
+        await channels.close()
 
 
 async def _stop_writes(address: str, *, stopped: bool) -> NodeView:

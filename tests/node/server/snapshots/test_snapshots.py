@@ -125,6 +125,10 @@ def test_a_member_that_was_away_for_long_catches_up_by_a_snapshot_under_load(tmp
             follower.start()
             wait_until("healthy follower", follower.healthy)
             wait_until("writes", lambda: writer.written > 50)
+            # The installed backend was opened under the snapshot's name, and its directory is renamed meanwhile.
+            with channel(follower.endpoint) as connection:
+                rpc_pb2_grpc.MaintenanceStub(connection).Defragment(rpc_pb2.DefragmentRequest(), timeout=120)
+            assert metric(follower, "etcd_disk_backend_defrag_duration_seconds_count") == 1
         assert installed(follower) >= 1, follower.log_text()[-3000:]
         members = started.members
         wait_until("success", lambda: sum(metric(one, "etcd_network_snapshot_send_success") for one in members) >= 1)
