@@ -1,7 +1,7 @@
 """The targets for log buffers on a local disk and in memory. Run them with `make bench ROWS=media`.
 
 Clusters have five members. Their data volumes are on the slow file system, where each flush takes 5 ms longer. The fast
-disk is the machine's own. The slow file system uses FUSE, so members on it report the level `process` for any medium.
+disk is the machine's own.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def _fast_disk(setup: Setup) -> Path:
 MEDIA_COLUMNS: dict[str, Column] = {
     "local-slow": Column(
         "RaftKV, log buffer on the fast disk, slow data volume",
-        "process",
+        "kernel",
         lambda s: RaftKVCluster(_MEMBERS, s.slow_disk().folder, _fast_disk(s), LOCAL_DISK),
     ),
     "memory-slow": Column(

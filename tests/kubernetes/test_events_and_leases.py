@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.kube import ROOT
-from tests.kubernetes.control_plane import START_SECONDS, ApiServer, Process, programs, running
+from tests.kubernetes.control_plane import COMPACTION_SECONDS, START_SECONDS, ApiServer, Process, programs, running
 from tests.support.engine.certificates import Authority
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import etcd_programs
@@ -168,7 +168,7 @@ def test_events_and_leases_move_to_raftkv_and_back(stores: Stores, tmp_path: Pat
 
     without_override = list(api.command)
     (override,) = re.findall(r"^--etcd-servers-overrides=.*", _PAGE, flags=re.MULTILINE)
-    api.command += [stores.localized(override), "--etcd-compaction-interval=2s"]
+    api.command += [stores.localized(override), f"--etcd-compaction-interval={COMPACTION_SECONDS}s"]
     with _serving(api):
         moved = _create(api, "moved")
         assert _names(api, _CONFIG_MAPS) == {"before", "moved"}
