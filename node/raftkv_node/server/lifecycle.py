@@ -21,6 +21,7 @@ import sys
 import traceback
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -85,6 +86,7 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log_outputs import open_logger
 from raftkv_node.server.runtime.output import Output, drain, non_blocking_descriptor, outputs
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
+from raftkv_node.server.services.startup_probes import listening_during_start
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
@@ -228,15 +230,15 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         engine.register_gateway(gateway.routes(), gateway.descriptors())
     certificates = _load_certificates(config)
     audit_output = _open_audit_log(config)
-    _listen(config, engine, certificates)
-    # The member saves an identity derived from the flags once its log is open, and before any peer learns of it. A
-    # failed start therefore does not bind the data directory to these flags.
-    try:
-        node = Node(config, identity, initial, engine, logger, certificates, signed, audit_output)
-    except Refused as refused:
-        if refused.kind == Refusal.PROVEN_LOST:
-            _record_loss(config, identity, refused.finding, logger)
-        raise data_loss.explained(config, identity, refused) from refused
+    with listening_during_start(config, engine, partial(_listen, certificates=certificates)):
+        # The member saves an identity derived from the flags once its log is open, and before any peer learns of it.
+        # A failed start therefore does not bind the data directory to these flags.
+        try:
+            node = Node(config, identity, initial, engine, logger, certificates, signed, audit_output)
+        except Refused as refused:
+            if refused.kind == Refusal.PROVEN_LOST:
+                _record_loss(config, identity, refused.finding, logger)
+            raise data_loss.explained(config, identity, refused) from refused
     _clear_stale_log_buffers(node, logger)
     node.request_logs.request_reports(engine)
     engine.start()

@@ -101,6 +101,8 @@ class SnapshotReceiver:
         self._logger = logger
         self._storage = storage
         self._incoming: IncomingTransfer | None = None
+        self._complete: IncomingTransfer | None = None
+        """The last transfer that was received completely."""
         self._jobs: deque[Callable[[], Callable[[], None]]] = deque()
         self._busy = False
         self.preparing = False
@@ -125,6 +127,10 @@ class SnapshotReceiver:
             self._logger.warn("dropped a malformed snapshot chunk", sender=member(message.sender))
             return
         offset, checksum, last = CHUNK_CONTEXT.unpack(message.context)
+        if self.preparing and self._complete is not None and self._complete.contains(message):
+            # Building the index of a large snapshot takes minutes. The response keeps the sender from cancelling.
+            self._raft.answer_snapshot(message, ACK_CONTEXT.pack(self._complete.written))
+            return
         incoming = self._incoming
         if incoming is None or not incoming.contains(message):
             if (
@@ -257,7 +263,7 @@ class SnapshotReceiver:
             self._failed(incoming, message, "the snapshot is truncated")
             return
         self._started_at = incoming.started_at
-        self._incoming = None
+        self._incoming, self._complete = None, incoming
         self.preparing = True
         self._metrics.snapshots.installing = 1
         snapshots = self._metrics.snapshots

@@ -268,6 +268,8 @@ class SnapshotSender:
             self._failed(transfer.peer, now, "the receiver rejected the transfer")
             return
         (acknowledged,) = ACK_CONTEXT.unpack(message.context)
+        if transfer.complete and acknowledged == transfer.acknowledged_bytes:
+            transfer.progressed_at = now  # The receiver is still building its index.
         if acknowledged <= transfer.acknowledged_bytes:
             return
         while transfer.unacknowledged and transfer.unacknowledged[0].end <= acknowledged:

@@ -354,6 +354,21 @@ def test_a_large_backend_has_the_time_that_a_slow_way_takes(scene: Scene, monkey
     assert not scene.core.failed and len(scene.sources) == 1
 
 
+@pytest.mark.parametrize("responds", [True, False])
+def test_the_sender_waits_for_a_receiver_that_takes_minutes_to_build_its_index(scene: Scene, responds: bool) -> None:
+    """A cancelled transfer releases the log behind the snapshot, so the receiver would need another snapshot."""
+    while not scene.receiving.preparing:
+        assert scene.deliver() or scene.workers.work()
+    for _ in range(60):  # The job that opens the snapshot does not run yet.
+        while scene.deliver(lambda _: responds):
+            pass
+        scene.tick(sending_module.RESEND_MAXIMUM_SECONDS)
+    assert not scene.arrived
+    assert (scene.core.failed, scene.sending.lowest_index()) == (([], 100) if responds else ([RECEIVER], None))
+    scene.run()
+    assert scene.arrived
+
+
 def test_at_most_so_many_snapshots_are_sent_at_a_time(scene: Scene) -> None:
     peers = range(10, 10 + sending_module.MAX_TRANSFERS + 3)
     scene.core.wanted |= set(peers)
