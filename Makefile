@@ -6,6 +6,7 @@ SHELL := /bin/bash
 PYTHON ?= $(firstword $(patsubst /usr/lib/%/ensurepip,/usr/bin/%,$(wildcard $(foreach minor,13 12 11,/usr/lib/python3.$(minor)/ensurepip))) python3)
 VENV := .venv
 BIN := $(VENV)/bin
+DOCS_VENV := build/docs/venv
 NATIVE := $(shell find node/native -name '*.rs' -not -path '*/target/*' 2>/dev/null) node/native/Cargo.toml node/native/Cargo.lock
 CRASH_SECONDS ?= 240
 SECONDS_EACH ?= 20
@@ -26,7 +27,7 @@ RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--onl
 PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
-UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/test_documentation.py
+UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/docs tests/test_documentation.py
 # These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
 ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
   util/test_secret_files.py) tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
@@ -104,10 +105,19 @@ lint: venv
 generate: venv
 	$(BIN)/python -m tools.generate
 
-## Regenerate the reference tables, and check the manual's links, names and examples.
-docs: generate
+## Regenerate the reference tables, check the manual, and build its site into build/docs/site.
+docs: generate $(DOCS_VENV)/.deps
 	$(BIN)/python -m tools.reference
-	$(BIN)/python -m pytest -q tests/test_documentation.py tests/node/adr/test_log_library.py
+	$(BIN)/python -m pytest -q tests/test_documentation.py tests/docs tests/node/adr/test_log_library.py
+	$(BIN)/python -m tools.docs_site
+	$(DOCS_VENV)/bin/zensical build --clean --strict --config-file build/docs/mkdocs.yml
+	@echo "To read the site, run: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site"
+
+# Only `make docs` needs the site generator, so .venv and CI do not install it.
+$(DOCS_VENV)/.deps: requirements-docs.lock
+	$(PYTHON) -m venv $(DOCS_VENV)
+	$(DOCS_VENV)/bin/python -m pip install --quiet --requirement requirements-docs.lock
+	touch $@
 
 ## Regenerate the protobuf code from node/raftkv_node/pb/*.proto.
 protocol: venv

@@ -1,0 +1,1 @@
+"""Tests of the manual: its manifests, quoted messages, released links and site."""

@@ -1,0 +1,117 @@
+"""Every RaftKV manifest in the manual and in deploy/samples is valid under the CRDs.
+
+Complete manifests are checked against the schema and the CEL rules. Excerpts and merge patches lack the rest of their
+object, so only their field names, types and values are checked.
+"""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterator
+from copy import deepcopy
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import jsonschema_rs
+import pytest
+import yaml
+
+from tests.support.manual import PAGES, ROOT, page_name
+from tests.support.operator.schema import _broken_rules, _defaulted, _json_schema
+
+_GROUP = "raftkv.dev/"
+_SHORT_NAMES = {"rkv": "RaftKVCluster", "rkvb": "RaftKVBackup", "rkvbs": "RaftKVBackupSchedule"}
+_PLACEHOLDERS = {r"\bNEW\b": "0.3.0", r"\b(?:NAME|NODE)\b": "example"}
+_FILES = [*PAGES, *sorted((ROOT / "deploy" / "samples").rglob("*.yaml"))]
+
+
+@cache
+def _schemas() -> dict[tuple[str, str], dict[str, Any]]:
+    """Returns the schemas by API version and kind."""
+    crds = [crd for path in (ROOT / "deploy").glob("crd*.yaml") for crd in yaml.safe_load_all(path.read_text())]
+    return {
+        (_GROUP + version["name"], crd["spec"]["names"]["kind"]): version["schema"]["openAPIV3Schema"]
+        for crd in crds
+        for version in crd["spec"]["versions"]
+    }
+
+
+def _manifest_errors(manifest: dict[str, Any]) -> list[str]:
+    schema = _schemas().get((manifest["apiVersion"], manifest["kind"]))
+    if schema is None:
+        return [f"no CRD defines {manifest['apiVersion']} {manifest['kind']}"]
+    checked = _json_schema(schema)
+    checked["properties"] |= {"apiVersion": {}, "kind": {}, "metadata": {"type": "object", "required": ["name"]}}
+    defaulted = {**manifest, "spec": _defaulted(schema["properties"]["spec"], deepcopy(manifest.get("spec")))}
+    errors = [error.message for error in jsonschema_rs.validator_for(checked).iter_errors(defaulted)]
+    return errors or list(_broken_rules(schema, defaulted, None))
+
+
+def _excerpt_errors(spec: dict[str, Any], kinds: set[str]) -> list[str]:
+    """Checks an excerpt against the kind that has most of its fields."""
+    schemas = [schema["properties"]["spec"] for (_, kind), schema in _schemas().items() if kind in kinds]
+    schema = max(schemas, key=lambda schema: len(spec.keys() & schema["properties"].keys()))
+    found = jsonschema_rs.validator_for(_json_schema(schema)).iter_errors(spec)
+    # A merge patch deletes a field with null.
+    return [error.message for error in found if error.schema_path[-1] != "required" and error.instance is not None]
+
+
+def _snippets(page: str) -> Iterator[tuple[str, set[str]]]:
+    """Yields each piece of YAML or JSON on a page, with the kinds that an excerpt may belong to."""
+    every_kind = set(_SHORT_NAMES.values())
+    for block in re.findall(r"^ *```yaml\n(.*?)^ *```", page, flags=re.MULTILINE | re.DOTALL):
+        yield textwrap.dedent(block), every_kind
+    for document in re.findall(r"<<-? ?'?EOF'?\n(.*?)^ *EOF", page, flags=re.MULTILINE | re.DOTALL):
+        yield textwrap.dedent(document), every_kind
+    for inline in re.findall(r"<<< '(.*?)'", page) + re.findall(r"`(spec: \{.*?\})`", page):
+        yield inline, every_kind
+    for name, patch in re.findall(r"kubectl patch (rkv\w*)[^'\n]*(?:\\\n[^'\n]*)?'(\{.*?\})'", page, flags=re.DOTALL):
+        yield patch, {_SHORT_NAMES[name]}
+
+
+def _errors(text: str, kinds: set[str]) -> Iterator[list[str]]:
+    """Yields the errors of each RaftKV manifest or excerpt in a YAML text."""
+    for placeholder, value in _PLACEHOLDERS.items():
+        text = re.sub(placeholder, value, text)
+    for document in yaml.safe_load_all(text):
+        if not isinstance(document, dict):
+            continue
+        if document.get("apiVersion", "").startswith(_GROUP) or document.get("kind", "").startswith("RaftKV"):
+            yield _manifest_errors(document)
+        elif "spec" in document and "kind" not in document:
+            yield _excerpt_errors(document["spec"], kinds)
+
+
+def _page_errors(page: str) -> list[list[str]]:
+    return [errors for snippet in _snippets(page) for errors in _errors(*snippet)]
+
+
+@pytest.mark.parametrize("file", _FILES, ids=page_name)
+def test_every_manifest_is_valid(file: Path) -> None:
+    text = file.read_text()
+    found = _page_errors(text) if file.suffix == ".md" else list(_errors(text, set()))
+    assert found or not re.search(r"^ *kind: RaftKV", text, flags=re.MULTILINE), "a manifest was not recognized"
+    assert [error for errors in found for error in errors] == []
+
+
+_CLUSTER = "apiVersion: raftkv.dev/v1alpha1\nkind: RaftKVCluster\nmetadata: {name: demo}\n"
+
+
+@pytest.mark.parametrize(
+    ("page", "error"),
+    [
+        (f"```yaml\n{_CLUSTER}spec: {{replicas: 3, replica: 3}}\n```", "'replica' was unexpected"),
+        (f"```yaml\n{_CLUSTER.replace('demo', 'a.b')}spec: {{replicas: 3}}\n```", "name"),
+        (f"```yaml\n{_CLUSTER.replace('v1alpha1', 'v9')}spec: {{replicas: 3}}\n```", "no CRD defines"),
+        (f"$ kubectl apply -f - <<EOF\n{_CLUSTER}spec: {{replicas: many}}\nEOF", "integer"),
+        ("1. Set:\n\n   ```yaml\n   spec:\n     tls: {clients: Always}\n   ```", "Always"),
+        ("""$ kubectl patch rkv/demo --type=merge -p '{"spec":{"pinned":true}}'""", "'pinned' was unexpected"),
+        ("Set `spec: {replicas: three}`.", "integer"),
+    ],
+    ids=["field", "rule", "version", "here-document", "excerpt", "patch", "code span"],
+)
+def test_an_invalid_manifest_is_detected(page: str, error: str) -> None:
+    (errors,) = _page_errors(page)
+    assert error in " ".join(errors)

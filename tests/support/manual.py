@@ -1,0 +1,23 @@
+"""The manual's pages and their anchors."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+_READMES = [ROOT / directory / "README.md" for directory in ("", "client", "charts/raftkv-operator")]
+PAGES = sorted([*(ROOT / "docs").rglob("*.md"), *_READMES, ROOT / "CONTRIBUTING.md"])
+
+
+def page_name(page: Path) -> str:
+    """Returns the path of a page in the repository."""
+    return str(page.relative_to(ROOT))
+
+
+def anchors(page: Path) -> set[str]:
+    """Returns the anchors that GitHub derives from a page's headings, and those that renamed headings keep."""
+    text = re.sub(r"^ *```.*?^ *```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+    titles = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
+    derived = {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+    return derived | set(re.findall(r'<a id="([^"]+)"></a>', text))

@@ -1,0 +1,134 @@
+"""Prepares the manual for Zensical, the site generator that `make docs` runs.
+
+The pages are written for GitHub. This module copies them, and every file that they link to, to `build/docs/source` with
+the repository's layout, so that relative links need no change. It adapts their lists to Python-Markdown. It also writes
+the site's configuration, whose navigation is the table of pages in README.md. A page that the table does not list is
+added automatically.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import yaml
+from markdown_it import MarkdownIt
+
+ROOT = Path(__file__).parents[1]
+_LIST_INDENT = 4
+"""Python-Markdown requires this indentation in a list item. CommonMark requires only the width of the item's marker."""
+_LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)")
+_OTHER_PAGES = "More"
+_SECTION_OF_DIRECTORY = {"docs/reference": "Reference", "docs/internals": "Design"}
+"""The section for a page that README.md does not list. Pages of other directories are listed under `_OTHER_PAGES`."""
+
+Navigation = list[Any]
+
+
+def adapt_lists(page: str) -> str:
+    """Returns the page with its lists indented and separated as Python-Markdown requires."""
+    lines = page.splitlines()
+    indents = [0] * len(lines)
+    separated: set[int] = set()
+    tokens = MarkdownIt().enable("table").parse(page)
+    for position, token in enumerate(tokens):
+        if token.map is None:
+            continue
+        first, end = token.map
+        if token.type == "list_item_open":
+            marker_width = len(token.info + token.markup) + 1
+            for number in range(first + 1, end):
+                indents[number] += _LIST_INDENT - marker_width
+            if end - first > 1 and any(not line.strip() for line in lines[first : end - 1]):
+                separated.add(end)  # Otherwise the next item would continue this item's last paragraph.
+        elif token.type.endswith("_list_open") and not tokens[position - 1].hidden:  # Tight lists hide paragraphs.
+            separated.add(first)
+    adapted = []
+    for number, line in enumerate(lines):
+        if number in separated and number and line.strip() and lines[number - 1].strip():
+            adapted.append("")
+        adapted.append(" " * indents[number] + line if line else line)
+    return "\n".join(adapted) + "\n"
+
+
+def _linked(root: Path, page: str) -> list[str]:
+    targets = _LINK.findall((root / page).read_text())
+    return [posixpath.normpath(posixpath.join(posixpath.dirname(page), target)) for target in targets]
+
+
+def site_files(root: Path) -> set[str]:
+    """Returns the pages, and the files and directories that they link to directly or indirectly."""
+    found: set[str] = set()
+    pending = ["README.md", *(str(page.relative_to(root)) for page in (root / "docs").rglob("*.md"))]
+    while pending:
+        path = pending.pop()
+        if path in found or not (root / path).exists():  # The generator reports a broken link with its location.
+            continue
+        found.add(path)
+        if (root / path).is_dir():
+            pending += [str(file.relative_to(root)) for file in (root / path).iterdir() if file.is_file()]
+        elif path.endswith(".md"):
+            pending += _linked(root, path)
+    return found
+
+
+def navigation(root: Path) -> Navigation:
+    """Returns the site's navigation, which lists every page once."""
+    unlisted = {path for path in site_files(root) if path.endswith(".md")} - {"README.md"}
+
+    def take(directory: str) -> list[str]:
+        pages = sorted(page for page in unlisted if posixpath.dirname(page) == directory)
+        unlisted.difference_update(pages)
+        return pages
+
+    sections: dict[str, Navigation] = {}
+    table = (root / "README.md").read_text().partition("\n## Documentation\n")[2]
+    for topic, cell in re.findall(r"^\| (\w[^|]*) \| (\[.*) \|$", table, flags=re.MULTILINE):
+        entries = sections[topic] = []
+        for text, target in re.findall(r"\[([^]]+)\]\(([^)#]+)\)", cell):
+            title = (text[0].upper() + text[1:]).replace("`", "")
+            directory = target.removesuffix("/README.md")
+            if directory.startswith("docs/") and (root / directory).is_dir():
+                entries.append({title: sorted(take(directory), key=lambda page: page != target)})
+            elif target in unlisted:
+                unlisted.remove(target)
+                entries.append({title: target})
+    for page in sorted(unlisted):
+        sections.setdefault(_SECTION_OF_DIRECTORY.get(posixpath.dirname(page), _OTHER_PAGES), []).append(page)
+    return [{"Overview": "README.md"}, *({topic: entries} for topic, entries in sections.items())]
+
+
+def _link_directories(root: Path, page: str, text: str) -> str:
+    """Points each link to a directory at the directory's first file, because a site has no directory listings."""
+
+    def replace(link: re.Match[str]) -> str:
+        target = (root / page).parent / link[1]
+        if not target.is_dir():
+            return link[0]
+        first = min(file.name for file in target.iterdir() if file.is_file())
+        return f"]({posixpath.join(link[1], first)}"
+
+    return _LINK.sub(replace, text)
+
+
+def prepare(root: Path, output: Path) -> None:
+    """Writes the generator's input: the directory `source` and the configuration `mkdocs.yml` in ``output``."""
+    source = output / "source"
+    shutil.rmtree(source, ignore_errors=True)
+    for path in sorted(site_files(root)):
+        (source / path).parent.mkdir(parents=True, exist_ok=True)
+        if path.endswith(".md"):
+            (source / path).write_text(adapt_lists(_link_directories(root, path, (root / path).read_text())))
+        elif (root / path).is_file():
+            shutil.copyfile(root / path, source / path)
+    theme = Path(__file__).with_name("docs_theme")
+    shutil.copyfile(theme / "site.css", source / "site.css")
+    configuration = (theme / "mkdocs.yml").read_text() + yaml.safe_dump({"nav": navigation(root)})
+    (output / "mkdocs.yml").write_text(configuration)
+
+
+if __name__ == "__main__":
+    prepare(ROOT, ROOT / "build" / "docs")
