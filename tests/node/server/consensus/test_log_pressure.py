@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.adr import ALARM_FULL, ALARM_STALLED, PRESSURE_FULL, PRESSURE_SHRINK
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.member import environment, storage
 from raftkv_node.server.peers.hello import Hello, HelloKind
@@ -117,7 +118,7 @@ def test_m6_a_disk_that_cannot_be_noted_is_refused_and_ends_nobody(
 ) -> None:
     """A full disk ended a running member when a new one introduced itself."""
     identity = lone.member.identity
-    url = "http://b:2380#release=0.2.0&level=1"
+    url = f"http://b:2380#release={FIRST_RELEASE[FEATURE_LEVEL]}&level={FEATURE_LEVEL}"
     hello = Hello(HelloKind.MEMBER, identity.cluster_id, 0xB0B, identity.member_id, b"n" * 16, 1, 7, url)
 
     def full(*_: object) -> None:
