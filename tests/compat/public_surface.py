@@ -256,7 +256,8 @@ def broken(what: str, old: Any, new: Any) -> Iterator[str]:
     if isinstance(old, dict):
         for name, value in old.items():
             if name not in new:
-                yield f"{what} {name} has gone"
+                if name != "required":  # A name that becomes optional accepts everything that it accepted before.
+                    yield f"{what} {name} has gone"
             elif name in BOUNDS:
                 if (new[name] - value) * BOUNDS[name] > 0:
                     yield f"{what} {name} was {value} and is {new[name]}: what was taken is refused"

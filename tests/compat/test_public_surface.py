@@ -62,6 +62,10 @@ def test_what_is_said_of_a_change(new: Surface, says: str | None) -> None:
     assert list(broken("flag", OLD, new)) == ([says] if says else [])
 
 
+def test_a_required_name_may_become_optional() -> None:
+    assert not list(broken("flag", {"--a": {"required": True}}, {"--a": {}}))
+
+
 def test_labels_that_no_sample_has_shown_are_no_change() -> None:
     unseen, seen = {"m": {"labels": None}}, {"m": {"labels": ["cluster"]}}
     assert not [*broken("metric", unseen, seen), *broken("metric", seen, unseen)]

@@ -78,5 +78,6 @@ def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, st
     before = world.clusters[wish.abandoned_cluster_id]
     world.found(disk.identity, replace(before.settings, leaving=(), opened=True, zones=()))
     world.clusters[wish.cluster_id].revision = before.revision + 1_000_000_000_000
+    world.clusters[wish.cluster_id].feature_level = before.feature_level
     world.clusters[wish.cluster_id].removed |= {*before.members, *before.removed}
     return 0, ""
