@@ -84,7 +84,7 @@ def test_what_is_wrong_is_told_and_mended_by_an_edit() -> None:
     stalled = world.condition("Stalled")
     assert stalled["reason"] == "PreparationFailed"
     assert "s3://backups/dmeo.db is not there" in stalled["message"]
-    assert "correct spec.bootstrap.restore" in stalled["message"]
+    assert "Correct spec.bootstrap.restore" in stalled["message"]
     assert world.status["phase"] == "Stalled"
     assert [event["reason"] for event in world.events].count("PreparationFailed") == 1
     world.apply(wish())

@@ -45,7 +45,7 @@ def test_members_change_their_buffer_one_at_a_time_and_keep_their_disks(old: str
 
 
 @pytest.mark.parametrize(("old", "new"), DURABLE_CHANGES)
-def test_members_that_stopped_without_a_drain_recover_on_the_old_buffer_first(old: str, new: str) -> None:
+def test_m18_members_that_stopped_without_a_drain_recover_on_the_old_buffer_first(old: str, new: str) -> None:
     world = settled_on(old)
     edit(world, logBuffer=BUFFERS[new])
     loop = world.operator()
