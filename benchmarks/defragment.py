@@ -1,6 +1,6 @@
 """Measures how long clients wait during a defragmentation, and how much it reclaims, for etcd and RaftKV.
 
-    python -m benchmarks.defragment [--megabytes 1500] [--kept-percent 5] [--etcd /usr/bin] [--folder DIR]
+    python -m benchmarks.defragment [--megabytes 1500] [--kept-percent 5] [--folder DIR]
 
 One member is filled with 12 KB values. Most of them are deleted and compacted. While Defragment runs, three clients
 repeat a put, a linearizable read and a serializable read. The table shows the longest response time of each.
@@ -17,6 +17,7 @@ from pathlib import Path
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.etcd_binary import etcd_directory
 from benchmarks.large_delete import REQUESTS, Other, connect
 
 VALUE_BYTES = 12_000
@@ -61,12 +62,11 @@ def main() -> None:
         "--megabytes", type=int, default=1500, help="data to write; must fit the default quota of 2 GiB"
     )
     parser.add_argument("--kept-percent", type=int, default=5, choices=range(101), metavar="0-100")
-    parser.add_argument("--etcd", type=Path, default=Path("/usr/bin"), help="directory of the etcd binary")
     parser.add_argument("--folder", type=Path, help="parent of the data directories")
     args = parser.parse_args()
     end_as_interrupted()
     kinds: dict[str, Callable[[], Cluster]] = {
-        "etcd": lambda: EtcdCluster(1, args.etcd, args.folder),
+        "etcd": lambda: EtcdCluster(1, etcd_directory(), args.folder),
         "RaftKV": lambda: RaftKVCluster(1, args.folder),
     }
     results = {}
