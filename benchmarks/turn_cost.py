@@ -79,6 +79,10 @@ class LoopTransport:
         """Nobody streams."""
         return 0
 
+    def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
+        """All calls share one connection."""
+        return [(1, len(call_ids))]
+
     def answers_queued_bytes(self) -> int:
         """All is taken at once."""
         return 0

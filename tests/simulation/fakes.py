@@ -106,6 +106,10 @@ class SimEngine:
         node.world.later(node, 1, 100, node.drained, call_id)
         return OVER_QUEUE_LIMIT
 
+    def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
+        """All calls share one connection."""
+        return [(1, len(call_ids))]
+
     def streams_queued_bytes(self) -> int:
         return 0
 

@@ -109,6 +109,10 @@ class NodeConfig:
     peer_tls: str
     metrics_tls: str
     metrics_prefixes: tuple[bytes, ...]
+    memory_limit: int | None
+    """None until the process has read its cgroup's limit. 0 means no limit."""
+    user_weights: Mapping[str, int]
+    user_rate_limits: Mapping[str, int]
     operated: bool
     found_anew: FoundAnew | None
     number: int

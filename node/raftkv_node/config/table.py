@@ -612,6 +612,26 @@ SETTINGS: tuple[Flag, ...] = (
         "Anyone who can scrape the metrics can read the prefixes.",
     ),
     Flag(
+        "memory-limit",
+        values.size_or_auto,
+        "auto",
+        "Memory limit from which caches, queues and responses are sized, for example 1Gi. auto uses the limit of the "
+        "process's cgroup, and 0 means no limit.",
+    ),
+    Flag(
+        "user-weights",
+        values.numbers_by_user,
+        "",
+        "Shares of a saturated member, as comma-separated USER=WEIGHT pairs. Other users have weight 1.",
+    ),
+    Flag(
+        "user-rate-limits",
+        values.numbers_by_user,
+        "",
+        "Maximum key-value requests per second on this member, as comma-separated USER=RATE pairs. Other users are "
+        "not limited.",
+    ),
+    Flag(
         "operated",
         values.boolean,
         "false",

@@ -44,6 +44,24 @@ def size(text: str) -> int:
     return int(match[1]) * _SIZE_UNITS[match[2]]
 
 
+def size_or_auto(text: str) -> int | None:
+    """Parses a size, or ``auto``, for which it returns None."""
+    return None if text == "auto" else size(text)
+
+
+def numbers_by_user(text: str) -> dict[str, int]:
+    """Parses a list of the form ``alice=3,bob=1``."""
+    numbers: dict[str, int] = {}
+    for part in names(text):
+        user, _, number = part.rpartition("=")
+        if not user or not re.fullmatch(r"[1-9][0-9]{0,6}", number):
+            raise ValueError(f"{part!r} is not of the form USER=NUMBER, with a number from 1 to 9999999")
+        if user in numbers:
+            raise ValueError(f"the user {user!r} is listed twice")
+        numbers[user] = int(number)
+    return numbers
+
+
 def integer(text: str) -> int:
     try:
         return int(text)

@@ -84,6 +84,7 @@ from raftkv_node.server.runtime.heap import HeapTrimmer, keep_free_blocks
 from raftkv_node.server.runtime.huge_pages import HugePages
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log_outputs import open_logger
+from raftkv_node.server.runtime.memory_limit import MemoryBudget, cgroup_memory_limit
 from raftkv_node.server.runtime.output import Output, drain, non_blocking_descriptor, outputs
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.server.services.startup_probes import listening_during_start
@@ -145,7 +146,9 @@ def _main(arguments: Sequence[str]) -> int:
     logger = open_logger(config)
     for warning in warnings:
         logger.warn("a setting has no effect", setting=",".join(warning.names), reason=warning.reason)
-    keep_free_blocks()
+    if config.memory_limit is None:
+        config = replace(config, memory_limit=cgroup_memory_limit())
+    keep_free_blocks(MemoryBudget.for_limit(config.memory_limit).kept_free_bytes)
     raise_limit()
     try:
         node = _start(config, logger)
@@ -217,9 +220,14 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     data_loss.check(config, identity)
     identity, initial = identity_of(config, identity)
     max_message_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
+    memory = MemoryBudget.for_limit(config.memory_limit)
     engine = _engine.Engine(
         max_message_bytes=max_message_bytes,
         max_http_body_bytes=2 * max_message_bytes,  # JSON uses base64: four bytes for every three
+        # A connection must be able to receive a message of the maximum size.
+        max_queued_bytes_per_connection=max(memory.connection_bytes, max_message_bytes),
+        max_queued_bytes_of_streams=memory.stream_bytes,
+        max_inbox_bytes=memory.inbox_bytes,
         stream_queue_high_bytes=STREAM_QUEUE_HIGH_BYTES,
         capture_metadata=CAPTURED_METADATA,
         deferrable_frames=DEFERRABLE_FRAMES,
@@ -256,6 +264,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         peers=",".join(address.url for address in config.listen_peer_urls),
         name=config.name,
         waiting=node.member is None,
+        memory_limit_bytes=memory.limit_bytes,
     )
     return node
 

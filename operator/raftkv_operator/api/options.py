@@ -32,6 +32,9 @@ _SUITE: Final = r"TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA
 _GATE: Final = f"[A-Za-z0-9]+={_BOOLEAN}"
 _PREFIX: Final = r"([ -#%-+\--\[\]-~]|\\\\|\\x[0-9a-fA-F]{2}){1,256}"
 """Pattern of one key prefix. It excludes the dollar sign, which Kubernetes would expand as a variable reference."""
+_USER_NUMBER: Final = r"[!-#%-+\--~]+=[1-9][0-9]{0,6}"
+_USER_NUMBERS: Final = rf"(?!(.*,)?(?P<user>[^,]+)=[0-9]+,(.*,)?(?P=user)=[0-9]+(,|$)){_USER_NUMBER}(,{_USER_NUMBER})*"
+"""Pattern of USER=NUMBER pairs in which no user appears twice. Like a prefix, a name excludes the dollar sign."""
 EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "auth-token": ("simple", "simple (signed tokens require key files, which the operator does not mount)", "0.2.0"),
     "auth-token-ttl": (_POSITIVE_INTEGER, "a number of seconds", "0.2.0"),
@@ -53,6 +56,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "log-format": ("text|json", "text or json", "0.1.0"),
     "max-concurrent-streams": (r"[0-9]{1,9}|4294967295", "a whole number below one billion", "0.3.0"),
     "max-learners": (_POSITIVE_INTEGER, "a whole number above 0", "0.1.0"),
+    "memory-limit": (r"auto|[0-9]{1,15}(Ki|Mi|Gi)?", "auto or a size such as 1Gi", "0.3.0"),
     "metrics-prefixes": (
         f"{_PREFIX}(,{_PREFIX}){{0,49}}",
         r"at most 50 comma-separated key prefixes, with non-ASCII bytes written as \xNN",
@@ -62,6 +66,8 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "strict-reconfig-check": (_BOOLEAN, "true or false", "0.1.0"),
     "tls-max-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
     "tls-min-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
+    "user-rate-limits": (_USER_NUMBERS, "comma-separated pairs such as alice=500, one for each user", "0.3.0"),
+    "user-weights": (_USER_NUMBERS, "comma-separated pairs such as alice=3, one for each user", "0.3.0"),
     "warning-unary-request-duration": (f"0|{_DURATION}", "a duration such as 300ms", "0.3.0"),
     "watch-progress-notify-interval": (f"0|{_DURATION}", "a duration such as 10m", "0.2.0"),
 }

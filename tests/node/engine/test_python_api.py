@@ -69,6 +69,18 @@ def test_a_full_batch_is_true_and_grouped_by_method(server: Harness) -> None:
         server.resume()
 
 
+def test_calls_are_attributed_to_their_connections(server: Harness) -> None:
+    options = [("grpc.use_local_subchannel_pool", 1)]
+    with grpc.insecure_channel(server.target, options) as one, grpc.insecure_channel(server.target, options) as other:
+        sent = [(one, b"a"), (one, b"b"), (other, b"c"), (one, b"d")]
+        calls = [channel.unary_unary(HANG).future(message, timeout=60) for channel, message in sent]
+        wait_for(lambda: len(server.unary) == len(calls), "all calls")
+        call_ids = [call_id for _, call_id, _, _ in sorted(server.unary, key=lambda call: call[2])]
+        runs = server.engine.connection_runs([*call_ids, -1])
+    first, second = runs[0][0], runs[1][0]
+    assert runs == [(first, 2), (second, 1), (first, 1), (0, 1)] and len({first, second, 0}) == 3
+
+
 def test_lifecycle_errors() -> None:
     engine = native.Engine()
     engine.start()

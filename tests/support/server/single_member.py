@@ -48,6 +48,9 @@ class Engine:
     def http_reply(self, _call: int, status: int, _type: str, body: bytes, _headers: Any) -> None:
         self.http.append((status, body))
 
+    def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
+        return [(1, len(call_ids))]
+
     def stats(self) -> dict[str, int]:
         return {}
 

@@ -26,6 +26,7 @@ from raftkv_node.store.apply.state_machine import ApplyResult, Result
 from raftkv_node.store.errors import EtcdError, UnknownCommand
 from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.mvcc.state import RevisionEvents, SkippedRevision
+from raftkv_node.store.reads.views import ColdRead
 from raftkv_node.store.store import Store
 
 METHOD_OF_KIND: Final = {
@@ -115,6 +116,9 @@ class Applier:
         self._notify_skipped = notify_skipped
         self._count_origin = count_origin
         self._on_new_term = on_new_term
+        self.submit_response: Callable[[int, int, ColdRead], None] | None = None
+        """Runs a deferred response (method, call ID, read) within its client's share of the workers and of memory. If
+        unset, the response goes straight to a worker."""
         self._compactions: list[tuple[PendingCompaction, int]] = []
         self._first_seq = 0
         """The first sequence number of the entry that is being applied."""
@@ -250,7 +254,10 @@ class Applier:
                 answers.ok_now(call_id, read.run())
 
         try:
-            self._workers.submit(job)
+            if self.submit_response is None:
+                self._workers.submit(job)
+            else:
+                self.submit_response(method, call_id, read)
         except Full:
             read.close()
             answers.error(call_id, TIMEOUT)  # The write is applied, so the error must not suggest that it was rejected.
@@ -270,6 +277,7 @@ class Applier:
         self._metrics.commit.add(committed_at - proposal.received, weight)
         boundaries = [logged, durable, acknowledged, committed_at, applied_at]
         self._metrics.stage_times.note(proposal.call_ids, STAGES, boundaries)
+        self._writes.record_commit(committed_at - proposal.proposed)
 
     def finish_compactions(self) -> None:
         """Responds to physical compaction requests whose purge has finished."""

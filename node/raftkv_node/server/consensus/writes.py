@@ -144,6 +144,25 @@ class Writes:
         """Number of requests that are proposed but not answered."""
         self.passed_index = 0
         """Index of the last entry that this member applied."""
+        self.entries_taken = 0
+        """Number of proposals that have been built."""
+        self.fastest_commit_seconds = 0.0
+        """The shortest time from proposal to commit under the current leader, or 0 if there is no measurement yet."""
+
+    @property
+    def waiting_bytes(self) -> int:
+        """Total size of the requests that are not proposed yet."""
+        return self._waiting_bytes
+
+    @property
+    def entries_in_flight(self) -> int:
+        """Number of proposals that are not settled."""
+        return len(self._in_flight)
+
+    def record_commit(self, seconds: float) -> None:
+        """Records the time that a proposal took to commit."""
+        if seconds < self.fastest_commit_seconds or not self.fastest_commit_seconds:
+            self.fastest_commit_seconds = seconds
 
     def accept(self, kind: int, call_ids: list[int], payloads: list[bytes], now: float, caller: bytes = b"") -> Errors:
         """Queues writes of one kind and caller. Returns errors for those that do not fit in the queue."""
@@ -218,6 +237,7 @@ class Writes:
         proposal = Proposal(self._next_seq, call_ids, b"".join(kinds), payloads, received)
         proposal.proposed = now
         self._next_seq += len(call_ids)
+        self.entries_taken += 1
         self._in_flight[proposal.first_seq] = proposal
         return proposal
 

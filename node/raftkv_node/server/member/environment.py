@@ -26,6 +26,7 @@ from raftkv_node.server.peers.links import Peers, PeerTls, Transport
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.descriptors import WAIT_SECONDS, WaitingFiles
 from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.store import Store
 
@@ -76,4 +77,5 @@ class MemberEnvironment:
 
     def write_limits(self, config: NodeConfig) -> WriteLimits:
         """Returns the limits on batching and on queued writes."""
-        return WriteLimits(max_batch_bytes=config.max_batch_bytes)
+        waiting_bytes = MemoryBudget.for_limit(config.memory_limit).waiting_write_bytes
+        return WriteLimits(max_batch_bytes=config.max_batch_bytes, max_waiting_bytes=waiting_bytes)

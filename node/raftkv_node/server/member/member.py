@@ -42,6 +42,8 @@ from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.fairness.clients import Connections
+from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.leases.keep_alives import KeepAlives
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.member.configuration import ConfigurationTracker
@@ -63,6 +65,7 @@ from raftkv_node.server.peers.pending_requests import Done, PendingRequests
 from raftkv_node.server.peers.resolver import make_resolver
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
+from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.admin_reads import AdminReads
@@ -88,7 +91,7 @@ sequentially usually writes again within this time, which saves the followers on
 WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed from the cluster")
 
 
-class Engine(Transport, ChunkTransport, Protocol):
+class Engine(Transport, ChunkTransport, Connections, Protocol):
     """The parts of the engine that a member uses."""
 
     def flush(self) -> None: ...
@@ -238,7 +241,13 @@ class Member:
         config, store, transport, metrics = self.config, self.store, self._transport, self.metrics
         environment = self._environment
         timeout, limit_bytes = config.request_timeout_seconds, config.max_request_bytes
-        self.writes = Writes(environment.random.randrange(1, 1 << 63), environment.write_limits(config), timeout)
+        write_limits = environment.write_limits(config)
+        self.writes = Writes(environment.random.randrange(1, 1 << 63), write_limits, timeout)
+        self.scheduler = Scheduler(
+            config, self.identity.member_id, self.writes, write_limits, transport, self._workers, metrics, self._clock
+        )
+        self.memory = MemoryBudget.for_limit(config.memory_limit)
+        jobs = self.scheduler.jobs
         self.writes.passed_index = store.applied_index
         self._proposer = Proposer(
             self.identity.member_id, self.replica, self.writes, self._answers, metrics, self._clock
@@ -248,10 +257,12 @@ class Member:
         self._timestamps = Timestamps(self.raft, store, environment.unix_milliseconds)
         self.reads = Reads(timeout)
         self.watches = Watches(
-            store, transport, self._workers, metrics, limit_bytes, config.watch_progress_notify_interval
+            store, transport, self._workers, metrics, limit_bytes, config.watch_progress_notify_interval, jobs
         )
-        self.range_streams = RangeStreams(store, self.reads, transport, self._workers, metrics, limit_bytes)
-        self.chunked_ranges = ChunkedRanges(store, transport, self._workers, limit_bytes)
+        self.range_streams = RangeStreams(
+            store, self.reads, transport, self._workers, metrics, limit_bytes, jobs=jobs, memory=self.memory
+        )
+        self.chunked_ranges = ChunkedRanges(store, transport, self._workers, limit_bytes, jobs=jobs, memory=self.memory)
         self.multi_step_calls = MultiStepCalls(self._workers)
         self.lessor = Lessor(
             store,
@@ -275,7 +286,7 @@ class Member:
             workers=self._workers,
             notify=self.watches.notify,
             notify_skipped=self.watches.hub.skip,
-            count_origin=self.transfers.origins.add,
+            count_origin=self._count_origin,
             on_new_term=self._on_new_term,
             clock=self._clock,
         )
@@ -430,6 +441,7 @@ class Member:
         self._proposer.leader_rejects = False
         has_leader = self.leader_id != 0
         self._proposer.fail(self.writes.expire(now, has_leader))
+        self._proposer.fail(self.scheduler.tick(now, self.store.revision, has_leader))
         self.reads.expire(now)
         self.pending_requests.tick(now)
         self.lessor.tick(now)
@@ -442,6 +454,7 @@ class Member:
         self._compact(now)
         self.watches.tick(now)
         self.range_streams.advance()
+        self.watches.short_replays = self.scheduler.reads_yield
         self.chunked_ranges.advance()
         self._publish(now)
         self.storage.log_alarm_changes()
@@ -482,6 +495,9 @@ class Member:
         """
         self.keep_alives.advance(now)
         leases_left = self.lessor.advance()
+        fair_writes = self.scheduler.writes
+        if fair_writes.held:
+            self._proposer.fail(fair_writes.release(now))
         self._proposer.propose(now, self._tracker.feature_level)
         self.raft.eager = bool(self.writes.pending or self.reads.waiting or self.watches.count)
         if self.send_commit_at is not None and now >= self.send_commit_at:
@@ -522,7 +538,14 @@ class Member:
         self.changes.settle(now)
         self.history_purge.run(self.store)
         self._check()
+        if fair_writes.held and fair_writes.may_release(now):
+            return True
         return more or leases_left or (self.writes.may_propose() and self._proposer.accepting)
+
+    def _count_origin(self, origin: int, writes: int) -> None:
+        self.transfers.origins.add(origin, writes)
+        if self.scheduler.writes.load.saturated:
+            self.scheduler.entry_applied(origin, writes)
 
     def _compact(self, now: float) -> None:
         """Proposes an automatic compaction if one is due, with the same command that a client would use."""
@@ -608,6 +631,7 @@ class Member:
             if self._last_leader != state.leader_id:
                 self._last_leader = state.leader_id
                 self.had_leader = True
+                self.writes.fastest_commit_seconds = 0.0
                 self.metrics.leader_changes += 1
                 self._logger.info("leader", id=format_id(state.leader_id), term=state.term, own=is_leader)
             self._leader_lost_at = None
@@ -693,14 +717,20 @@ class Member:
         )
 
     @property
+    def pending_writes(self) -> int:
+        """Number of writes that were accepted and are not answered yet."""
+        return self.writes.pending + self.writes.waiting + self.scheduler.writes.held
+
+    @property
     def busy(self) -> bool:
         """Whether any client is waiting for a response."""
         active = self.range_streams.active or self.chunked_ranges.active
-        return bool(self.writes.pending or self.writes.waiting or self.reads.waiting or active)
+        return bool(self.pending_writes or self.reads.waiting or active)
 
     def abandon(self) -> None:
         """Fails all pending requests and closes all streams with `STOPPED`."""
         self._proposer.fail(self.writes.abandon(STOPPED))
+        self._proposer.fail(self.scheduler.writes.abandon(STOPPED))
         self.reads.abandon(STOPPED)
         self.changes.abandon(STOPPED)
         self._abandon_streams(STOPPED)

@@ -20,6 +20,7 @@ from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers import generations as peer_generations
 from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
 from raftkv_node.server.snapshots.sender import SnapshotSender
@@ -44,6 +45,7 @@ class MemberStorage:
         """Opens the log and the store, and resolves a snapshot installation that was interrupted."""
         self._data_dir = config.data_dir
         self._quota_bytes = config.quota_backend_bytes
+        self._memory = MemoryBudget.for_limit(config.memory_limit)
         self._identity = identity
         self._environment = environment
         self._files = environment.files
@@ -67,6 +69,8 @@ class MemberStorage:
             cluster_id=self._identity.cluster_id,
             member_id=self._identity.member_id,
             quota_backend_bytes=self._quota_bytes,
+            value_cache_bytes=self._memory.value_cache_bytes,
+            buffer_limit_bytes=self._memory.backend_buffer_bytes,
             start_thread=start_thread,
             listed=self._prefix_metrics,
         )

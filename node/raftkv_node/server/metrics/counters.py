@@ -206,6 +206,11 @@ class Metrics:
         """Expiry of each certificate as Unix time, by (port, kind)."""
         self.snapshots = SnapshotMetrics()
         self.defragmentation = DefragmentationStats()
+        self.delayed_requests: dict[tuple[str, str], int] = {}
+        self.rejected_requests: dict[tuple[str, str], int] = {}
+        """Requests that were throttled, by (user, reason)."""
+        self.waiting_requests: dict[str, int] = {}
+        """The length of each throttling queue at the last tick."""
 
     def method(self, method_id: int) -> MethodCounters:
         counters = self.methods.get(method_id)

@@ -346,6 +346,31 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _gauge("raftkv_password_queue_calls", "Logins and password changes that wait for bcrypt."),
     ),
+    "fairness": (
+        _counter(
+            "raftkv_throttle_delayed_requests_total",
+            "Requests that had to wait. `reason` is `fair_share`, `rate_limit` or `memory`. `user` is empty unless the "
+            "user has a weight or a rate limit.",
+            "user",
+            "reason",
+        ),
+        _counter(
+            "raftkv_throttle_rejected_requests_total",
+            "Requests that were rejected because they could not wait, or could never fit in memory.",
+            "user",
+            "reason",
+        ),
+        _gauge(
+            "raftkv_throttle_waiting_requests",
+            "Requests that are waiting. `queue` is `writes`, `reads`, `workers`, `rate_limit` or `memory`.",
+            "queue",
+        ),
+        _gauge(
+            "raftkv_memory_limit_bytes",
+            "The [memory limit](../planning.md#memory-limit) from which caches and queues are sized. 0 if there is "
+            "none.",
+        ),
+    ),
     "replica": (
         _gauge(
             "raftkv_follows",

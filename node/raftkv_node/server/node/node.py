@@ -26,6 +26,7 @@ from raftkv_node.server.auth.password_queue import PasswordQueue
 from raftkv_node.server.consensus.replica import EntriesUnavailable
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.fairness.jobs import CLIENT_THREADS
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import WAS_REMOVED, Member
 from raftkv_node.server.metrics.collector import Collector
@@ -38,6 +39,7 @@ from raftkv_node.server.peers.links import PeerTls
 from raftkv_node.server.request_logs.observer import RequestLogs
 from raftkv_node.server.runtime.descriptors import ConnectionLimitLog
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
+from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
 from raftkv_node.server.runtime.output import Output
@@ -70,7 +72,8 @@ from raftkv_node.store.errors import (
 if TYPE_CHECKING:
     from raftkv_node.server.auth.signed_tokens import SignedTokens
 
-WORKER_THREADS: Final = 2
+WORKER_THREADS: Final = CLIENT_THREADS + 1
+"""The additional thread is always available for the member's own jobs."""
 FULL_BUFFER_POLL_SECONDS: Final = 0.005
 """Interval between attempts to append to a full log buffer."""
 DEFERRED_SECONDS: Final = 0.002
@@ -132,6 +135,7 @@ class Node:
         self._tick_seconds = config.heartbeat_interval / 1000
         self._next_tick = monotonic()
         self._work_left = False
+        self._gil_switching = GilSwitching()
         self._reports_common_names = False
         self._captures_api_version = True
         self.health: HealthService = HealthService(engine, self._is_healthy)
@@ -352,6 +356,7 @@ class Node:
         if self.member is not None:
             self.member.tick(now)
             self._capture_api_version(self.member.is_learner)
+            self._tick_fairness(self.member)
             self.cluster.tick()
             self.maintenance.tick(now)
             self.snapshot_save.tick()
@@ -365,6 +370,18 @@ class Node:
         if self.health.streams:
             self.health.broadcast()
         self._client_limit.tick(now)
+
+    def _tick_fairness(self, member: Member) -> None:
+        scheduler = member.scheduler
+        self.kv.tick()
+        self._gil_switching.set_urgent(scheduler.jobs_yield)
+        self.metrics.waiting_requests = {
+            "writes": scheduler.writes.held,
+            "reads": self.kv.reads_waiting,
+            "workers": scheduler.jobs.waiting,
+            "rate_limit": self.calls.rate_limits.waiting,
+            "memory": self.kv.large_reads.waiting + member.chunked_ranges.waiting,
+        }
 
     def _exit_after_removal(self, now: float) -> None:
         """Stops a removed standalone member after `EXIT_DELAY_SECONDS`, so that pending responses are sent first.

@@ -14,6 +14,8 @@ from raftkv_node.api.errors import NO_LEADER, learner_error
 from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.clients import host_of
+from raftkv_node.server.fairness.clients import RATE_LIMIT
+from raftkv_node.server.fairness.rate_limits import RateLimits
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import OTHER_STAGES
 from raftkv_node.server.peers.forwarded import PeerCall
@@ -31,6 +33,7 @@ from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.errors import (
     MALFORMED_REQUEST,
     REPLICA_LOADING,
+    RESOURCE_EXHAUSTED,
     EtcdError,
 )
 
@@ -39,6 +42,9 @@ if TYPE_CHECKING:
 
 _MAX_WAITING_FOR_LEVEL: Final = 1000
 """Maximum number of call batches that wait for the cluster's feature level to rise. Further ones are rejected."""
+RATE_LIMITED: Final = EtcdError(
+    RESOURCE_EXHAUSTED, "raftkv: the user's request rate exceeds its limit; send fewer requests or raise the limit"
+)
 
 
 class UnaryDispatcher:
@@ -55,9 +61,17 @@ class UnaryDispatcher:
         calls."""
         self._waiting_for_level: list[tuple[int, list[int], list[bytes], list[_engine.Metadata] | None, float]] = []
         """Calls that wait for the cluster's feature level to rise, with their arrival times."""
+        self.rate_limits: RateLimits[tuple[int, int, bytes, _engine.Metadata]] = RateLimits(
+            node.config.user_rate_limits
+        )
+        """Holds the calls that exceed their user's rate limit, as (method, call ID, message, metadata)."""
+        self._applies_rate_limits = bool(node.config.user_rate_limits)
+        """False if no user has a limit, and while calls are retried that have already waited for it."""
 
     def tick(self) -> None:
-        """Retries the calls that wait for a feature level, and forgets cancellations once no call is waiting."""
+        """Retries the calls that wait for a feature level or a rate limit, and forgets obsolete cancellations."""
+        if self.rate_limits.waiting:
+            self._retry_rate_limited()
         if self._waiting_for_level:
             self._retry_waiting_for_level()
         elif self._cancelled_while_waiting and self._node.member is not None and not self._node.auth_gate.waiting:
@@ -67,6 +81,9 @@ class UnaryDispatcher:
         """Drops the queued writes and the waiting calls that their clients have cancelled."""
         member.writes.cancel(call_ids)
         self._node.passwords.cancel(call_ids)
+        member.scheduler.writes.cancel(call_ids)
+        if self.rate_limits.waiting:
+            self.rate_limits.discard(lambda call: call[1] in call_ids)
         if self._waiting_for_level or self._node.auth_gate.waiting:
             self._cancelled_while_waiting |= call_ids
 
@@ -115,10 +132,42 @@ class UnaryDispatcher:
         if self._node.audit is not None:
             self._node.audit.identified(calls.call_ids, user)
         if calls.method in KEY_SPACE:
+            if self._applies_rate_limits and not self._limit_rate(calls, user):
+                return
             current_user = self._node.auth_gate.current_user_of(calls, user)
             self._node.kv.handle(calls.method, calls.call_ids, calls.messages, now, user, current_user)
         else:
             self._serve_each(calls.method, calls.call_ids, calls.messages, calls.metadata, now, user)
+
+    def _limit_rate(self, calls: CallBatch, user: str) -> bool:
+        """Removes the calls above the user's rate limit, and queues or rejects them. Returns True if any remain."""
+        admitted = self.rate_limits.admit(user, len(calls.call_ids), monotonic())
+        assert self._node.member is not None
+        clients = self._node.member.scheduler.clients
+        for at in range(admitted, len(calls.call_ids)):
+            call_id, message = calls.call_ids[at], calls.messages[at]
+            if self.rate_limits.hold(user, (calls.method, call_id, message, calls.metadata[at]), len(message)):
+                clients.count_delayed(user, RATE_LIMIT)
+            else:
+                clients.count_rejected(user, RATE_LIMIT)
+                self.reject(calls.method, [call_id], RATE_LIMITED)
+        del calls.call_ids[admitted:]
+        del calls.messages[admitted:]
+        del calls.metadata[admitted:]
+        return admitted > 0
+
+    def _retry_rate_limited(self) -> None:
+        """Dispatches the calls whose rate limit now allows them. They have waited, so they are authorized again."""
+        now = monotonic()
+        batches: dict[int, CallBatch] = {}
+        for method, call_id, message, metadata in self.rate_limits.take_due(now):
+            batches.setdefault(method, CallBatch(method)).add(call_id, message, metadata)
+        self._applies_rate_limits = False
+        try:
+            for calls in batches.values():
+                self.retry_identified(calls, now)
+        finally:
+            self._applies_rate_limits = True
 
     def _wait_for_level(
         self,

@@ -27,12 +27,12 @@ def _glibc() -> ctypes.CDLL | None:
     return library if hasattr(library, "gnu_get_libc_version") else None
 
 
-def keep_free_blocks() -> None:
+def keep_free_blocks(kept_bytes: int = KEPT_FREE_BYTES) -> None:
     """Configures glibc to keep the memory of a large response for reuse by the next one."""
     library = _glibc()
     if library is not None:
-        library.mallopt(_M_MMAP_THRESHOLD, KEPT_FREE_BYTES)
-        library.mallopt(_M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
+        library.mallopt(_M_MMAP_THRESHOLD, kept_bytes)
+        library.mallopt(_M_TRIM_THRESHOLD, kept_bytes)
 
 
 class HeapTrimmer:

@@ -24,11 +24,14 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
+from raftkv_node.server.fairness.clients import FAIR_SHARE
+from raftkv_node.server.fairness.queue import FairQueue
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import READ_STAGES, Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.services.cold_reads import ColdKeyReads, cold_job
+from raftkv_node.server.services.cold_reads import SMALL_RESPONSE_BYTES, ColdKeyReads
+from raftkv_node.server.services.large_reads import LargeReads
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import authorize_read, encode_caller
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
@@ -37,6 +40,8 @@ from raftkv_node.store.reads.views import ColdRead
 
 READS_PER_SLICE: Final = 64
 """Number of reads that are answered between two checks of the time budget."""
+YIELDING_RANGE_SECONDS: Final = 0.00025
+"""Time budget for ranges in one turn while reads yield to writes."""
 _GROWING: Final = frozenset({commands.PUT, commands.TXN, commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID})
 """Write commands that can grow the backend. They are rejected when it reaches its quota."""
 
@@ -44,6 +49,9 @@ Read = tuple[int, rpc_pb2.RangeRequest] | tuple[int, rpc_pb2.TxnRequest]
 
 CurrentUser = Callable[[int], str]
 """Returns the user of a call ID under the current auth state. Raises `EtcdError` if its token is no longer valid."""
+
+_Reads = tuple[int, Sequence[Read], str, CurrentUser | None]
+"""Reads that may be answered from the applied state, as (method, reads, user, current user)."""
 
 
 class KVService:
@@ -55,11 +63,22 @@ class KVService:
         self._config = config
         self._member = member
         self._answers = answers
-        self._workers = workers
         self._metrics = metrics
-        self._cold_keys = ColdKeyReads(workers, answers)
+        self._scheduler = member.scheduler
+        jobs = member.scheduler.jobs
+        self.large_reads = LargeReads(member.memory, jobs, workers, answers, member.chunked_ranges)
+        member.applier.submit_response = self.large_reads.submit
+        self._cold_keys = ColdKeyReads(jobs.submit, workers, answers, self.large_reads.is_congested)
         self._new_lease_id = partial(random.SystemRandom().randrange, 1, 1 << 63)
-        self._to_serve: deque[tuple[int, Sequence[Read], str, CurrentUser | None]] = deque()
+        self._to_serve: deque[_Reads] = deque()
+        """The reads of this turn, in their order of arrival. Their clients are not identified unless they must wait."""
+        self._deferred: FairQueue[_Reads] = FairQueue(member.scheduler.clients.weights)
+        """The reads that did not fit in their turn. Clients are charged with the time that their reads take."""
+        self.reads_waiting = 0
+        """Number of reads in `_deferred`."""
+        self._range_deadline = 0.0
+        self._out_of_time = False
+        """Whether a range has ended after `_range_deadline`. A single range can take as long as a slice of gets."""
 
     def handle(
         self,
@@ -92,20 +111,33 @@ class KVService:
         else:
             self._write(commands.LEASE_REVOKE, method, admit_revocations(call_ids, payloads), now, user)
 
-    def _write(self, kind: int, method: int, admitted: Admitted, now: float, user: str) -> None:
+    def _write(
+        self,
+        kind: int,
+        method: int,
+        admitted: Admitted,
+        now: float,
+        user: str,
+        operations: dict[int, int] | None = None,
+    ) -> None:
         self._reject(method, admitted.errors)
         if self._member.overloaded:
             self._reject(method, [(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
             return
-        if kind in _GROWING and admitted.payloads and self._member.store.exceeds_quota(bytes_of(admitted.payloads)):
+        size_bytes = bytes_of(admitted.payloads)
+        if kind in _GROWING and admitted.payloads and self._member.store.exceeds_quota(size_bytes):
             largest = max(map(len, admitted.payloads))
             admitted = within_quota(kind, admitted, self._member.store.room_bytes)
+            size_bytes = bytes_of(admitted.payloads)
             if admitted.errors:
                 self._member.quota.refused(largest)
             self._reject(method, admitted.errors)
         if admitted.call_ids:
             caller = encode_caller(self._member.store.accounts, user) if user else b""
-            self._reject(method, self._member.writes.accept(kind, admitted.call_ids, admitted.payloads, now, caller))
+            errors = self._scheduler.writes.accept(
+                kind, admitted.call_ids, admitted.payloads, size_bytes, now, caller, user, operations
+            )
+            self._reject(method, errors)
 
     def _reject(self, method: int, errors: Sequence[tuple[int, EtcdError]]) -> None:
         for _, error in errors:
@@ -127,7 +159,7 @@ class KVService:
         self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
     ) -> None:
         txns = admit_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
-        self._write(commands.TXN, Method.TXN, txns.writes, now, user)
+        self._write(commands.TXN, Method.TXN, txns.writes, now, user, txns.operations)
         if txns.serializable:
             self._serve(Method.TXN, txns.serializable, user, None, now, None)
         if txns.linearizable:
@@ -152,30 +184,74 @@ class KVService:
     @property
     def reads_left(self) -> bool:
         """Whether reads wait to be answered."""
-        return bool(self._to_serve)
+        return bool(self._to_serve) or self.reads_waiting > 0
 
     def serve(self, deadline: float) -> bool:
         """Answers queued reads until none is left or `deadline` passes. Returns True if reads remain.
 
         Deferring a read is safe, because a later state satisfies it as well as the state at which it was admitted.
         """
+        now = monotonic()
+        self._range_deadline = min(deadline, now + YIELDING_RANGE_SECONDS) if self._scheduler.reads_yield else deadline
+        self._out_of_time = False
+        while self._to_serve and not self.reads_waiting:
+            remainder = self._respond_to_slice(self._to_serve.popleft())
+            if remainder is not None:
+                self._to_serve.appendleft(remainder)
+            if self._out_of_time or monotonic() >= deadline:
+                self._defer()
+                return self.reads_waiting > 0
+        self._defer()
+        while (found := self._deferred.pop()) is not None:
+            client, reads = found
+            remainder = self._respond_to_slice(reads)
+            self.reads_waiting -= len(reads[1])
+            if remainder is not None:
+                self._deferred.push_front(client, remainder)
+                self.reads_waiting += len(remainder[1])
+            started, now = now, monotonic()
+            self._deferred.charge(client, now - started)
+            if self._out_of_time or now >= deadline:
+                break
+        return self.reads_waiting > 0
+
+    def _defer(self) -> None:
+        """Moves the reads of this turn to the queues of their clients."""
+        clients = self._scheduler.clients
         while self._to_serve:
             method, reads, user, current_user_of = self._to_serve.popleft()
-            self._respond(method, reads[:READS_PER_SLICE], user, current_user_of)
-            if len(reads) > READS_PER_SLICE:
-                self._to_serve.appendleft((method, reads[READS_PER_SLICE:], user, current_user_of))
-            if monotonic() >= deadline:
-                break
-        return bool(self._to_serve)
+            first = 0
+            for client, length in clients.runs([read[0] for read in reads], user):
+                if self._deferred.length_of(client):
+                    clients.count_delayed(client, FAIR_SHARE, length)
+                self._deferred.push(client, (method, reads[first : first + length], user, current_user_of))
+                first += length
+            self.reads_waiting += len(reads)
 
-    def _respond(self, method: int, reads: Sequence[Read], user: str, current_user_of: CurrentUser | None) -> None:
+    def tick(self) -> None:
+        """Runs the periodic work of the read queues."""
+        self._deferred.forget_idle()
+        self.large_reads.tick()
+
+    def _respond_to_slice(self, waiting: _Reads) -> _Reads | None:
+        """Answers the first few reads, and returns the others if there are any."""
+        method, reads, user, current_user_of = waiting
+        started = self._respond(method, reads[:READS_PER_SLICE], user, current_user_of)
+        return (method, reads[started:], user, current_user_of) if started < len(reads) else None
+
+    def _respond(self, method: int, reads: Sequence[Read], user: str, current_user_of: CurrentUser | None) -> int:
+        """Answers reads, or hands them to workers, until the time for ranges is used up. Returns their number."""
         store = self._member.store
         accounts = store.accounts
         ids: list[int] = []
         messages: list[bytes] = []
         cold_ids: list[int] = []
         cold_entries: list[Entry] = []
+        started = 0
         for call_id, request in reads:
+            if self._out_of_time:
+                break
+            started += 1
             try:
                 if accounts.enabled:
                     if current_user_of is not None:
@@ -189,6 +265,11 @@ class KVService:
                 self._reject(method, [(call_id, failure)])
                 continue
             if isinstance(result, bytes):
+                is_large = len(result) > SMALL_RESPONSE_BYTES
+                if is_large or (isinstance(request, rpc_pb2.RangeRequest) and request.range_end):
+                    self._out_of_time = monotonic() >= self._range_deadline
+                if is_large and self._divert(method, call_id, request, user):
+                    continue
                 ids.append(call_id)
                 messages.append(result)
             elif isinstance(result, Entry):
@@ -199,21 +280,34 @@ class KVService:
         self._answers.ok(ids, messages)
         self._metrics.handled(method, 0, len(ids))
         if cold_ids:
-            if self._cold_keys.start(cold_ids, store.start_keys(cold_entries)):
+            client = self._scheduler.clients.of(cold_ids[0], user)
+            divert = partial(self._divert_keys, reads, user)
+            if self._cold_keys.start(client, cold_ids, store.start_keys(cold_entries), divert):
                 self._metrics.handled(method, 0, len(cold_ids))
             else:
                 self._reject(method, [(call_id, TOO_MANY_REQUESTS) for call_id in cold_ids])
+        return started
+
+    def _divert(self, method: int, call_id: int, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str) -> bool:
+        """Answers a read in parts instead, if unread responses have used up their memory. Returns True if it does."""
+        if not (self.large_reads.is_congested() and self.large_reads.send_in_parts(call_id, request, user)):
+            return False
+        self._metrics.handled(method, 0)
+        return True
+
+    def _divert_keys(self, reads: Sequence[Read], user: str, call_ids: list[int]) -> None:
+        """Answers those of `reads` in parts that a worker has given back for lack of memory."""
+        for call_id, request in reads:
+            if call_id in call_ids and not self.large_reads.send_in_parts(call_id, request, user):
+                self._answers.error(call_id, TOO_MANY_REQUESTS)
 
     def run_cold(
         self, method: int, call_id: int, cold: ColdRead, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str
     ) -> None:
         """Hands a read that needs the backend to a worker thread, which sends the response."""
         self._metrics.stage_times.keep(call_id)
-        job = cold_job(cold, method, call_id, self._answers)
-        if isinstance(request, rpc_pb2.RangeRequest):
-            job = self._member.chunked_ranges.job_for(job, cold, call_id, request, user)
         try:
-            self._workers.submit(job)
+            self.large_reads.submit(method, call_id, cold, request, user)
             self._metrics.handled(method, 0)
         except Full:
             cold.close()

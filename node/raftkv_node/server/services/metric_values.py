@@ -73,6 +73,7 @@ def metric_values(node: NodeContext) -> Values:
     build = (versions.RAFTKV_VERSION, str(versions.COMPILED).lower())
     values["raftkv_build_info"] = {build: 1.0}
     values["raftkv_highest_feature_level"] = float(FEATURE_LEVEL)
+    values["raftkv_memory_limit_bytes"] = float(node.config.memory_limit or 0)
     values["raftkv_connections"] = float(stats.get("connections", 0))
     values["raftkv_streams_queued_bytes"] = float(stats.get("streams_queued_bytes", 0))
     values["raftkv_connections_turned_away_total"] = float(stats.get("connections_rejected", 0))
@@ -123,6 +124,9 @@ def _event_loop(metrics: Metrics) -> Values:
         "etcd_network_peer_round_trip_time_seconds": _by_member(metrics.round_trips),
         "etcd_network_peer_sent_failures_total": _by_member(metrics.peer_sent_failures),
         "etcd_network_disconnected_peers_total": _by_member(metrics.peer_disconnections),
+        "raftkv_throttle_delayed_requests_total": dict(list(metrics.delayed_requests.items())),
+        "raftkv_throttle_rejected_requests_total": dict(list(metrics.rejected_requests.items())),
+        "raftkv_throttle_waiting_requests": {(queue,): length for queue, length in metrics.waiting_requests.items()},
         "raftkv_huge_page_bytes": metrics.huge_page_bytes,
         "raftkv_huge_page_collapse_seconds_total": metrics.collapse_seconds,
         "raftkv_certificate_expiration_timestamp_seconds": dict(list(metrics.certificates.items())),
@@ -175,7 +179,7 @@ def _consensus(values: Values, member: Member) -> None:
             "etcd_server_is_learner": float(member.is_learner),
             "etcd_server_proposals_committed_total": float(raft.commit_index),
             "etcd_server_proposals_applied_total": float(store.applied_index),
-            "etcd_server_proposals_pending": float(member.writes.pending + member.writes.waiting),
+            "etcd_server_proposals_pending": float(member.pending_writes),
             "raftkv_term": float(raft.term),
             "raftkv_reads_waiting": float(member.reads.waiting),
             "raftkv_configuration_index": float(raft.configuration_index),

@@ -1,9 +1,9 @@
 """Sends Range responses in chunks, like RangeStream, while clients leave a large amount of response data unread.
 
-A response is normally built in full and stays in the engine until its client has read it. When more than
-`UNREAD_RESPONSE_BYTES` are queued there, each further response is sent as one message in several parts. Its length is
-computed first, and each part is read once the client has consumed the previous one. Any number of clients can thus
-request any amount of data, at the cost of reading it twice. Responses above the concurrency limit wait in a queue.
+A response is normally built in full and stays in the engine until its client has read it. When the memory budget for
+unread responses is used up, each further response is sent as one message in several parts. Its length is computed
+first, and each part is read once the client has consumed the previous one. Any number of clients can thus request any
+amount of data, at the cost of reading it twice. Above the concurrency limit, clients take turns in a queue.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from typing import Protocol
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
+from raftkv_node.server.fairness.jobs import ClientJobs
+from raftkv_node.server.fairness.queue import FairQueue, has_space
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import StreamTransport
 from raftkv_node.server.runtime.faults import fault_guard
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET, MemoryBudget
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.streams.range_streams import TOTAL_CHUNK_BYTES, RangeStreams, Stream
+from raftkv_node.server.streams.range_streams import RangeStreams, Stream
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES
 from raftkv_node.store.auth.checks import authorize_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
@@ -30,12 +33,10 @@ from raftkv_node.store.reads.views import ColdRead
 from raftkv_node.store.store import Store
 from raftkv_node.store.validate import check_range_stream
 
-UNREAD_RESPONSE_BYTES = 256 << 20
-"""Amount of unread response data at which further responses are sent in parts."""
 MAX_CHUNKED_RESPONSES = 64
 """Maximum number of responses that are sent in parts concurrently. The others wait."""
 MAX_WAITING = 10_000
-"""Maximum number of responses that wait to be sent in parts. Further ones are rejected."""
+"""Maximum number of responses that wait to be sent in parts. Above it, clients with many of them are rejected."""
 TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the response exceeds the maximum gRPC message size; set a limit")
 
 
@@ -57,11 +58,24 @@ class ChunkedRanges(RangeStreams):
         workers: Workers,
         max_request_bytes: int,
         clock: Callable[[], float] = monotonic,
+        jobs: ClientJobs | None = None,
+        memory: MemoryBudget = DEFAULT_BUDGET,
     ) -> None:
-        super().__init__(store, Reads(0), transport, workers, Metrics(), max_request_bytes, clock)
+        super().__init__(store, Reads(0), transport, workers, Metrics(), max_request_bytes, clock, jobs, memory)
         self._engine = transport
         self._queue: dict[int, tuple[rpc_pb2.RangeRequest, str]] = {}
-        """The requests that wait for a slot, in order, with their users."""
+        """The requests that wait for a slot, with their users."""
+        self._order: FairQueue[int] = FairQueue(jobs.clients.weights if jobs is not None else {})
+        """The call IDs in `_queue`, and those of cancelled calls, which are skipped."""
+
+    @property
+    def waiting(self) -> int:
+        """Number of calls that wait for a slot."""
+        return len(self._queue)
+
+    def is_congested(self) -> bool:
+        """Whether unread responses have used up their memory budget. Safe on any thread."""
+        return self._engine.answers_queued_bytes() >= self._memory.unread_response_bytes
 
     def job_for(
         self, read: Callable[[], None], cold: ColdRead, call_id: int, request: rpc_pb2.RangeRequest, user: str = ""
@@ -71,7 +85,7 @@ class ChunkedRanges(RangeStreams):
             return read
 
         def job() -> None:
-            if self._engine.answers_queued_bytes() < UNREAD_RESPONSE_BYTES:
+            if not self.is_congested():
                 read()
             else:
                 cold.close()
@@ -81,17 +95,27 @@ class ChunkedRanges(RangeStreams):
 
     def add(self, call_id: int, request: rpc_pb2.RangeRequest, user: str = "") -> None:
         """Queues a call to be answered in parts when a slot is free."""
-        if len(self._queue) >= MAX_WAITING:
+        client = self._client_of(call_id, user)
+        if not has_space(self._order.length + 1, self._order.length_of(client) + 1, MAX_WAITING):
             self._reject(call_id, TOO_MANY_REQUESTS)
         else:
             self._queue[call_id] = request, user
+            self._order.push(client, call_id)
             self.advance()
 
     def advance(self) -> None:
         """Starts queued calls while slots are available."""
         while self._queue and self._evict_if_full(self._served, MAX_CHUNKED_RESPONSES):
-            call_id = next(iter(self._queue))
-            self._measure(call_id, *self._queue.pop(call_id))
+            found = self._order.pop()
+            assert found is not None
+            client, call_id = found
+            if call_id in self._queue:
+                self._order.charge(client, 1.0)
+                self._measure(call_id, *self._queue.pop(call_id))
+        if self._order.length > 2 * len(self._queue):
+            self._order.remove(lambda call_id: call_id not in self._queue)
+        if not self._queue:
+            self._order.forget_idle()
 
     def closed(self, call_id: int) -> bool:
         """Handles a call that its client has cancelled. Returns True if it was queued or in progress here."""
@@ -117,6 +141,7 @@ class ChunkedRanges(RangeStreams):
             self._reject(call_id, failure)
             return
         stream = Stream(self._clock())
+        stream.client = self._client_of(call_id, user)
         self._register(call_id, stream, needs_leader=False)
         self._served[call_id] = stream
         mvcc, release = store.mvcc, store.pin(cursor.revision)
@@ -124,13 +149,13 @@ class ChunkedRanges(RangeStreams):
         def job() -> None:
             try:
                 with fault_guard(Method.RANGE, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
-                    size = cursor.measure(mvcc, TOTAL_CHUNK_BYTES // MAX_CHUNKED_RESPONSES)
+                    size = cursor.measure(mvcc, self._memory.chunk_bytes // MAX_CHUNKED_RESPONSES)
             finally:
                 release()
             self._workers.done.append(partial(self._start_response, call_id, stream, cursor, size))
 
         try:
-            self._workers.submit(job)
+            self._submit(stream, job)
         except Full:
             release()
             self.end(call_id, TOO_MANY_REQUESTS)

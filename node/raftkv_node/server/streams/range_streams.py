@@ -21,9 +21,12 @@ from raftkv_node.api.kv import admit_range_stream
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
+from raftkv_node.server.fairness.jobs import ClientJobs
+from raftkv_node.server.fairness.queue import Client
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import fault_guard
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET, MemoryBudget
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.auth.checks import authorize_read, user_for_key_access
@@ -49,11 +52,12 @@ CALL_ENDED = -1
 class Stream:
     """The state of one streaming range call."""
 
-    __slots__ = ("announced_bytes", "cursor", "drained", "has_request", "progressed_at", "reading", "token")
+    __slots__ = ("announced_bytes", "client", "cursor", "drained", "has_request", "progressed_at", "reading", "token")
 
     def __init__(self, now: float, token: bytes = b"") -> None:
         self.token = token
         """Hash of the auth token with which the stream was opened. Empty if there was none."""
+        self.client: Client = 0
         self.announced_bytes = 0
         """If all chunks form one message, its length. It is reset to 0 when the first chunk is sent."""
         self.progressed_at = now
@@ -79,8 +83,13 @@ class RangeStreams(ClientStreams[Stream]):
         metrics: Metrics,
         max_request_bytes: int,
         clock: Callable[[], float] = monotonic,
+        jobs: ClientJobs | None = None,
+        memory: MemoryBudget = DEFAULT_BUDGET,
     ) -> None:
+        """`jobs` shares the workers between clients. Without it, chunks are read in the order of the requests."""
         super().__init__()
+        self._jobs = jobs
+        self._memory = memory
         self._clock = clock
         self._store = store
         self._reads = reads
@@ -175,10 +184,12 @@ class RangeStreams(ClientStreams[Stream]):
         """Gives a stream a slot, authorizes its request, and starts to read the applied state."""
         self._served[call_id] = stream
         store = self._store
+        user = ""
         try:
             if store.accounts.enabled:
                 user = user_for_key_access(store.accounts, stream.token)
                 authorize_read(store.accounts, store.leases, user, request)
+            stream.client = self._client_of(call_id, user)
             stream.cursor = store.open_range(request)
         except EtcdError as failure:
             self.end(call_id, failure)
@@ -187,7 +198,17 @@ class RangeStreams(ClientStreams[Stream]):
 
     def _chunk_bytes(self) -> int:
         """Returns the maximum size of the next chunk, which depends on the number of streams that are served."""
-        return min(self._max_request_bytes, max(MIN_CHUNK_BYTES, TOTAL_CHUNK_BYTES // len(self._served)))
+        share = max(MIN_CHUNK_BYTES, TOTAL_CHUNK_BYTES // len(self._served))
+        return min(self._max_request_bytes, share, self._memory.chunk_bytes // len(self._served))
+
+    def _client_of(self, call_id: int, user: str) -> Client:
+        return user if self._jobs is None else self._jobs.clients.of(call_id, user)
+
+    def _submit(self, stream: Stream, job: Callable[[], None]) -> None:
+        if self._jobs is None:
+            self._workers.submit(job)
+        else:
+            self._jobs.submit(stream.client, job)
 
     def _read_next_chunk(self, call_id: int, stream: Stream, cursor: RangeCursor) -> None:
         """Submits a worker job that reads the next chunk and passes it to the engine."""
@@ -204,7 +225,7 @@ class RangeStreams(ClientStreams[Stream]):
             self._workers.done.append(partial(self._chunk_sent, call_id, stream, cursor, queued))
 
         try:
-            self._workers.submit(job)
+            self._submit(stream, job)
         except Full:
             chunk.close()
             self.end(call_id, TOO_MANY_REQUESTS)

@@ -16,6 +16,8 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.jobs import ClientJobs
+from raftkv_node.server.fairness.queue import Client
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
@@ -46,6 +48,9 @@ REVISION_TOO_LARGE = EtcdError(
     RESOURCE_EXHAUSTED, "raftkv: the events of one revision exceed the maximum gRPC message size; watch with fragments"
 )
 
+REPLAYS = -1
+"""The client to which resync jobs are charged. One job serves the watchers of many clients."""
+
 Listener = Callable[[bytes], None]
 """Callback that receives an encoded WatchResponse, or empty bytes if the listener must read the keys itself."""
 
@@ -70,8 +75,13 @@ class Watches(ClientStreams[WatchStream]):
         metrics: Metrics,
         max_request_bytes: int,
         progress_seconds: float = DEFAULT_PROGRESS_SECONDS,
+        jobs: ClientJobs | None = None,
     ) -> None:
+        """`jobs` shares the workers between clients. Without it, history is read in the order of the requests."""
         super().__init__()
+        self._jobs = jobs
+        self.short_replays = False
+        """Whether history is read in short slices, so that delivering a slice delays no write for long."""
         self.hub = WatchHub(
             store, progress_seconds=progress_seconds, response_bytes=max_request_bytes + FRAGMENT_OVERHEAD_BYTES
         )
@@ -133,6 +143,8 @@ class Watches(ClientStreams[WatchStream]):
             if denied is not None:
                 self.hub.reject(stream, cancel_reason(denied))
                 return
+        if self._jobs is not None:
+            stream.client = self._jobs.clients.of(call_id, self._users.get(stream, ""))
         stream.receive(request)
 
     def _authorize(self, stream: WatchStream, create: rpc_pb2.WatchCreateRequest) -> EtcdError | None:
@@ -265,8 +277,14 @@ class Watches(ClientStreams[WatchStream]):
             stream.set_queued(_flow_control_bytes(queued[last]))
         self.hub.output.set_congested(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
 
+    def _submit(self, client: Client, job: Callable[[], None]) -> None:
+        if self._jobs is None:
+            self._workers.submit(job)
+        else:
+            self._jobs.submit(client, job)
+
     def _catch_up(self) -> None:
-        job = self.hub.start_resync()
+        job = self.hub.start_resync(self.short_replays)
         if job is None:
             return
 
@@ -275,7 +293,7 @@ class Watches(ClientStreams[WatchStream]):
             self._workers.done.append(lambda: self.hub.finish_resync(job))
 
         try:
-            self._workers.submit(work)
+            self._submit(REPLAYS, work)
         except Full:
             job.run()
             self.hub.finish_resync(job)
@@ -287,7 +305,7 @@ class Watches(ClientStreams[WatchStream]):
                 self._listener_responses.append((stream, b""))
                 continue
             try:
-                self._workers.submit(partial(self._send_chunk, stream, self._calls[stream], chunk))
+                self._submit(stream.client, partial(self._send_chunk, stream, self._calls[stream], chunk))
             except Full:
                 self._send_chunk(stream, self._calls[stream], chunk)
 

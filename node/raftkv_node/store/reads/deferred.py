@@ -32,33 +32,37 @@ def oldest_revision(part: DeferredRange | DeferredMessage) -> int:
     return requested or part.revision
 
 
-def complete(part: Part, mvcc: Mvcc) -> bytes:
-    """Reads the deferred ranges of `part` and returns the encoded message."""
-    return b"".join(_pieces(part, mvcc))
+def complete(part: Part, mvcc: Mvcc, meter: PinnedView) -> bytes:
+    """Reads the deferred ranges of `part` within the allowance of `meter`, and returns the encoded message."""
+    return b"".join(_pieces(part, mvcc, meter))
 
 
-def _pieces(part: Part, mvcc: Mvcc) -> list[bytes]:
+def _pieces(part: Part, mvcc: Mvcc, meter: PinnedView) -> list[bytes]:
     """Returns the encoded message in pieces, so that a large range is not copied again for each enclosing message."""
     if isinstance(part, bytes):
         return [part]
     if isinstance(part, DeferredRange):
-        return [_read(part, mvcc)]
-    pieces = [piece for inner in part.parts for piece in _pieces(inner, mvcc)]
+        return [_read(part, mvcc, meter)]
+    pieces = [piece for inner in part.parts for piece in _pieces(inner, mvcc, meter)]
     return [part.tag, varint(sum(map(len, pieces))), *pieces] if part.tag else pieces
 
 
-def _read(deferred: DeferredRange, mvcc: Mvcc) -> bytes:
+def _read(deferred: DeferredRange, mvcc: Mvcc, meter: PinnedView) -> bytes:
     request, head = deferred.request, deferred.head
     if isinstance(request, rpc_pb2.DeleteRangeRequest):
-        return b"".join([head, *[field(b"\x1a", record) for record in _records(deferred, mvcc, 0)]])
+        return b"".join([head, *[field(b"\x1a", record) for record in _records(deferred, mvcc, meter, 0)]])
     if request.revision:  # Apply has already checked that the revision exists.
-        return range_body(request, head, PinnedView(mvcc, deferred.revision), 0)
+        view = PinnedView(mvcc, deferred.revision)
+        view.allowance_bytes = meter.allowance_bytes
+        response = range_body(request, head, view, 0)
+        meter.allowance_bytes = view.allowance_bytes
+        return response
     if request.count_only:
         return count_response(head, deferred.total)
-    return range_response(request, head, _records(deferred, mvcc, scan_limit(request)), deferred.total)
+    return range_response(request, head, _records(deferred, mvcc, meter, scan_limit(request)), deferred.total)
 
 
-def _records(deferred: DeferredRange, mvcc: Mvcc, limit: int) -> list[bytes]:
+def _records(deferred: DeferredRange, mvcc: Mvcc, meter: PinnedView, limit: int) -> list[bytes]:
     """Returns the first `limit` records (0 means all) that the range had at its position in the transaction."""
     request = deferred.request
     start: bytes | None = request.key
@@ -69,7 +73,7 @@ def _records(deferred: DeferredRange, mvcc: Mvcc, limit: int) -> list[bytes]:
         with mvcc.lock:
             rows = _look_up(mvcc, start, end, deferred.before)
         rows = rows.cut(wanted - len(records))
-        records += rows.filled(read_uncached(mvcc, rows.missing))
+        records += meter.charge(rows.filled(read_uncached(mvcc, rows.missing, meter.allowance_bytes)))
         start = None if rows.last is None else rows.last + b"\0"
         time.sleep(0)  # Yield the GIL to other threads.
     return records

@@ -72,7 +72,7 @@ class Reader:
         if total is not None:
             view.remember_total(key, end, total)
         compacted = mvcc.compact_revision
-        return ColdRead(self._pins, revision, lambda: range_body(request, header, view, compacted))
+        return ColdRead(self._pins, revision, lambda: range_body(request, header, view, compacted), view)
 
     def open_range(self, request: rpc_pb2.RangeRequest, header: bytes, single_response: bool) -> RangeCursor:
         """Returns a cursor at the start of the range. The key count is included if it is known without a scan."""
@@ -101,12 +101,13 @@ class Reader:
         requested = [op.request_range.revision for branch in (request.success, request.failure) for op in branch]
         lowest = min((revision for revision in requested if compacted <= revision and revision > 0), default=current)
         view = PinnedView(mvcc, current)
-        return ColdRead(self._pins, min(lowest, current), lambda: read_only_txn(request, header, view, compacted))
+        return ColdRead(self._pins, min(lowest, current), lambda: read_only_txn(request, header, view, compacted), view)
 
     def start_deferred(self, response: DeferredRange | DeferredMessage) -> ColdRead:
         """Returns the job that completes the response to a write."""
         mvcc = self._mvcc
-        return ColdRead(self._pins, oldest_revision(response), lambda: complete(response, mvcc))
+        meter = PinnedView(mvcc, mvcc.revision)
+        return ColdRead(self._pins, oldest_revision(response), lambda: complete(response, mvcc, meter), meter)
 
     def start_hash(self, revision: int, header: bytes, pause: Callable[[float], object]) -> ColdRead:
         """Returns the job that computes HashKV. It pins the compact revision, because it reads all history."""

@@ -20,6 +20,7 @@ from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.apply.compare import compare_holds
 from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_in_path, txn_response
 from raftkv_node.store.encoding import field
+from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES
 from raftkv_node.store.mvcc.pins import Pins
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ SLICE_KEYS = 2000
 """Maximum keys that a worker looks up per lock acquisition, which takes about half a millisecond."""
 MIN_LOOKUP_KEYS = 100
 """Minimum keys per lookup, even if fewer are needed. Candidates may have been created after the revision being read."""
+UNLIMITED = sys.maxsize
 INLINE_KEYS = 512
 INLINE_BYTES = 1 << 20
 """A read above `INLINE_KEYS` or `INLINE_BYTES` is not served on the event loop, even if it is fully cached."""
@@ -89,15 +91,29 @@ def read_uncached(mvcc: Mvcc, rids: list[bytes], limit_bytes: int = sys.maxsize)
     return records
 
 
+class _AllowanceExceeded(Exception):
+    """Stops a read whose records exceed `PinnedView.allowance_bytes`."""
+
+
 class PinnedView:
     """A `View` of the state at one pinned revision, for workers."""
 
-    __slots__ = ("_mvcc", "_revision", "_totals")
+    __slots__ = ("_mvcc", "_revision", "_totals", "allowance_bytes")
 
     def __init__(self, mvcc: Mvcc, revision: int) -> None:
         self._mvcc = mvcc
         self._revision = revision
         self._totals: dict[tuple[bytes, bytes | None], int] = {}
+        self.allowance_bytes = UNLIMITED
+        """The total size of the records that may still be read."""
+
+    def charge(self, records: list[bytes]) -> list[bytes]:
+        """Subtracts the records from the allowance, and returns them. Stops the read if it is used up."""
+        if self.allowance_bytes != UNLIMITED:
+            self.allowance_bytes -= sum(map(len, records)) + RECORD_OVERHEAD_BYTES * len(records)
+            if self.allowance_bytes <= 0:
+                raise _AllowanceExceeded
+        return records
 
     def remember_total(self, key: bytes, end: bytes | None, total: int) -> None:
         """Records the known key count of [key, end) at this revision, so that a limited read need not count again."""
@@ -113,7 +129,7 @@ class PinnedView:
             with mvcc.lock:
                 rid = mvcc.index.at(key, revision)
                 cached_record = mvcc.cached_record(key, rid) if rid is not None else None
-            return ([], 0) if rid is None else ([cached_record or read_uncached(mvcc, [rid])[0]], 1)
+            return ([], 0) if rid is None else (self.charge([cached_record or read_uncached(mvcc, [rid])[0]]), 1)
         known = self._known(key, end, revision)
         records: list[bytes] = []
         total = 0
@@ -128,7 +144,8 @@ class PinnedView:
             if after is None:  # Once the limit is reached, the remaining keys are only counted.
                 if limit:
                     rows = rows.cut(limit - len(records))
-                records += rows.filled(read_uncached(mvcc, rows.missing))
+                # `read_uncached` leaves a gap only if it has used up the allowance.
+                records += self.charge(rows.filled(read_uncached(mvcc, rows.missing, self.allowance_bytes)))
                 if limit and len(records) == limit:
                     after = rows.keys[-1] + b"\0"
             time.sleep(0)
@@ -168,9 +185,11 @@ class PinnedView:
 class ColdRead:
     """A deferred read for a worker, which pins its revision. Call either `run` (once, on any thread) or `close`."""
 
-    __slots__ = ("_closed", "_pins", "_revision", "_work")
+    __slots__ = ("_closed", "_pins", "_revision", "_view", "_work")
 
-    def __init__(self, pins: Pins, revision: int, work: Callable[[], bytes]) -> None:
+    def __init__(self, pins: Pins, revision: int, work: Callable[[], bytes], view: PinnedView | None = None) -> None:
+        """`view` is the view from which `work` reads, if `run_within` is to limit it."""
+        self._view = view
         self._pins = pins
         self._revision = revision
         self._work = work
@@ -186,6 +205,23 @@ class ColdRead:
             return self._work()
         finally:
             self.close()
+
+    def run_within(self, allowance_bytes: int) -> bytes | None:
+        """Runs the read like `run`, but returns None once its records exceed `allowance_bytes`.
+
+        The revision then stays pinned, and the read must be run again or closed.
+        """
+        if self._view is not None:
+            self._view.allowance_bytes = allowance_bytes
+        is_exceeded = False
+        try:
+            return self._work()
+        except _AllowanceExceeded:
+            is_exceeded = True
+            return None
+        finally:
+            if not is_exceeded:
+                self.close()
 
     def close(self) -> None:
         """Releases the pinned revision. If the read has not run, it is abandoned."""

@@ -51,6 +51,9 @@ class CatchUp:
         self._job: ResyncJob | None = None
         self._in_job: list[Watcher] = []
         self._far_next = False
+        self._far_jobs = 0
+        self._turn_of_client: dict[str | int, int] = {}
+        """For each client with watchers that are far behind, the value of `_far_jobs` at its last turn."""
         self._retained: list[RevisionEvents] | None = None
         self._retained_events = 0
         self._retained_bytes = 0
@@ -89,7 +92,7 @@ class CatchUp:
         """Discards the retained events, because they would have a gap."""
         self._retained = None
 
-    def start(self) -> ResyncJob | None:
+    def start(self, short: bool = False) -> ResyncJob | None:
         """Returns the next resync job for a worker.
 
         Returns None if a job is already running, or if no unsynced watcher has a stream with capacity.
@@ -101,7 +104,7 @@ class CatchUp:
         if not chosen:
             return None
         self._in_job = chosen
-        self._job = ResyncJob(self._store, _specs(chosen), revision, self._sizes)
+        self._job = ResyncJob(self._store, _specs(chosen), revision, self._sizes, short)
         self._retained, self._retained_events, self._retained_bytes = [], 0, 0
         return self._job
 
@@ -129,8 +132,24 @@ class CatchUp:
                     break
         if near and far:
             self._far_next = not self._far_next
-            return far if self._far_next else near
-        return near or far
+            return self._take_turns(far) if self._far_next else near
+        return near or self._take_turns(far)
+
+    def _take_turns(self, far: list[Watcher]) -> list[Watcher]:
+        """Lets every second job start at the oldest watcher of the client that has waited longest for a turn.
+
+        A client that keeps replaying the oldest history would otherwise starve all watchers that are ahead of it. The
+        other jobs start at the oldest watcher of all, so that watchers converge and share their reads.
+        """
+        self._far_jobs += 1
+        turns = {watcher.stream.client: self._turn_of_client.get(watcher.stream.client, 0) for watcher in far}
+        self._turn_of_client = turns
+        if len(turns) < 2 or self._far_jobs % 2:
+            return far
+        client = min(turns, key=lambda candidate: turns[candidate])
+        turns[client] = self._far_jobs
+        first = min([watcher.next_revision for watcher in far if watcher.stream.client == client])
+        return [watcher for watcher in far if watcher.next_revision >= first]
 
     def finish(self, job: ResyncJob) -> None:
         """Delivers a job's events and moves watchers that have caught up to the synced set. Runs on the apply thread.

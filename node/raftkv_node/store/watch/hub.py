@@ -361,12 +361,12 @@ class WatchHub:
 
     # Catching up.
 
-    def start_resync(self) -> ResyncJob | None:
+    def start_resync(self, short: bool = False) -> ResyncJob | None:
         """Returns the next resync job for unsynced watchers, or None if there is nothing to do.
 
-        Run the job on a worker, then pass it to `finish_resync`.
+        Run the job on a worker, then pass it to `finish_resync`. A `short` job reads less, and is quicker to deliver.
         """
-        return self._catch_up.start()
+        return self._catch_up.start(short)
 
     def finish_resync(self, job: ResyncJob) -> None:
         """Delivers a resync job's events, on the apply thread. Raises `StoreError` if history could not be read."""

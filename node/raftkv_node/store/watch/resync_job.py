@@ -26,6 +26,8 @@ JOB_RECORDS = 5000
 """A job stops at the next revision boundary once it has read this many records."""
 JOB_BYTES = 4 << 20
 """A job also stops at the next revision boundary once its matching events reach this size."""
+SHORT_JOB_BYTES = 128 << 10
+"""Replaces `JOB_BYTES` for a short job."""
 
 
 class SizeLimits(NamedTuple):
@@ -122,8 +124,11 @@ class ResyncJob:
     job pins its revisions against compaction until it is closed.
     """
 
-    def __init__(self, store: Store, specs: Sequence[WatchSpec], target: int, sizes: SizeLimits) -> None:
+    def __init__(
+        self, store: Store, specs: Sequence[WatchSpec], target: int, sizes: SizeLimits, short: bool = False
+    ) -> None:
         """`target` is the last revision to read. It must already be applied."""
+        self._job_bytes = SHORT_JOB_BYTES if short else JOB_BYTES
         self.specs = specs
         self.first = min(spec.next_revision for spec in specs)
         self.target = target
@@ -169,7 +174,7 @@ class ResyncJob:
             if main != open_revision:
                 matcher.add_all(open_revision, taken)
                 self.through = main - 1
-                if read >= JOB_RECORDS or size >= JOB_BYTES:
+                if read >= JOB_RECORDS or size >= self._job_bytes:
                     break
                 open_revision, size_before, taken = main, size, []
             key = record_key(data)

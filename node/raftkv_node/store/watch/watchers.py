@@ -223,6 +223,8 @@ class WatchStream:
         handle: Callable[[WatchStream, _Request], None],
     ) -> None:
         self.shared = shared
+        self.client: str | int = 0
+        """Identifies the stream's user or connection. Clients take turns at reading history."""
         self.watchers: dict[int, Watcher] = {}
         self.output: list[bytes] = []
         self.output_bytes = 0

@@ -16,9 +16,11 @@ class Around:
 
     def __init__(self):
         self.told, self.jobs, self.done = [], deque(), deque()
-        self.submit = self.jobs.append
         self.answers = Responses(self)
-        self.reads = ColdKeyReads(self, self.answers)
+        self.reads = ColdKeyReads(lambda _client, job: self.jobs.append(job), self, self.answers, lambda: False)
+
+    def start(self, call_ids, keys, client="a"):
+        return self.reads.start(client, call_ids, keys, pytest.fail)
 
     def reply(self, call_ids, messages):
         self.told += zip(call_ids, messages, strict=True)
@@ -49,7 +51,7 @@ class Keys:
 def test_a_call_of_the_member_itself_among_those_of_clients():
     around, own = Around(), []
     keys = Keys([b"a", b"b"], [b"c"])
-    assert around.reads.start([1, around.answers.expect(own.append), 3], keys)
+    assert around.start([1, around.answers.expect(own.append), 3], keys)
     around.work()
     around.answers.flush()
     assert (around.told, own, keys.closed) == ([(1, b"a"), (3, b"c")], [b"b"], True)
@@ -57,7 +59,7 @@ def test_a_call_of_the_member_itself_among_those_of_clients():
 
 def test_a_fault_in_the_middle_is_told_to_those_who_still_wait():
     around, keys = Around(), Keys([b"a"], ValueError())
-    around.reads.start([1, 2, 3], keys)
+    around.start([1, 2, 3], keys)
     with pytest.raises(RequestFault):
         around.work()
     assert around.told == [(1, b"a"), (2, INTERNAL_FAULT.message), (3, INTERNAL_FAULT.message)] and keys.closed
@@ -65,7 +67,8 @@ def test_a_fault_in_the_middle_is_told_to_those_who_still_wait():
 
 def test_calls_are_counted_against_the_bound_and_not_jobs():
     around, refused = Around(), Keys([b"a"])
-    assert around.reads.start(list(range(MAX_QUEUED_JOBS)), Keys([b"a"] * MAX_QUEUED_JOBS))
-    assert not around.reads.start([MAX_QUEUED_JOBS], refused) and refused.closed
+    assert around.start(list(range(MAX_QUEUED_JOBS)), Keys([b"a"] * MAX_QUEUED_JOBS))
+    assert not around.start([MAX_QUEUED_JOBS], refused) and refused.closed
+    assert around.start([MAX_QUEUED_JOBS + 1], Keys([b"a"]), client="b"), "another client is not rejected"
     around.work()
-    assert around.reads.start([MAX_QUEUED_JOBS], Keys([b"a"]))
+    assert around.start([MAX_QUEUED_JOBS], Keys([b"a"]))

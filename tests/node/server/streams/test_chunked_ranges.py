@@ -10,6 +10,7 @@ import pytest
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import cold_job
@@ -17,7 +18,6 @@ from raftkv_node.server.streams import chunked_ranges, range_streams
 from raftkv_node.server.streams.chunked_ranges import (
     MAX_CHUNKED_RESPONSES,
     TOO_LARGE,
-    UNREAD_RESPONSE_BYTES,
     ChunkedRanges,
 )
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
@@ -26,6 +26,7 @@ from raftkv_node.store.errors import COMPACTED, TOO_MANY_REQUESTS
 from raftkv_node.store.reads.range_stream import RangeCursor
 
 KEYS = 1000
+UNREAD_RESPONSE_BYTES = DEFAULT_BUDGET.unread_response_bytes
 ALL = rpc_pb2.RangeRequest(key=b"k", range_end=b"l")
 
 

@@ -1,0 +1,76 @@
+"""Fair scheduling and the memory limit in a real member."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import grpc
+from raftkv_node.bench import runner, workloads
+from raftkv_node.bench.templates import Shape
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.target import Target, parse_endpoints
+from raftkv_node.server.node.unary_calls import RATE_LIMITED
+from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
+
+from tests.support.machine import memory_bytes
+from tests.support.server.processes import START_SECONDS, channel, cluster
+from tests.support.server.users import READWRITE, add_user, enable, refusal
+
+LIMIT_BYTES = 256 << 20
+KEYS, VALUE_BYTES = 850, 100_000
+
+
+def test_four_concurrent_ranges_of_85_mb_stay_within_256_mib(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk", ("--memory-limit=256Mi",)) as members:
+        member = members.members[0]
+        assert member.process is not None
+        assert member.metric("raftkv_memory_limit_bytes") == LIMIT_BYTES
+        unlimited = ("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1)
+        stubs = [rpc_pb2_grpc.KVStub(channel(member.endpoint, *unlimited)) for _ in range(4)]
+        for number in range(KEYS):
+            stubs[0].Put(rpc_pb2.PutRequest(key=b"k%04d" % number, value=bytes(VALUE_BYTES)), timeout=START_SECONDS)
+
+        def read_all(stub: rpc_pb2_grpc.KVStub) -> int:
+            response = stub.Range(rpc_pb2.RangeRequest(key=b"k", range_end=b"l"), timeout=3 * START_SECONDS)
+            return sum(len(kv.value) for kv in response.kvs)
+
+        descending = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", sort_order=rpc_pb2.RangeRequest.DESCEND)
+        with ThreadPoolExecutor(5) as threads:
+            reads = [threads.submit(read_all, stub) for stub in stubs]
+            refused = threads.submit(refusal, stubs[0].Range, descending)
+            peak_bytes = 0
+            while not all(call.done() for call in (*reads, refused)):
+                # The pages of the mapped database are not counted, because the kernel reclaims them under a limit.
+                peak_bytes = max(peak_bytes, memory_bytes(member.process.pid, "RssAnon", "RssShmem"))
+                time.sleep(0.005)
+        assert [read.result() for read in reads] == [KEYS * VALUE_BYTES] * 4
+        assert refused.result() == (grpc.StatusCode.RESOURCE_EXHAUSTED, EXCEEDS_MEMORY.message)
+        assert 0 < peak_bytes < LIMIT_BYTES
+
+        delete = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True)
+        assert refusal(stubs[0].DeleteRange, delete)[1] == APPLIED_BUT_EXCEEDS_MEMORY.message
+        assert read_all(stubs[0]) == 0
+
+
+def test_a_flood_is_queued_and_a_rate_limit_applies_only_to_its_user(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr", ("--user-rate-limits=limited=5", "--bcrypt-cost=4")) as members:
+        member = members.members[0]
+        size = runner.Size(clients=6000, connections=4, total=12_000, call_timeout_seconds=START_SECONDS)
+        flood = runner.run(Target(parse_endpoints(member.endpoint)[0]), workloads.put(), size, Shape(b"/flood/", 32, 8))
+        assert (flood.errors, member.metric("etcd_mvcc_put_total")) == (0, 12_000)
+
+        root = enable(member)
+        add_user(root, "limited", (READWRITE, b"k", b""))
+        root, limited = root.log_in("root"), root.log_in("limited")
+        put = rpc_pb2.PutRequest(key=b"k")
+        started = time.monotonic()
+        calls = [limited.kv.stub.Put.future(put, timeout=START_SECONDS, metadata=limited.metadata) for _ in range(500)]
+        for _ in range(50):
+            root.kv.Put(put)
+        failures = [call.details() for call in calls if call.exception() is not None]
+        assert set(failures) == {RATE_LIMITED.message}
+        assert 15 <= len(calls) - len(failures) <= 5 * (1 + time.monotonic() - started), "a burst and a full queue"
+        rejected = member.metric(r'raftkv_throttle_rejected_requests_total\{reason="rate_limit",user="limited"\}')
+        assert rejected == len(failures)

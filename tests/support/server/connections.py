@@ -1,0 +1,20 @@
+"""A fake of the engine's table of connections."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby
+
+CALLS_PER_CONNECTION = 1_000_000
+
+
+def connection_of(call_id: int) -> int:
+    """Returns the connection that a call ID belongs to."""
+    return call_id // CALLS_PER_CONNECTION
+
+
+class Connections:
+    """Derives each call's connection from its ID."""
+
+    def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
+        return [(connection, len(list(calls))) for connection, calls in groupby(call_ids, connection_of)]
