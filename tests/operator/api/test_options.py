@@ -43,6 +43,9 @@ GOOD = {
     "initial-corrupt-check": ["TRUE", "0"],
     "log-format": ["json"],
     "max-learners": ["2"],
+    "memory-limit": ["auto", "0", "256Mi"],
+    "user-rate-limits": ["team-a=500", "a=1,aa=2"],
+    "user-weights": ["CN=b=3,b=1"],
     "metrics-prefixes": ["/registry/pods/", r"/a b/,\xff\x2c,\\", ",".join("x" * 250 + str(n) for n in range(50))],
     "pre-vote": ["false"],
     "strict-reconfig-check": ["1"],
@@ -52,6 +55,7 @@ GOOD = {
 
 
 WRONG = {
+    "user-weights": ["a", "=1", "a=0", "a=1,b=2,a=3"],
     "cipher-suites": ["TLS_ECDHE_RSA_WITH_ROT13"],
     "log-format": ["perhaps"],
     "max-concurrent-streams": ["", "-1", "4294967296"],
