@@ -148,7 +148,7 @@ def test_l4_who_cannot_do_the_clusters_level_is_not_heard_and_told_what_can() ->
     assert not any(words in reason for words in (OLDER_DISK, RUNS_TWICE, BOOTSTRAPPED, REMOVED))
     assert judge.refusal(replace(HELLO, url=with_fragment(HELLO.url, ReleaseInfo("0.2.0", 1)))) is None
     unknown = replace(judge, level=9).refusal(HELLO)
-    assert unknown is not None and "start a release of feature level 9 there" in unknown
+    assert unknown is not None and "upgrade that member to a release of feature level 9" in unknown
 
 
 def test_l4_an_older_disk_of_an_older_release_hears_of_the_disk() -> None:
