@@ -185,5 +185,5 @@ def test_empty_directories_go_with_their_pod(tmp_path: Path) -> None:
 
 
 def test_an_unknown_volume_says_so(tmp_path: Path) -> None:
-    with pytest.raises(MountError, match="no volume of type nfs"):
+    with pytest.raises(MountError, match="does not support volumes of type nfs"):
         Bench(tmp_path).mount({"name": "v", "nfs": {}})
