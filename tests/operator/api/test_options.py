@@ -55,6 +55,7 @@ GOOD = {
 
 
 WRONG = {
+    "user-rate-limits": ["500", "a=1.5"],
     "user-weights": ["a", "=1", "a=0", "a=1,b=2,a=3"],
     "cipher-suites": ["TLS_ECDHE_RSA_WITH_ROT13"],
     "log-format": ["perhaps"],
