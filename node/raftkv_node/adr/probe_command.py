@@ -119,7 +119,7 @@ def _findings(directory: Path, ring: Probe, environment: Environment) -> list[Fi
         Finding(
             "unsafe shutdowns",
             "not counted" if counted is None else str(counted),
-            "this platform does not report a failure to save data at power loss"
+            "this platform does not report whether persistent memory lost data during a power failure"
             if counted is None
             else "if the count rises while a log buffer is in use, that buffer is treated as lost",
         ),

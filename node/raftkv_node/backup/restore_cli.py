@@ -83,7 +83,7 @@ def restore_parser() -> argparse.ArgumentParser:
         "--origin",
         default="",
         metavar="WORDS",
-        help="description of the backup; a later restore with a different origin is rejected",
+        help="text that identifies the backup; a repeated restore of this member must use the same text",
     )
     issued.add_argument(
         "--served-revision",

@@ -82,28 +82,28 @@ def _check_log_buffer(config: NodeConfig) -> None:
         )
     maximum_bytes, maximum = (1 << 30, "1Gi") if on_local_disk else (100 << 20, "100Mi")
     if not 4 << 20 <= config.adr_size <= maximum_bytes:
-        raise ConfigError(f"--adr-size is not between 4Mi and {maximum}")
+        raise ConfigError(f"--adr-size must be between 4Mi and {maximum}")
 
 
 def _check_times_and_sizes(config: NodeConfig) -> None:
     if config.election_timeout < 5 * config.heartbeat_interval:
-        raise ConfigError("--election-timeout is less than five times --heartbeat-interval")
+        raise ConfigError("--election-timeout must be at least five times --heartbeat-interval")
     if config.election_timeout > 50_000:
-        raise ConfigError("--election-timeout is more than 50000 ms")
+        raise ConfigError("--election-timeout must be at most 50000 ms")
     if not 0 < config.adr_drain_interval <= 60:
-        raise ConfigError("--adr-drain-interval is not between 0 and 60s")
+        raise ConfigError("--adr-drain-interval must be between 0 and 60s")
     if not 64 << 10 <= config.adr_drain_size <= 100 << 20:
-        raise ConfigError("--adr-drain-size is not between 64Ki and 100Mi")
+        raise ConfigError("--adr-drain-size must be between 64Ki and 100Mi")
     if config.log_retention_bytes < 256 << 10:
-        raise ConfigError("--log-retention-bytes is less than 256Ki")
+        raise ConfigError("--log-retention-bytes must be at least 256Ki")
     if config.quota_backend_bytes > 1 << 40:
-        raise ConfigError("--quota-backend-bytes is more than 1 TiB")
+        raise ConfigError("--quota-backend-bytes must be at most 1 TiB")
     if config.auto_compaction_mode == "revision" and not isinstance(config.auto_compaction_retention, int):
         raise ConfigError("--auto-compaction-mode=revision requires a whole number as --auto-compaction-retention")
     if config.adr_path is not None and config.max_request_bytes > config.adr_size * 3 // 8:
-        raise ConfigError("--max-request-bytes is more than three eighths of --adr-size")
+        raise ConfigError("--max-request-bytes must be at most 3/8 of --adr-size")
     if config.max_request_bytes > MAX_REQUEST_BYTES:
-        raise ConfigError(f"--max-request-bytes is more than the maximum of {MAX_REQUEST_BYTES} (48 MiB)")
+        raise ConfigError(f"--max-request-bytes must be at most {MAX_REQUEST_BYTES} (48 MiB)")
 
 
 def _check_audit_log(config: NodeConfig) -> None:
@@ -111,7 +111,7 @@ def _check_audit_log(config: NodeConfig) -> None:
         if getattr(config, field) and not config.audit_log_path:
             raise ConfigError(f"{_flag(field)} requires --audit-log-path")
     if config.audit_log_max_size < 1 << 20:
-        raise ConfigError("--audit-log-max-size is less than 1Mi")
+        raise ConfigError("--audit-log-max-size must be at least 1Mi")
     if config.audit_log_path and Path(config.audit_log_path).absolute() in {
         Path(name).absolute() for name in config.log_outputs
     }:

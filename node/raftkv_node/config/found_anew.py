@@ -31,5 +31,5 @@ def parse_found_anew(text: str) -> FoundAnew | None:
         raise ValueError(f"{text!r} is not of the form from=CLUSTER,cluster=ID,member=ID,disk=UUID")
     abandoned_cluster_id, cluster, member = (int(number, 16) for number in found.groups()[:3])
     if not cluster or not member or cluster == abandoned_cluster_id:
-        raise ValueError("cluster and member must not be 0, and cluster must differ from the ID in from")
+        raise ValueError("the IDs in cluster= and member= must not be 0, and from= and cluster= must be different IDs")
     return FoundAnew(abandoned_cluster_id, cluster, member, bytes.fromhex(found[4]))

@@ -152,7 +152,7 @@ class Cutover:
         with suppress(Unreachable):
             self._target.fetch_state(STATE_TIMEOUT_SECONDS)
         if self._target.state.phase in (TAKING_OVER, OPENED):
-            self._log("another command has opened the cluster: the source still rejects writes")
+            self._log("another command has opened the replica cluster for writes, so the source keeps rejecting writes")
             return
         try:
             active = fences(self._source.remote)

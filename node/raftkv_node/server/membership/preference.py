@@ -100,8 +100,7 @@ class LeaderCandidate:
 
 
 def side_of(member_id: int, zone: str) -> str:
-    """Returns the side to which a member's writes are attributed: its zone or, if that is unknown, the member
-    itself."""
+    """Returns the key under which a member's writes are counted: its zone, or its ID if the zone is unknown."""
     return zone or f"member {member_id:x}"
 
 

@@ -64,7 +64,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _histogram("adr_log_append_duration_seconds", "Duration of one append to the log, including the memory fence."),
         _counter(
             "adr_log_fence_total",
-            "Memory fences on the log buffer: one per batch and one per header write. On a local disk, its syncs.",
+            "Memory fences on the log buffer, or syncs if it is on a local disk: one per batch and per header write.",
         ),
         _counter("adr_log_batches_total", "Batches appended to the log."),
         _counter("adr_log_bytes_total", "Bytes appended to the log."),

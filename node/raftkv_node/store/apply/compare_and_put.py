@@ -119,7 +119,7 @@ def match_compare_and_put(payload: bytes) -> CompareAndPut | None:
 
 
 def match_compare_and_put_at(cas: CompareAndPut, start: i64, end: i64) -> bool:
-    """Returns whether `swap.payload[start:end]` is a compare-and-put, and fills in the fields of `cas`."""
+    """Returns whether `cas.payload[start:end]` is a compare-and-put, and fills in the fields of `cas`."""
     try:
         if end - start < _SHORTEST_BYTES or cas.payload[start] != 0x0A:
             return False

@@ -137,7 +137,7 @@ def test_a_write_that_fails_halfway_does_not_damage_later_lines(
         (["--audit-log-path=stderr"], "use stdout or a file"),
         (["--audit-log-path=-", "--log-outputs=stdout"], "stdout is also in --log-outputs"),
         (["--audit-log-path=./a.log", "--log-outputs=a.log"], "is also in --log-outputs"),
-        (["--audit-log-path=a.log", "--audit-log-max-size=1k"], "less than 1Mi"),
+        (["--audit-log-path=a.log", "--audit-log-max-size=1k"], "must be at least 1Mi"),
     ],
 )
 def test_invalid_settings_are_rejected(arguments: list[str], message: str) -> None:
