@@ -107,7 +107,7 @@ class LogOptions:
     def check(self) -> None:
         """Raises `Unusable` if an option is out of range."""
         low, high = self.adr_size_limits_bytes
-        if self.on_local_disk:
+        if self.adr_medium == Medium.LOCAL_DISK:  # also without `adr_path`, as when a copied disk is opened
             high = LOCAL_DISK_SIZE_MAXIMUM_BYTES
         if not low <= self.adr_size_bytes <= high:
             raise Unusable(f"the log buffer's size is {self.adr_size_bytes} bytes, but must be from {low} to {high}")

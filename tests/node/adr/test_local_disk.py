@@ -286,6 +286,7 @@ def test_a_release_without_the_medium_refuses_the_manifest_until_the_buffer_is_d
 
 def test_only_a_local_disk_may_exceed_100_mib_and_its_size_is_whole_blocks(local: Member) -> None:
     local.options(adr_size_bytes=1 << 30).check()
+    local.options(adr_size_bytes=1 << 30, adr_path=None).check()
     for changes in ({"adr_size_bytes": (1 << 30) + 1}, {"adr_size_bytes": 101 * MIB, "adr_medium": None}):
         with pytest.raises(Unusable, match="size"):
             local.options(**changes).check()

@@ -168,6 +168,8 @@ def buffer_written_without_sync(patch: pytest.MonkeyPatch) -> None:
     def write(self: Any, fd: int, *pieces: tuple[int, memoryview]) -> None:
         for offset, data in pieces:
             self._files.pwrite(fd, data, offset)
+        if fd == self._header_fd:
+            self._files.fdatasync(fd)
 
     patch.setattr(LocalDiskRing, "_write", write)
 
