@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from typing import Final, final
 
@@ -43,6 +43,18 @@ class IntervalSet:
             return False
         last = self._ends[i]
         return last is None or (end is not None and start < last and end <= last)
+
+    def within(self, start: bytes, end: bytes | None) -> list[Interval]:
+        """Returns the parts of the union that are in [start, end), in order."""
+        first = max(bisect_right(self._starts, start) - 1, 0)
+        found: list[Interval] = []
+        for i in range(first, len(self._starts) if end is None else bisect_left(self._starts, end)):
+            low, high = max(self._starts[i], start), self._ends[i]
+            if high is None or (end is not None and end < high):
+                high = end
+            if high is None or low < high:
+                found.append((low, high))
+        return found
 
     def gaps(self) -> list[Interval]:
         """Returns the intervals of all keys that are not in the union. The first one may be empty."""

@@ -3,17 +3,42 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from typing import Final, final
 
 from raftkv_node.store.apply.txn import TxnPath
 from raftkv_node.store.backend.prefix_metrics import prefix_end
 from raftkv_node.store.budget import Budget
+from raftkv_node.store.interval_set import Interval, IntervalSet
 from raftkv_node.store.mvcc.index import Index
 from raftkv_node.store.mvcc.quotas import COUNTED_KEYS
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.ranges import interval_end
+from raftkv_node.store.sorted_keys import SortedKeys
 
-Span = tuple[bytes, bytes | None]
-"""A key range [start, end). An end of None means unbounded."""
+
+@final
+class _Writes:
+    """The net writes of a transaction. Nested transactions can have tens of thousands of operations."""
+
+    def __init__(self) -> None:
+        self.written: Final[dict[bytes, int]] = {}
+        """The length of the new value of each key that is put and not deleted afterwards."""
+        self.deleted: Final[list[Interval]] = []
+        self._keys: Final = SortedKeys()
+        """The keys of `written`, so that a deletion visits only those in its range."""
+
+    def put(self, key: bytes, value_bytes: int) -> None:
+        if key not in self.written:
+            self._keys.add(key)
+        self.written[key] = value_bytes
+
+    def delete(self, start: bytes, end: bytes | None) -> None:
+        self.deleted.append((start, end))
+        keys = self._keys.slice(start, end)
+        if keys:
+            self._keys.remove_run(keys)
+        for key in keys:
+            del self.written[key]
 
 
 def check_quotas(path: TxnPath, mvcc: Mvcc, budget: Budget) -> Generator[None, None, None]:
@@ -21,12 +46,13 @@ def check_quotas(path: TxnPath, mvcc: Mvcc, budget: Budget) -> Generator[None, N
 
     Deleted keys are examined only if the puts alone exceed a quota, and only until they have freed enough.
     """
-    index = mvcc.index
-    written: dict[bytes, int] = {}
-    deleted: list[Span] = []
-    _collect(path, index, written, deleted)
-    for quota, added_keys, added_bytes in mvcc.quotas.growth_by_quota(written):
-        spans = _disjoint(deleted, quota.prefix)
+    index, writes = mvcc.index, _Writes()
+    yield from _collect(path, index, writes, budget)
+    deleted = IntervalSet(writes.deleted)
+    for quota, added_keys, added_bytes in mvcc.quotas.growth_by_quota(writes.written):
+        if quota.allows(added_keys, added_bytes):
+            continue
+        spans = deleted.within(quota.prefix, prefix_end(quota.prefix))
         while not quota.allows(added_keys, added_bytes):
             if not spans:
                 raise quota.reject(added_keys)
@@ -35,14 +61,14 @@ def check_quotas(path: TxnPath, mvcc: Mvcc, budget: Budget) -> Generator[None, N
             if len(keys) > COUNTED_KEYS:
                 spans.append((keys.pop(), end))
             for key in keys:
-                if key not in written:
+                if key not in writes.written:
                     added_keys -= 1
                     added_bytes -= index.live_bytes(index.entries[key])
             if budget.spend(1 + len(keys)):
                 yield None
 
 
-def _collect(path: TxnPath, index: Index, written: dict[bytes, int], deleted: list[Span]) -> None:
+def _collect(path: TxnPath, index: Index, writes: _Writes, budget: Budget) -> Generator[None, None, None]:
     """Adds the path's puts and deletions in order, because nested transactions can write a key and then delete it."""
     for i, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
@@ -50,30 +76,13 @@ def _collect(path: TxnPath, index: Index, written: dict[bytes, int], deleted: li
             put = op.request_put
             key = put.key
             if not put.ignore_value:
-                written[key] = len(put.value)
-            elif key not in written:
-                written[key] = index.live_bytes(index.entries[key]) - len(key)
+                writes.put(key, len(put.value))
+            elif key not in writes.written:
+                writes.put(key, index.live_bytes(index.entries[key]) - len(key))
         elif kind == "request_delete_range":
             start = op.request_delete_range.key
-            end = interval_end(op.request_delete_range.range_end, start)
-            deleted.append((start, end))
-            for removed in [key for key in written if key >= start and (end is None or key < end)]:
-                del written[removed]
+            writes.delete(start, interval_end(op.request_delete_range.range_end, start))
         elif kind == "request_txn":
-            _collect(path.nested[i], index, written, deleted)
-
-
-def _disjoint(spans: list[Span], prefix: bytes) -> list[Span]:
-    """Returns non-overlapping ranges that cover the same keys under `prefix` as `spans`."""
-    found: list[Span] = []
-    covered, last = prefix, prefix_end(prefix)
-    for span in sorted(spans, key=lambda span: span[0]):
-        start, end = max(span[0], covered), span[1]
-        if end is None or (last is not None and end > last):
-            end = last
-        if end is None:
-            return [*found, (start, None)]
-        if start < end:
-            found.append((start, end))
-            covered = end
-    return found
+            yield from _collect(path.nested[i], index, writes, budget)
+        if budget.spend(1):
+            yield None

@@ -16,6 +16,7 @@ from raftkv_node.store.budget import SLICE_KEYS
 from raftkv_node.store.errors import FAILED_PRECONDITION, INVALID_ARGUMENT, LEASE_NOT_FOUND, PERMISSION
 from raftkv_node.store.mvcc.entry import LARGE_VALUE_BYTES
 from raftkv_node.store.mvcc.quotas import MAX_PREFIX_BYTES, MAX_QUOTAS
+from raftkv_node.store.validate import check_txn
 
 from tests.support.backup import records
 from tests.support.store.driver import CLUSTER, TERM, As, Driver, batch_of
@@ -162,6 +163,16 @@ def test_a_transaction_pauses_while_it_adds_up_the_keys_that_it_would_delete(sto
     assert (store.quota_usage(), store.store.quotas.ordered[0].rejected_total) == ({b"k": (keys, 5 * keys)}, 1)
     assert list(pauses(store, txn(delete(b"k0", b"k9"), put(b"kz", bytes(5 * keys - 2)))))
     assert store.quota_usage() == {b"k": (1, 5 * keys)}
+
+
+def test_the_check_of_a_transaction_with_many_nested_operations_pauses(store: Driver) -> None:
+    store.set_quota(b"k", max_keys=1)
+    puts = [Op(request_txn=txn(*[put(b"k%02d/%02d" % (i, j)) for j in range(25)])) for i in range(40)]
+    deletions = [Op(request_txn=txn(*[delete(b"x%02d/%02d" % (i, j)) for j in range(25)])) for i in range(40)]
+    request = txn(*puts, *deletions)
+    assert check_txn(request) is None
+    assert len(list(pauses(store, request))) >= 2000 // SLICE_KEYS
+    assert (store.store.revision, store.store.quotas.ordered[0].rejected_total) == (1, 1)
 
 
 def test_a_caller_without_permission_learns_nothing_about_a_quota(store: Driver) -> None:
