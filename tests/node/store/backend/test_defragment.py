@@ -27,7 +27,7 @@ from raftkv_node.store.backend.defragment import DATA_FILE, LOCK_FILE, Defragmen
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
 from tests.support.server.processes import wait_until
-from tests.support.store.driver import CLUSTER, Driver, fast_folder
+from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of, fast_folder
 
 Contents = dict[bytes, list[tuple[bytes, bytes]]]
 VALUE_BYTES = 6000
@@ -148,6 +148,28 @@ def test_the_file_shrinks_and_keeps_its_contents_and_format_version(sparse: Driv
     with closing(sparse.reopen()) as again:
         assert again.range(b"after").kvs[0].value == b"1"
         assert again.store.backend.version == FIRST_VERSION
+
+
+def test_a_paused_entry_and_quotas_survive_repeated_defragmentations(sparse: Driver) -> None:
+    store = sparse.store
+    sparse.set_quota(b"0/", max_keys=1)
+    sparse.commit()
+    index, before = sparse.index, contents(store)
+    store.budget.slice_keys = 1
+    batch = batch_of(rpc_pb2.PutRequest(key=b"a"), rpc_pb2.DeleteRangeRequest(key=b"0/", range_end=b"00"))
+    store.apply(index + 1, TERM, batch, must_pause=lambda: True)
+    for _ in range(3):
+        store.resume()
+        task = start(sparse)
+        sparse.commit(index + 1)
+        run(sparse)
+        assert task.finished and task.error is None and contents(store) == before
+        assert sparse.range(b"0/", b"00").count == KEPT_KEYS
+    while store.paused:
+        store.resume()
+    sparse.commit()
+    with closing(sparse.reopen()) as again:
+        assert (again.index, again.range(b"a").count, again.quota_usage()) == (index + 1, 1, {b"0/": (0, 0)})
 
 
 def test_a_table_that_this_release_does_not_know_is_copied(sparse: Driver) -> None:
