@@ -51,8 +51,8 @@ class Compactor:
         self._sweep_again = False
         """Whether another compaction was applied after the current sweep started."""
         self._purge = Purge()
-        self._held: Chunk | None = None
-        """A queued chunk whose commit is delayed, because running reads may need the records that it deletes."""
+        self._held: list[Chunk] = []
+        """The chunks whose commit is delayed, because running reads may need the records that they delete."""
         self._pending: list[PendingCompaction] = []
         self.chunks_added = 0
         """The number of chunks added to the backend's commit queue. The state machine counts its chunks here too."""
@@ -94,14 +94,16 @@ class Compactor:
         # key at the next start.
         chunk.deletes = [*chunk.deletes, *self._purge.take(self._purge.waiting), *ids]
         self._next_sweep()
-        chunk.held = hold
-        self._held = chunk if hold else None
+        if hold:
+            chunk.held = True
+            self._held.append(chunk)
 
     def step(self, keys: int, applied_index: int, applied_term: int) -> bool:
         """Sweeps up to `keys` keys, or queues some deletions. Returns whether another step can run immediately."""
         mvcc, sweep = self._mvcc, self.sweep
-        if self._held is not None and self._pins.lowest() is None:
-            self._held.held, self._held = False, None
+        if self._held and self._pins.lowest() is None:
+            while self._held:
+                self._held.pop().held = False
         if not sweep and not self._purge.waiting:
             if self._pending and self._purge_done_at is None:
                 self._purge_done_at = self.chunks_added
@@ -135,7 +137,7 @@ class Compactor:
     @property
     def has_work(self) -> bool:
         """Whether `step` has work left, which may have to wait for running reads."""
-        return bool(self.sweep) or bool(self._purge.waiting) or self._held is not None
+        return bool(self.sweep) or bool(self._purge.waiting) or bool(self._held)
 
     def add_pending(self, revision: int, response: bytes) -> PendingCompaction:
         """Registers a physical compaction, whose response `take_finished` returns once the purge is committed."""

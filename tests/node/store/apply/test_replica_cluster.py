@@ -185,6 +185,18 @@ def test_a_key_that_has_gone_does_not_come_back_from_what_a_compaction_has_left(
     driver.crash()
 
 
+def test_the_backend_commits_after_consecutive_steps_have_dropped_keys(make_driver: Callable[..., Driver]) -> None:
+    """A member that catches up applies several steps before compaction runs again."""
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"a")
+    source.put(b"b")
+    load(driver, source)
+    assert step(driver, LOADING, gone=[b"a"]).taken and step(driver, LOADING, gone=[b"b"]).taken
+    driver.sweep()
+    driver.commit()
+    assert driver.store.committed_index == driver.index
+
+
 def test_watchers_are_told_as_at_the_source(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     work(source, 3)
