@@ -1,7 +1,7 @@
 """Cluster deletion. The finalizer keeps the reconcile loop running, with one side effect per pass.
 
 The retention policy ``Retain`` keeps the claims and log buffers. Each member shuts down cleanly, which drains its log
-buffer.
+buffer. A crashed member whose buffer is in memory first gets time to restart (J13).
 
 The policy ``Delete`` first has every reachable member wipe its log buffer and disk (``Retire`` with
 ``cluster_deleted``), and then deletes the claims. A deletion timestamp is irreversible, so no member removal needs to
@@ -20,7 +20,9 @@ from typing import Final
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.decide.actions.admin import Retire
 from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteShared, DeleteStatefulSet
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Decision, RuleResult, Wait
+from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT, holds_volatile_entries
 from raftkv_operator.decide.security import secret_owners
 from raftkv_operator.decide.selection import select_decision
 from raftkv_operator.decide.storage import buffer_claims
@@ -52,7 +54,7 @@ def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:
     ours = {n: s for n, s in sorted(observed.sets.items()) if s.owner_uid == observed.uid}
     stages = (
         _wipe(names, observed, set(ours)) if destroy else (),
-        _stop(names, observed, ours),
+        _stop(names, observed, ours, set() if destroy else _awaiting_restart(spec, observed)),
         _delete_claims(names, observed, destroy=destroy),
         secret_owners.release(observed) if observed.cluster_identity is not None else (),
         (DeleteShared(key) for key in observed.shared),
@@ -92,10 +94,26 @@ def _wipe(names: Names, observed: Observed, numbers: set[int]) -> Iterator[RuleR
             yield Wait("Retire", f"waiting for {name} to wipe its disk and log buffer", name)
 
 
-def _stop(names: Names, observed: Observed, ours: Mapping[int, StatefulSetView]) -> Iterator[RuleResult]:
+def _awaiting_restart(spec: ClusterSpec, observed: Observed) -> set[int]:
+    """Returns the numbers of crashed members that may still restart and drain their log buffers in memory (J13)."""
+    cluster_identity, since = observed.cluster_identity, observed.deleting_since
+    if cluster_identity is None or since is None or observed.now - since > RESTART_TIMEOUT:
+        return set()
+    view = ClusterView(spec, observed, cluster_identity)
+    return {member.number for member in view.unmarked if holds_volatile_entries(view, member)}
+
+
+def _stop(
+    names: Names, observed: Observed, ours: Mapping[int, StatefulSetView], awaiting_restart: set[int]
+) -> Iterator[RuleResult]:
     for number, workload in ours.items():
-        if not workload.deleting:
-            yield DeleteStatefulSet(number, names.member(number), workload.name, workload.uid)
+        name = names.member(number)
+        if workload.deleting:
+            continue
+        if number in awaiting_restart:
+            yield Wait("Stop", f"waiting for {name} to restart and drain its log buffer in memory", name)
+        else:
+            yield DeleteStatefulSet(number, name, workload.name, workload.uid)
     late = observed.deleting_since is not None and observed.now - observed.deleting_since > STOP_TIMEOUT
     for number in sorted({*ours, *observed.pods}):
         message = f"waiting for {names.member(number)} to stop"

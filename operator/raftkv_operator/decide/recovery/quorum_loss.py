@@ -48,6 +48,7 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
+from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.decide.recovery.stuck_pods import is_stuck, is_switched_off, remedy_for
 from raftkv_operator.observe.object_views import ClaimView, PodView
@@ -216,6 +217,14 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
             else "an election may be in progress"
         )
         yield Wait("Recovery", f"waiting to confirm that the cluster has no leader: {evidence}")
+    chosen = next((m for m in view.members if m.name == request.member), None)
+    if chosen is not None and chosen.pod is not None and holds_volatile_entries(view, chosen):
+        text = (
+            f"waiting for {chosen.name} to restart, because its log buffer in memory may hold entries that are not on "
+            f"its disk. To accept their loss, run: kubectl delete pod {chosen.pod.name} --namespace "
+            f"{view.observed.namespace}"
+        )
+        yield Wait("Recovery", text, chosen.name)
 
 
 def _unusable_source(view: ClusterView, request: Recovery) -> str:

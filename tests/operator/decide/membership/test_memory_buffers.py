@@ -113,6 +113,47 @@ def test_hibernation_waits_for_a_crashed_member_to_drain() -> None:
     check_changed(world)
 
 
+@pytest.mark.parametrize("restarts", [True, False])
+def test_a_deletion_that_retains_the_disks_gives_crashed_members_time_to_drain(restarts: bool) -> None:
+    world = settled_on("memory")
+    edit(world, storage={"retentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"}})
+    for number in (1, 2):
+        world.refusals[claim_uid(world, number)] = (KILLED, "killed")
+    world.tick()
+    world.delete_cluster()
+    run(world, 10)
+    assert sorted(pod["metadata"]["name"] for pod in world.of(PODS)) == [f"{NAME}-1-0", f"{NAME}-2-0"]
+    if restarts:
+        world.refusals.clear()
+    else:
+        world.now += timedelta(minutes=3)
+    world.tick()
+    world.settle()
+    assert not world.of(PODS)
+    assert sum(bool(disk.dirty_on) for disk in world.disks.values()) == (0 if restarts else 2)
+
+
+@pytest.mark.parametrize("restarts", [True, False])
+def test_a_recovery_does_not_delete_the_buffer_of_the_crashed_member_that_it_names(restarts: bool) -> None:
+    world = settled_on("memory")
+    for number in (1, 2):
+        world.end_pod(world.pod_of(number), clean=False)
+    world.refusals[claim_uid(world, 3)] = (KILLED, "killed")
+    run(world, 45)
+    before, cluster_id = pod_uids(world), world.status["clusterID"]
+    edit(world, recovery={"clusterID": cluster_id, "member": f"{NAME}-3"})
+    run(world, 10)
+    assert pod_uids(world) == before
+    assert f"run: kubectl delete pod {NAME}-3-0" in world.status["message"]
+    if not restarts:
+        world.end_pod(world.pod_of(3), clean=False)
+    world.refusals.clear()
+    world.tick()
+    world.settle()
+    world.check_settled()
+    assert world.status["identity"]["givenUp"] == cluster_id
+
+
 @pytest.mark.parametrize(
     ("voters", "lost", "subject"), [(1, (1,), "first member, demo-1, was"), (3, (2, 3), "voters demo-2, demo-3 were")]
 )
