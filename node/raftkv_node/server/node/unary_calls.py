@@ -82,6 +82,7 @@ class UnaryDispatcher:
         member.writes.cancel(call_ids)
         self._node.passwords.cancel(call_ids)
         member.scheduler.writes.cancel(call_ids)
+        self._node.kv.cancel(call_ids)
         if self.rate_limits.waiting:
             self.rate_limits.discard(lambda call: call[1] in call_ids)
         if self._waiting_for_level or self._node.auth_gate.waiting:

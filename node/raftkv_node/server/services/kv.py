@@ -25,7 +25,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.clients import FAIR_SHARE
-from raftkv_node.server.fairness.queue import FairQueue
+from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import READ_STAGES, Metrics
 from raftkv_node.server.runtime.responses import Responses
@@ -42,6 +42,8 @@ READS_PER_SLICE: Final = 64
 """Number of reads that are answered between two checks of the time budget."""
 YIELDING_RANGE_SECONDS: Final = 0.00025
 """Time budget for ranges in one turn while reads yield to writes."""
+MAX_DEFERRED_READS: Final = 100_000
+"""Maximum number of reads that wait for a later turn. Above it, clients with many of them get "too many requests"."""
 _GROWING: Final = frozenset({commands.PUT, commands.TXN, commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID})
 """Write commands that can grow the backend. They are rejected when it reaches its quota."""
 
@@ -76,6 +78,10 @@ class KVService:
         """The reads that did not fit in their turn. Clients are charged with the time that their reads take."""
         self.reads_waiting = 0
         """Number of reads in `_deferred`."""
+        self._waiting_by_client: dict[Client, int] = {}
+        """The number of each client's reads in `_deferred`."""
+        self._cancelled: set[int] = set()
+        """The calls that were cancelled since the last tick, while reads were waiting."""
         self._range_deadline = 0.0
         self._out_of_time = False
         """Whether a range has ended after `_range_deadline`. A single range can take as long as a slice of gets."""
@@ -205,10 +211,10 @@ class KVService:
         while (found := self._deferred.pop()) is not None:
             client, reads = found
             remainder = self._respond_to_slice(reads)
-            self.reads_waiting -= len(reads[1])
+            self._count_waiting(client, -len(reads[1]))
             if remainder is not None:
                 self._deferred.push_front(client, remainder)
-                self.reads_waiting += len(remainder[1])
+                self._count_waiting(client, len(remainder[1]))
             started, now = now, monotonic()
             self._deferred.charge(client, now - started)
             if self._out_of_time or now >= deadline:
@@ -222,14 +228,49 @@ class KVService:
             method, reads, user, current_user_of = self._to_serve.popleft()
             first = 0
             for client, length in clients.runs([read[0] for read in reads], user):
-                if self._deferred.length_of(client):
-                    clients.count_delayed(client, FAIR_SHARE, length)
-                self._deferred.push(client, (method, reads[first : first + length], user, current_user_of))
+                run = reads[first : first + length]
                 first += length
-            self.reads_waiting += len(reads)
+                waiting = self._waiting_by_client.get(client, 0)
+                if not has_space(self.reads_waiting + length, waiting + length, MAX_DEFERRED_READS):
+                    clients.count_rejected(client, FAIR_SHARE, length)
+                    self._reject(method, [(read[0], TOO_MANY_REQUESTS) for read in run])
+                    continue
+                if waiting:
+                    clients.count_delayed(client, FAIR_SHARE, length)
+                self._deferred.push(client, (method, run, user, current_user_of))
+                self._count_waiting(client, length)
+
+    def _count_waiting(self, client: Client, reads: int) -> None:
+        self.reads_waiting += reads
+        waiting = self._waiting_by_client.pop(client, 0) + reads
+        if waiting:
+            self._waiting_by_client[client] = waiting
+
+    def cancel(self, call_ids: set[int]) -> None:
+        """Marks cancelled calls. The next tick drops their reads, because a scan in every turn would cost too much.
+
+        A client that times out and retries would otherwise wait behind its own cancelled reads indefinitely.
+        """
+        if self.reads_left:
+            self._cancelled.update(call_ids)
+
+    def _drop_cancelled(self) -> None:
+        for client in list(self._waiting_by_client):
+            kept: list[_Reads] = []
+            for _ in range(self._deferred.length_of(client)):
+                method, reads, user, current_user_of = self._deferred.pop_newest(client)
+                wanted = [read for read in reads if read[0] not in self._cancelled]
+                self._count_waiting(client, len(wanted) - len(reads))
+                if wanted:
+                    kept.append((method, wanted, user, current_user_of))
+            while kept:
+                self._deferred.push(client, kept.pop())
+        self._cancelled.clear()
 
     def tick(self) -> None:
         """Runs the periodic work of the read queues."""
+        if self._cancelled:
+            self._drop_cancelled()
         self._deferred.forget_idle()
         self.large_reads.tick()
 

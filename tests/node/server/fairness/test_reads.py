@@ -17,6 +17,7 @@ from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.services import kv as kv_module
 from raftkv_node.server.services.kv import KVService
 from raftkv_node.server.services.large_reads import EXCEEDS_MEMORY, MAX_WAIT_SECONDS, LargeReads
 from raftkv_node.server.streams.chunked_ranges import MAX_CHUNKED_RESPONSES, ChunkedRanges
@@ -144,6 +145,33 @@ def test_a_get_does_not_wait_for_the_ranges_of_another_client(server: Server) ->
     assert server.keys_of(OTHER) == [b"k0001"]
     server.finish()
     assert (len(server.engine.responses), server.kv.reads_left) == (201, False)
+
+
+def test_cancelled_reads_do_not_delay_their_retries(server: Server) -> None:
+    server.send(FLOOD, range_of(limit=10), calls=100)
+    server.send(FLOOD + 100, range_of(limit=10), calls=100)
+    server.send(OTHER, range_of(limit=10), calls=50)
+    server.short_turn()
+    server.kv.cancel({*range(FLOOD, FLOOD + 200), *range(OTHER, OTHER + 50)} - {FLOOD + 7, FLOOD + 150})
+    server.kv.tick()
+    assert server.kv.reads_waiting == 2
+    server.send(FLOOD + 200, range_of(limit=10))
+    server.finish()
+    assert list(server.engine.responses) == [FLOOD, FLOOD + 7, FLOOD + 150, FLOOD + 200]
+    assert not server.kv.reads_left and not server.engine.errors
+
+
+def test_a_full_read_queue_rejects_only_the_client_that_filled_it(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kv_module, "MAX_DEFERRED_READS", 200)
+    for first_id in range(FLOOD, FLOOD + 300, 100):
+        server.send(first_id, range_of(limit=10), calls=100)
+    server.send(OTHER, range_of(limit=10), calls=2)
+    server.short_turn()
+    server.finish()
+    assert server.engine.errors == dict.fromkeys(range(FLOOD + 200, FLOOD + 300), TOO_MANY_REQUESTS.message)
+    assert set(server.engine.responses) == {*range(FLOOD, FLOOD + 200), OTHER, OTHER + 1}
 
 
 @cached_or_not
