@@ -56,6 +56,7 @@ class Early:
         )
         self.node = cast(Any, object.__new__(Node))
         self.node.metrics, self.node.member, self.node.stopping = Metrics(), self.member, False
+        self.node.config = SimpleNamespace(request_timeout_seconds=7.0, user_rate_limits={})
         self.calls = unary_calls.UnaryDispatcher(self.node)
         self.node.auth_gate = SimpleNamespace(waiting=0)
         self.node.corruption = SimpleNamespace(may_serve=True)
@@ -63,7 +64,6 @@ class Early:
         self.node.answers = SimpleNamespace(errors=self.refused.extend)
         cluster: Any = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
         self.calls.services = {Method.MEMBER_LIST: cluster}
-        self.node.config = SimpleNamespace(request_timeout_seconds=7.0)
 
     def call(self, call_id: int, came: float) -> None:
         self.calls.dispatch(int(Method.MEMBER_LIST), [call_id], [b"request"], None, came)

@@ -38,6 +38,7 @@ def _node(error: Exception) -> tuple[Node, _Recorder]:
     node = cast(Any, object.__new__(Node))
     node.metrics, node.logger, node.answers, node.engine = Metrics(), recorder, recorder, recorder
     node.stopping, node.health = False, SimpleNamespace(streams={})
+    node.config = SimpleNamespace(user_rate_limits={})
     node.calls, node.events = UnaryDispatcher(node), EventDispatcher(node)
     node.corruption = SimpleNamespace(may_serve=True)
     node.kv = node.probes = node.admin = SimpleNamespace(handle=fail)

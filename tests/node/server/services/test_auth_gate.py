@@ -35,6 +35,7 @@ def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple
 
     node = cast(Any, object.__new__(Node))
     node.metrics, node.stopping = Metrics(), False
+    node.config = SimpleNamespace(user_rate_limits={})
     node.member = SimpleNamespace(
         is_learner=is_learner,
         leader_id=leader_id,
