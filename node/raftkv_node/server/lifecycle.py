@@ -150,6 +150,7 @@ def _main(arguments: Sequence[str]) -> int:
         config = replace(config, memory_limit=cgroup_memory_limit())
     keep_free_blocks(MemoryBudget.for_limit(config.memory_limit).kept_free_bytes)
     raise_limit()
+    pending_signals = _defer_sigterm(config)
     try:
         node = _start(config, logger)
     except (StartError, LogError, IdentityError) as error:
@@ -174,7 +175,18 @@ def _main(arguments: Sequence[str]) -> int:
         return 0
     # Logged only after a successful start, so that a failed start prints a single sentence.
     logger.info("started", version=__version__, compiled=compiled(), **settings.texts())
-    return _run(node, logger)
+    return _run(node, logger, pending_signals)
+
+
+def _defer_sigterm(config: NodeConfig) -> list[int]:
+    """Defers SIGTERM until the event loop runs if the log buffer is in memory. Returns the list that records it.
+
+    That buffer is deleted with its pod, so a member that is evicted during its start must still shut down cleanly (D9).
+    """
+    pending: list[int] = []
+    if config.adr_medium == "memory":
+        signal.signal(signal.SIGTERM, lambda number, _frame: pending.append(number))
+    return pending
 
 
 def _newer(error: ConfigurationTooNew) -> Newer:
@@ -392,7 +404,7 @@ def _listen(config: NodeConfig, engine: _engine.Engine, certificates: Certificat
 # -- run ---------------------------------------------------------------------------------------------------------------
 
 
-def _run(node: Node, logger: Logger) -> int:
+def _run(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
     """Runs the event loop until a signal or an error stops it. Returns the exit code."""
 
     def stop(number: int, _frame: object) -> None:
@@ -402,6 +414,8 @@ def _run(node: Node, logger: Logger) -> int:
 
     signal.signal(signal.SIGTERM, stop)
     signal.signal(signal.SIGINT, stop)
+    if pending_signals:
+        stop(pending_signals[0], None)
     with contextlib.suppress(ValueError, OSError):
         faulthandler.register(signal.SIGUSR1, non_blocking_descriptor(sys.stderr))
     collector, trimmer = GarbageCollection(monotonic()), HeapTrimmer(monotonic())

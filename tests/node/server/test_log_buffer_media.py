@@ -4,16 +4,37 @@ from __future__ import annotations
 
 import shutil
 import signal
+import sys
 from pathlib import Path
 
 import pytest
 from raftkv_node.adr import EXIT_ABSENT
+from raftkv_node.adr.manifest import State, read_manifest
 
 from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import NodeProcess, cluster, free_ports, wait_until
 from tests.support.server.startup_errors import refused
 
 NEVER_DRAIN = ("--adr-drain-interval=60s", "--adr-drain-size=100Mi")
+EVICTED_WHILE_LOADING = """
+import signal, sys
+from raftkv_node.server import lifecycle
+from raftkv_node.store.backend.database import Backend
+
+def load_meta(backend, original=Backend.load_meta):
+    signal.raise_signal(signal.SIGTERM)
+    return original(backend)
+
+Backend.load_meta = load_meta
+sys.exit(lifecycle.main(sys.argv[1:]))
+"""
+
+
+class EvictedWhileLoading(NodeProcess):
+    """A member that receives SIGTERM after it has opened its log, and before it serves."""
+
+    def command(self) -> list[str]:
+        return [sys.executable, "-c", EVICTED_WHILE_LOADING, *super().command()[2:]]
 
 
 def test_a_member_on_a_local_disk_recovers_a_kill_and_needs_its_buffer_until_a_clean_stop(tmp_path: Path) -> None:
@@ -46,6 +67,22 @@ def test_a_member_on_a_local_disk_recovers_a_kill_and_needs_its_buffer_until_a_c
     finally:
         if node.running:
             node.kill()
+
+
+def test_a_member_that_is_evicted_during_its_start_does_not_need_its_buffer_in_memory(tmp_path: Path) -> None:
+    node = EvictedWhileLoading("n1", tmp_path / "n1", *free_ports(2))
+    node.arguments = [
+        *("--initial-cluster", f"n1={node.peer_url}", "--minimum-durability=process"),
+        *(f"--adr-path={tmp_path}", "--adr-medium=memory", "--adr-size=4Mi"),
+    ]
+    node.start()
+    try:
+        assert node.wait() == 0, node.log_text()
+    finally:
+        node.kill()
+    manifest = read_manifest(node.data_dir)
+    assert manifest is not None
+    assert manifest.state == State.CLEAN
 
 
 @pytest.mark.parametrize("failure", [signal.SIGKILL, signal.SIGSTOP], ids=["closed connection", "frozen host"])
