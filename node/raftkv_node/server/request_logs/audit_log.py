@@ -4,6 +4,7 @@ A request is described when it arrives, and its record is written when the call 
 does not end with an outcome, so its record is written immediately. The event loop only queues the lines for a writer
 thread (`runtime/output.py`). A record that does not fit into the queue is dropped and counted. Records of key accesses
 may fill only half of each queue, so that they cannot displace the record of a login or an administrative change.
+Callers without credentials may fill three quarters, so that they cannot displace the record of a user's change.
 """
 
 from __future__ import annotations
@@ -74,6 +75,12 @@ class _Record:
     @property
     def size_bytes(self) -> int:
         return len(self.details) + _PENDING_OVERHEAD_BYTES
+
+    def limit_bytes(self, queue_bytes: int) -> int:
+        """Returns the size up to which records of this kind may fill a queue."""
+        if self.method not in ADMINISTRATIVE_METHODS:
+            return queue_bytes // 2
+        return queue_bytes if self.user or self.admin_token else queue_bytes * 3 // 4
 
 
 def open_audit_output(config: NodeConfig) -> Output:
@@ -193,8 +200,7 @@ class AuditLog:
 
     def _reserve(self, record: _Record) -> bool:
         """Counts a record toward `MAX_PENDING_BYTES`. Drops it and returns False if it does not fit."""
-        limit_bytes = MAX_PENDING_BYTES if record.method in ADMINISTRATIVE_METHODS else MAX_PENDING_BYTES // 2
-        if self._pending_bytes + record.size_bytes > limit_bytes:
+        if self._pending_bytes + record.size_bytes > record.limit_bytes(MAX_PENDING_BYTES):
             self._output.count_dropped(1)
             return False
         self._pending_bytes += record.size_bytes
@@ -231,7 +237,7 @@ class AuditLog:
         line = f"{_encode(fields | outcome)[:-1]},{record.details}}}\n"
         if record.method in ADMINISTRATIVE_METHODS:
             self.flush()
-            self._output.offer(line.encode(), MAX_QUEUED_BYTES)
+            self._output.offer(line.encode(), record.limit_bytes(MAX_QUEUED_BYTES))
             return
         self._lines.append(line)
         self._lines_bytes += len(line)

@@ -59,6 +59,18 @@ def test_a_blocked_destination_blocks_nobody_and_every_record_is_written_or_coun
     assert records[-1]["method"] == "AuthDisable", "writes to keys cannot displace it"
 
 
+def test_callers_without_credentials_cannot_displace_the_record_of_a_users_change(tmp_path: Path) -> None:
+    output = open_audit_output(parse_arguments([f"--audit-log-path={tmp_path / 'audit.log'}"], {}))
+    callers: Any = SimpleNamespace(user_of=lambda _: "", has_admin_token=lambda _: False)
+    log = AuditLog(AuditPolicy([], []), output, "n1", callers)
+    while not log.dropped_records:
+        log.calls_arrived(Method.AUTH_DISABLE, [log.records + 2], [b""], None)
+    callers.user_of = lambda _: "root"
+    call(log, Method.AUTH_DISABLE, b"")
+    assert output.drain(DRAIN_SECONDS)
+    assert '"user":"root"' in (tmp_path / "audit.log").read_text()
+
+
 def test_the_records_of_calls_in_progress_are_bounded_and_written_at_shutdown(tmp_path: Path) -> None:
     output = open_audit_output(parse_arguments([f"--audit-log-path={tmp_path / 'audit.log'}"], {}))
     log = log_to(output)
