@@ -1,4 +1,4 @@
-"""A process that appends to a log as fast as it can and says what was acknowledged, until it is killed."""
+"""A process that appends to a log as fast as it can and prints each acknowledged index, until it is killed."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def main() -> None:
         while log.durable_lsn < lsn:
             time.sleep(0.0002)
         index += len(batch)
-        # One line per acknowledged batch; a pipe takes so few bytes whole.
+        # One line per acknowledged batch. A pipe write of this size is atomic.
         print(index, flush=True)
 
 

@@ -1,9 +1,11 @@
-"""A disk and a persistent memory that lose what was not made durable, under the very code that runs in production.
+"""Models of a disk and of persistent memory that lose non-durable writes, running under the production log code.
 
-`Traced` is the log's `Files`: it does each operation on real files and keeps a model beside them, in which contents are
-certain after fsync, and names after the folder's fsync. The ring's recorder (in Rust, beneath store, flush and fence)
-does the same for the mapped words. One run of a workload thus gives every moment at which the power could have gone;
-each moment gives many possible states; each state is laid out as real files, and the real code opens it.
+`Traced` implements the log's `Files`. It performs each operation on real files and also updates a model, in which
+contents become durable after fsync, and names after an fsync of the directory. The ring's recorder (in Rust, below
+store, flush and fence) does the same for the mapped words.
+
+One run of a workload therefore yields every crash point ("moment"), and each crash point yields many possible states.
+Each state is written out as real files and opened by the real code.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ SECTOR_BYTES = 512
 PAGE_BYTES = 4096
 
 Choice = Callable[[int], int]
-"""Picks one of n+1 values of an uncertain thing: 0 is the old one, n the newest."""
+"""Given n, picks one of the n+1 possible values of a non-durable item: 0 is the oldest and n the newest."""
 
 
 def oldest(_: int) -> int:
@@ -54,24 +56,24 @@ def at_random(seed: int) -> Choice:
 class Inode:
     certain: bytes = b""
     current: bytes = b""
-    #: Sectors that a failed sync has not written, and that the kernel counts as written since (fsyncgate).
+    #: Sectors that a failed sync did not write, but that the kernel now treats as clean (fsyncgate).
     dropped: frozenset[int] = frozenset()
     #: Offsets of the blocks of a log buffer that were overwritten since the last sync. A power cut may destroy each of
     #: them entirely, including the bytes that the write did not change (D18).
     in_flight: frozenset[int] = frozenset()
 
     def sync_failed(self) -> None:
-        """None of what was to be written is on disk for certain, and no later sync will write it."""
+        """Records a failed sync: the dirty sectors are not durable, and no later sync will write them."""
         sectors = range(0, len(self.current), SECTOR_BYTES)
         self.dropped |= {at for at in sectors if self._sector(self.current, at) != self._sector(self.certain, at)}
 
     def touched(self, start: int, end: int) -> None:
-        """The pages of these bytes are to be written again."""
+        """Marks the pages that contain this byte range as dirty again."""
         first, last = start // PAGE_BYTES * PAGE_BYTES, -(-end // PAGE_BYTES) * PAGE_BYTES
         self.dropped = frozenset(at for at in self.dropped if not first <= at < last)
 
     def after_sync(self) -> bytes:
-        """What a sync that succeeds brings to disk."""
+        """Returns the durable contents after a successful sync."""
         data = bytearray(self.current)
         for at in self.dropped:
             end = min(at + SECTOR_BYTES, len(data))
@@ -86,10 +88,10 @@ class Inode:
 
 @dataclass
 class Disk:
-    """Folders, names and contents: what is certain, and what is current. Paths are relative to the member's folder."""
+    """The durable (`certain`) and current state of a directory tree. Paths are relative to the member's directory."""
 
     inodes: dict[int, Inode] = field(default_factory=dict)
-    #: Path to inode; a folder is None.
+    #: Maps each path to its inode, or to None for a directory.
     certain: dict[str, int | None] = field(default_factory=dict)
     current: dict[str, int | None] = field(default_factory=dict)
     following: int = 1
@@ -100,7 +102,7 @@ class Disk:
 
     @staticmethod
     def of(folder: Path) -> Disk:
-        """What lies in a folder, all of it certain."""
+        """Returns a model of an existing directory, with all of its contents durable."""
         disk = Disk()
         for path in sorted(folder.rglob("*")):
             name = str(path.relative_to(folder))
@@ -115,7 +117,7 @@ class Disk:
         return disk
 
     def after_power_cut(self, choose: Choice) -> dict[str, bytes | None]:
-        """One possible state: path to contents (None: a folder)."""
+        """Returns one possible state, as a map from path to contents (None for a directory)."""
         names: dict[str, int | None] = {}
         for name in sorted(self.certain.keys() | self.current.keys()):
             old, new = name in self.certain, name in self.current
@@ -144,7 +146,7 @@ class Disk:
         for at in range(0, length, SECTOR_BYTES):
             end = min(at + SECTOR_BYTES, length)
             before, after = (source[at:end].ljust(end - at, b"\0") for source in (old, new))
-            # Only what differs is a choice: there would be twice as many states, each of them twice.
+            # Only a changed sector is a choice. Choosing for an unchanged one would duplicate every state.
             data[at:end] = after if before == after or choose(1) else before
         return bytes(data)
 
@@ -170,21 +172,21 @@ class Disk:
 
 @dataclass
 class Trace:
-    """Everything that happened in one opening and its workload."""
+    """A record of everything that happened while a log was opened and ran its workload."""
 
-    #: The disk after so many operations, and the ring events at that time.
+    #: For each operation, the disk after it and the number of ring events at that time.
     disks: list[tuple[Disk, int]] = field(default_factory=list)
     operations: list[str] = field(default_factory=list)
     ring_name: str = ""
     recording: Any = None
-    #: (operations, events) when a record was handed in, and when its batch was acknowledged; one per record.
+    #: The position (operations, events) at which each record was submitted, and at which its batch was acknowledged.
     attempts: list[tuple[int, int, Record]] = field(default_factory=list)
     acks: list[tuple[int, int]] = field(default_factory=list)
-    #: When the opening was over.
+    #: The position at which `Log.open` returned.
     opened: tuple[int, int] | None = None
-    #: The ring's events when an append had returned, and the LSN that it had made durable.
+    #: For each completed append, the number of ring events and the LSN that became durable.
     fenced: list[tuple[int, int]] = field(default_factory=list)
-    #: When entries below an index were given up, and which; and when a log was given up as a whole.
+    #: The position and index of each release of entries, and the position at which the whole log was retired.
     released: list[tuple[int, int, int]] = field(default_factory=list)
     retired: tuple[int, int] | None = None
 
@@ -192,13 +194,13 @@ class Trace:
         return len(self.disks) - 1, len(self.recording) if self.recording is not None else 0
 
     def durable_at(self, moment: tuple[int, int]) -> int | None:
-        """How far the ring's log was fenced; None before the opening was over, or without a ring."""
+        """Returns the highest fenced LSN at a crash point. None before the log is open, or without a ring."""
         if self.recording is None or self.opened is None or moment < self.opened:
             return None
         return max((lsn for events, lsn in self.fenced if events <= moment[1]), default=None)
 
     def moments(self) -> Iterator[tuple[int, int]]:
-        """All positions at which the power may go: (operations, ring events)."""
+        """Yields every crash point as (operations, ring events)."""
         last = len(self.recording) if self.recording is not None else 0
         for operations, (_, events) in enumerate(self.disks):
             until = self.disks[operations + 1][1] if operations + 1 < len(self.disks) else last
@@ -207,7 +209,7 @@ class Trace:
 
 
 class Traced(Files):
-    """Real operations, and the model beside them. A state is kept after each one."""
+    """Performs real file operations, mirrors them in the disk model, and records the model after each one."""
 
     def __init__(self, root: Path, disk: Disk, trace: Trace) -> None:
         self._root, self._disk, self._trace = root, disk, trace
@@ -300,22 +302,22 @@ class Traced(Files):
 
 @dataclass
 class World:
-    """A member's folder as files, its disk model, and rings of earlier openings that may still lose words."""
+    """A member's directory, its disk model, and the rings of earlier generations that may still lose words."""
 
     member: Member
     disk: Disk
-    #: Ring name to its recording, the events that happened: after a process crash, until the power goes.
+    #: Maps a ring's name to its recording and event count. Set after a process crash, until the next power cut.
     uncertain: dict[str, tuple[Any, int]] = field(default_factory=dict)
 
 
 def ring_image(recording: Any, at: int, choose: Choice, without: str = "") -> bytes:
-    """One possible content of a ring."""
+    """Returns one possible image of a ring after a crash."""
     counts = recording.uncertain(at, without)
     return bytes(recording.image(at, [choose(count) for count in counts], without))
 
 
 class Lab:
-    """Makes worlds, runs workloads in them under trace, and lays possible states out as new worlds."""
+    """Creates worlds, runs traced workloads in them, and writes out possible crash states as new worlds."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, ring: bool, seed: int = 0) -> None:
         self._folder = folder
@@ -324,9 +326,9 @@ class Lab:
         self._count = 0
         self.changes: dict[str, Any] = {}
         self.traced: type[Traced] = Traced
-        #: The folder of the member's that is its persistent memory.
+        #: The subdirectory of the member's directory that acts as its persistent memory.
         self.place = "pmem"
-        #: Where it was before: mounted still.
+        #: Earlier locations of the ring, which are still mounted.
         self.places: list[str] = []
         self._rng = random.Random(seed)
 
@@ -345,7 +347,7 @@ class Lab:
         shutil.rmtree(world.member.folder)
 
     def run(self, world: World, work: Callable[[Log, Trace], None] | None) -> tuple[Trace, Recovered]:
-        """Opens the log under trace, works, and stops as a killed process does."""
+        """Opens the log with tracing, runs the workload, and closes the log as if the process had been killed."""
         trace = Trace()
         files = self.traced(world.member.folder, world.disk, trace)
 
@@ -359,7 +361,7 @@ class Lab:
             patch.setattr(next_generation, "Ring", recorded)
             # `append` syncs, so that the order of the operations is the same in every run.
             patch.setattr(LocalDiskLog, "_start_thread", lambda *_: None)
-            # Uuids and secrets from the seed: a state can be named, and found again.
+            # UUIDs and secrets derive from the seed, so that a state is reproducible.
             patch.setattr(next_generation, "secrets", SimpleNamespace(token_bytes=self._rng.randbytes))
             log, recovered = world.member.open(files=files)
             trace.opened = trace.position()
@@ -382,7 +384,7 @@ class Lab:
         power: bool = True,
         without: str = "",
     ) -> World:
-        """The world after a power cut (or, with `power` False, the end of the process) at a moment."""
+        """Returns the world after a power cut at `moment`, or after a process crash if `power` is False."""
         operations, events = moment
         state = self.lay_out(world, trace, moment, choose, power=power, without=without)
         member = self.settle(state)
@@ -413,18 +415,18 @@ class Lab:
         power: bool = True,
         without: str = "",
     ) -> dict[str, bytes | None]:
-        """The files after a crash at a moment: path to contents (None: a folder)."""
+        """Returns the files after a crash at `moment`, as a map from path to contents (None for a directory)."""
         operations, events = moment
         disk = trace.disks[operations][0]
         state = disk.after_power_cut(choose) if power else disk.now()
         for name, (recording, at) in self._uncertain(world, trace, events).items():
             if state.get(name) is not None and (name != trace.ring_name or events or at):
-                # Before the first event the recorder's base is the file as it was made.
+                # Before the first event, the recorder's base image is the file as it was created.
                 state[name] = ring_image(recording, at, choose if power else newest, without)
         return state
 
     def settle(self, state: dict[str, bytes | None]) -> Member:
-        """A new member whose files are these."""
+        """Creates a member with exactly these files."""
         member = self._member()
         for name, data in sorted(state.items()):
             path = member.folder / name
@@ -435,7 +437,7 @@ class Lab:
         return member
 
     def _moved(self, manifest: bytes, member: Member) -> bytes:
-        """A manifest as it would be in this world: its folders are named by their paths, and this is another folder."""
+        """Rewrites the absolute paths in a manifest to point into the directory of `member`."""
         try:
             document = decode_document(manifest)
         except ValueError:
@@ -451,18 +453,18 @@ class Lab:
 
 
 def laboratory() -> Path:
-    """A folder for many small files, in memory where there is some."""
+    """Creates a temporary directory for many small files, on tmpfs if available."""
     where = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
     return Path(tempfile.mkdtemp(prefix="raftkv-adr-", dir=where))
 
 
-# --- what must be true after every crash ---
+# --- expected state after a crash ---
 
 State = tuple[tuple[int, ...], tuple[tuple[int, int, bytes], ...], tuple[int, int, bytes] | None]
 
 
 def states(batch: list[Record], start: State) -> list[State]:
-    """The states of a log after none, one, two, ... of the records."""
+    """Returns the state of a log after each prefix of `batch`, starting with the empty prefix."""
     hard, log, membership = start
     result = [start]
     for kind, _, term, index, payload in batch:
@@ -486,7 +488,7 @@ def state_of(recovered: Recovered) -> State:
 
 
 def expected(trace: Trace, start: State, moment: tuple[int, int], early_ack: int = 0) -> list[State]:
-    """The states that a recovery after a crash at `moment` may show: all acknowledged, nothing that was not written."""
+    """Returns the valid states after a crash at `moment`: every acknowledged record, and only attempted records."""
 
     def before(position: tuple[int, int]) -> bool:
         return position[0] <= moment[0] and position[1] <= moment[1]

@@ -1,8 +1,8 @@
-"""Old records beneath a torn new one: the ring's Rust code writes one generation over another, in one file.
+"""Crash states in which a torn record overwrites a record of an older generation in the same ring file.
 
-The log never does that (a generation has a file and a secret of its own, D8); the checksum must hold all the same: a
-generation that is only compared, and not checked, would let an old record pass for a new one when its generation's
-word alone has reached the medium. Same secret, LSN, term and index: the generation is all that tells them apart.
+The log never reuses a file this way, because each generation has its own file and secret (D8). The checksum must still
+cover the generation. Otherwise an old record would pass as a new one when only the generation word reached the medium.
+The records here share their secret, LSN, term and index, so only the generation distinguishes them.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from tests.support.adr.invariants import ACKNOWLEDGED_IMPLIES_DURABLE, RECOVERED
 
 RING_BYTES = 8192 + 4096
 SEED = 0x5EED
-#: From the first byte that is checked to behind the generation's (docs/formats/adr-ring.md).
+#: Distance from the first checksummed byte to the end of the generation field (docs/formats/adr-ring.md).
 CHECKED_TO_GENERATION_BYTES = 20
 GENERATION_BYTES = 8
 
 
 def cancelling_seed(seed: int, old: int, new: int) -> int:
-    """A start value for generation `new` under which the generation is as good as not in the checksum.
+    """Returns a CRC seed for generation `new` that cancels the generation's effect on the checksum.
 
-    CRC32C is linear: what another generation changes in the checksum, another start value undoes.
+    CRC32C is linear, so a different seed can undo the change that a different generation causes.
     """
     zeros = bytes(CHECKED_TO_GENERATION_BYTES)
 
@@ -34,7 +34,7 @@ def cancelling_seed(seed: int, old: int, new: int) -> int:
         return number.to_bytes(GENERATION_BYTES, "little").rjust(CHECKED_TO_GENERATION_BYTES, b"\0")
 
     wanted = crc32c(generation(old)) ^ crc32c(generation(new))
-    # Gauss over the bits: which start values make which difference after so many bytes.
+    # Gaussian elimination over GF(2): find the seed change that causes each checksum change after these bytes.
     basis: dict[int, tuple[int, int]] = {}
     for bit in range(32):
         made, by = crc32c(zeros, 1 << bit) ^ crc32c(zeros), 1 << bit
@@ -51,7 +51,7 @@ def cancelling_seed(seed: int, old: int, new: int) -> int:
 
 
 def explore(seed_of_new: int = SEED) -> Tally:
-    """Every state of the words of three records of generation 2 above those of generation 1."""
+    """Checks every crash state of three generation 2 records that overwrite generation 1 records."""
     tally = Tally("old records beneath torn new ones")
     began = time.monotonic()
     folder = laboratory()

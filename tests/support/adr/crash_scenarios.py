@@ -1,6 +1,6 @@
-"""What is cut off: each scenario runs the log's own code through one part of its life.
+"""Crash scenarios. Each one runs the production log code through one part of its lifecycle.
 
-A scenario makes a world, fresh or left behind by an earlier opening and its end, and has a job to run in it.
+A scenario prepares a world, either empty or left behind by an earlier generation, and runs a job in it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tests.support.adr.crash_states import (
 from tests.support.adr.harness import LOCAL_DISK, entries, until
 
 HEADERS_BYTES = 8192
-#: Data for about three records of the larger kind: it wraps; and segments of about one batch.
+#: A ring that wraps after about three large records, and segments of about one batch.
 SMALL = {"adr_size_bytes": HEADERS_BYTES + 4096, "segment_size_bytes": 1500}
 WIDE = {"adr_size_bytes": HEADERS_BYTES + 10240}
 #: A buffer on a local disk, with segments of about three syncs.
@@ -51,7 +51,7 @@ def drain(log: Log) -> None:
 
 
 def give_up(log: Log, trace: Trace, below_index: int) -> None:
-    """Releases: in ring mode here, since tests drain themselves; by the flush thread in disk mode."""
+    """Releases entries: directly with a log buffer, since tests drain manually, or by the flush thread in disk mode."""
     trace.released.append((*trace.position(), below_index))
     if isinstance(log, DrainedLog):
         log._release_below = below_index
@@ -74,7 +74,7 @@ def few_words(log: Log, trace: Trace) -> None:
 
 
 def batches(log: Log, trace: Trace) -> None:
-    """Elections, entries that supersede others, marks, configurations rolled back, a pad at the ring's end, a wrap."""
+    """Elections, superseded entries, marks, rolled-back configurations, padding at the end of the ring, and a wrap."""
     append(log, trace, [hard_state(1, 0xA1, 0), configuration(1, 1, b"one"), *entries(1, 1, 2)])
     append(log, trace, [*entries(1, 3, 3, b"x" * 100), mark(USER_MARK, 1, 5, b"mark")])
     drain(log)
@@ -91,7 +91,7 @@ def batches(log: Log, trace: Trace) -> None:
 
 
 def drains(log: Log, trace: Trace) -> None:
-    """Drain, manifest, header flip and reclaim after each batch; new segments; the ring reused again and again."""
+    """A drain, manifest write, header flip and reclaim after each batch, with new segments and repeated ring reuse."""
     append(log, trace, [hard_state(1, 0xA1, 0), *entries(1, 1, 2)])
     for turn in range(6):
         append(log, trace, [entry(1, 3 + turn, 0, b"%d" % turn * 600)])
@@ -112,7 +112,7 @@ def group_commits(log: Log, trace: Trace) -> None:
 
 
 def releases(log: Log, trace: Trace) -> None:
-    """Segments given up below an applied index, one after the other, while others are written (D14)."""
+    """Releases segments below an applied index, one at a time, while new segments are written (D14)."""
     append(log, trace, [hard_state(1, 0xA1, 0), configuration(1, 1, b"one")])
     for turn in range(1, 7):
         append(log, trace, [entry(1, turn, 0, b"r" * 900)])
@@ -139,7 +139,7 @@ def snapshots(log: Log, trace: Trace) -> None:
 
 
 def closes(log: Log, trace: Trace) -> None:
-    """A clean end (D9)."""
+    """A clean shutdown (D9)."""
     append(log, trace, [hard_state(3, 0xA3, 0), *entries(3, 1, 3)])
     drain(log)
     append(log, trace, [hard_state(4, 0, 2), *entries(4, 3, 1)])
@@ -155,7 +155,7 @@ def retires(log: Log, trace: Trace) -> None:
 
 
 def goes_on(log: Log, trace: Trace) -> None:
-    """What a recovered member does: a new term, an entry in the place of what may have been dropped, a drain."""
+    """The workload of a recovered member: a new term, an entry that replaces a possibly dropped one, and a drain."""
     term, _, commit = log._index.hard_state
     follows = log.last_index + 1
     append(log, trace, [hard_state(term + 1, 0xB1, commit), entry(term + 1, follows, 0, b"in its place")])
@@ -164,7 +164,7 @@ def goes_on(log: Log, trace: Trace) -> None:
 
 
 class Watched:
-    """A log under `DurableLog`, whose appends and releases stand in the trace."""
+    """Wraps the log under a `DurableLog`, and records its appends and releases in the trace."""
 
     def __init__(self, log: Log, trace: Trace) -> None:
         self._log, self._trace = log, trace
@@ -182,7 +182,10 @@ class Watched:
 
 
 def library(log: Log, trace: Trace) -> None:
-    """The log as a library: no hard state, no configuration; what was released is a mark, before any segment goes."""
+    """Uses the log as a library, without hard state or configuration.
+
+    Each release is recorded as a mark before any segment is deleted.
+    """
     items = DurableLog(cast(Log, Watched(log, trace)), 1)
     items.append([b"one", b"two"])
     for turn in range(5):
@@ -205,7 +208,7 @@ def library_goes_on(log: Log, trace: Trace) -> None:
 
 
 class OneSyncFails(Traced):
-    """The third sync of a segment fails; no file is synced again after that."""
+    """Fails the third sync of a segment, and asserts that the same file is never synced again."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -225,7 +228,7 @@ class OneSyncFails(Traced):
 
 
 def makes_a_segment_anew(log: Log, trace: Trace) -> None:
-    """D15: a sync fails, and the segment is written again as another file."""
+    """A sync fails, and the segment is rewritten as a new file (D15)."""
     append(log, trace, [hard_state(1, 0xA1, 0), *entries(1, 1, 2)])
     drain(log)
     for first in (3, 6, 9):
@@ -242,8 +245,12 @@ def makes_a_segment_anew(log: Log, trace: Trace) -> None:
 
 @dataclass(frozen=True)
 class Scenario:
-    """`lead`: what an earlier opening did; `cut`: how it ended, "clean", "power" or "kill". `then`: what is another
-    one from the second opening on: options of the log, "ring", "place". `committed`: what lies up to there may go."""
+    """A job to crash, and the history that precedes it.
+
+    `lead` is the job of an earlier generation, and `cut` is how that generation ended: "clean", "power" or "kill".
+    `then` holds the settings that change from the second generation on: log options, "ring" and "place". Entries up to
+    index `committed` may be deleted.
+    """
 
     name: str
     job: Job | None
@@ -255,12 +262,12 @@ class Scenario:
     worlds: int = 1
     traced: type[Traced] = Traced
     committed: int = 0
-    #: Options of the log from the first opening on.
+    #: Log options that apply from the first generation on.
     options: dict[str, Any] = field(default_factory=dict)
 
 
 def _leave(lab: Lab, scenario: Scenario, rng: random.Random) -> Start:
-    """The world that the scenario's job finds."""
+    """Prepares the world in which the scenario's job starts."""
     world = lab.new()
     fresh = Allowed([EMPTY], finished=True)
     lab.traced = scenario.traced
@@ -291,7 +298,7 @@ def _change(lab: Lab, then: dict[str, Any]) -> None:
     lab.changes.update(options)
 
 
-#: From the second opening on the disk has less room than is wanted, and the backend has entries up to this one.
+#: From the second generation on, the disk is short of space and the backend holds the entries up to this index.
 COMMITTED = 6
 NO_ROOM = {"spare_bytes": 1 << 60, "committed_index": lambda: COMMITTED}
 
@@ -364,7 +371,7 @@ def a_lab(scenario: Scenario, seed: int) -> Iterator[Lab]:
 
 
 def run(scenario: Scenario, seed: int, bounds: Bounds, worlds: int = 0, **planted: Any) -> Tally:
-    """Explores a scenario in so many worlds (0: as many as it names). Violations are counted, not raised."""
+    """Explores a scenario in `worlds` worlds (0: the scenario's default). Violations are counted, not raised."""
     tally = Tally(scenario.name)
     count = (worlds or scenario.worlds) if scenario.lead is not None and scenario.cut != "clean" else 1
     share = Bounds(**{**vars(bounds), "seconds": bounds.seconds / count})

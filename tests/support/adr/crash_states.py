@@ -1,12 +1,13 @@
-"""Crash states: every one that a power cut may leave, opened by the real code and held against named invariants.
+"""Enumerates the states that a power cut can leave, recovers each with the real code, and checks named invariants.
 
-A run of a job gives a trace (`crash.py`): each store, flush and fence of the ring beneath the Rust functions, and each
-operation on the disk. At each moment of it some things are uncertain: the 8-byte words that were stored and not yet
-flushed and fenced, and the sectors and names that were not yet synced. Any subset of them may have survived. Where a
-moment has few such states all are tried, where many a sample is. What recovery shows is judged by what was acknowledged
-at that moment, and by what was under way. Some of the recoveries are cut off themselves, and judged again.
+Running a job produces a trace (`crash.py`) of every store, flush and fence on the ring, recorded below the Rust
+functions, and of every disk operation. At each crash point some writes are not yet durable: 8-byte words that were
+stored but not flushed and fenced, and sectors and names that were not synced. Any subset of them may survive.
 
-No line here writes a record: there is no second writer.
+A crash point with few states is explored exhaustively, and any other is sampled. The recovered state is checked against
+the records that were acknowledged or in flight at that point. Some recoveries are themselves crashed and checked again.
+
+This module never encodes a record itself. The production code is the only writer.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from tests.support.adr.invariants import (
 )
 
 Moment = tuple[int, int]
-#: One in so many recovered logs is closed as by a kill and opened once more.
+#: One in this many recovered logs is closed uncleanly and opened a second time.
 SECOND_OPENING_EVERY = 4
 
 NOTHING_DROPPED_COMES_BACK = "NOTHING_DROPPED_COMES_BACK"
@@ -63,11 +64,11 @@ class Violation(AssertionError):
         self.invariant, self.detail = invariant, detail
 
 
-# --- what a log holds ---
+# --- log contents ---
 
 
 class State(NamedTuple):
-    """What a recovery shows, or what it may show."""
+    """The contents of a log, as recovered or as expected."""
 
     #: Term, vote, commit.
     hard: tuple[int, int, int] = (0, 0, 0)
@@ -93,7 +94,7 @@ class State(NamedTuple):
         return self._replace(marks=tuple(sorted([*kept, (what, term, index, payload)])))
 
     def shows(self, other: State, released_below: int) -> bool:
-        """Whether this, recovered, is `other`, of which entries below an index may have been given up."""
+        """Returns whether this recovered state equals `other`, allowing for entries released below `released_below`."""
         if self[0] != other[0] or self[3:] != other[3:]:
             return False
         if not other.base <= self.base <= max(other.base, released_below - 1):
@@ -117,18 +118,18 @@ EMPTY = State()
 
 @dataclass
 class Allowed:
-    """The states that a recovery may show, in order: the first is what was acknowledged."""
+    """The states that a recovery may return, in order. The first one is the acknowledged state."""
 
     states: list[State]
-    #: All that came before: what an acknowledgement has ruled out.
+    #: Earlier states, which an acknowledgement has ruled out.
     past: list[State] = field(default_factory=list)
     released_below: int = 0
-    #: Nothing was acknowledged since the last opening was over: what that one showed is what there is.
+    #: True if nothing was appended since the log was last opened, so recovery must return the same state again.
     finished: bool = False
     retired: bool = False
 
     def judge(self, shown: State | str) -> None:
-        """Violation, by the name of what is broken."""
+        """Raises `Violation` with the name of the broken invariant, unless the recovered state is allowed."""
         if isinstance(shown, str):
             if not self.retired:
                 raise Violation(A_CRASH_IS_NO_CORRUPTION, f"refused: {shown}")
@@ -152,7 +153,10 @@ class Allowed:
 
 
 def allowed(trace: Trace, before: Allowed, shown: State, moment: Moment, early_ack: int = 0) -> Allowed:
-    """What a recovery after a crash at `moment` of a trace may show. `early_ack`: a planted bug, in ring events."""
+    """Returns the states that recovery may return after a crash at `moment`.
+
+    `early_ack` injects a bug: acknowledgements count as given this many ring events too early.
+    """
     if trace.opened is None or moment < trace.opened:
         return before
 
@@ -169,11 +173,11 @@ def allowed(trace: Trace, before: Allowed, shown: State, moment: Moment, early_a
     return Allowed(chain[done:], chain[:done], below, finished=len(chain) == 1, retired=retired)
 
 
-# --- the states of a moment ---
+# --- the states of a crash point ---
 
 
 class Tree:
-    """All paths through a tree of choices, one after the other."""
+    """Enumerates all paths through a tree of choices."""
 
     def __init__(self) -> None:
         self.path: list[list[int]] = []
@@ -186,7 +190,7 @@ class Tree:
         return self.path[self._at - 1][0]
 
     def advance(self) -> bool:
-        """Goes to the next path; False when there is none."""
+        """Advances to the next path. Returns False if there is none."""
         self._at = 0
         while self.path and self.path[-1][0] == self.path[-1][1]:
             self.path.pop()
@@ -196,7 +200,7 @@ class Tree:
 
 
 class Noted:
-    """Makes choices by another chooser, and notes them, so that a state can be named."""
+    """Wraps a chooser and records its choices, so that a state can be reported and replayed."""
 
     def __init__(self, choose: Choice) -> None:
         self._choose = choose
@@ -213,13 +217,13 @@ def replayed(made: list[int]) -> Choice:
 
 
 def rarely(seed: int, chance: float, late: bool) -> Choice:
-    """Almost all old with a few new ones, or the other way round: where torn batches hide."""
+    """Chooses almost all old values, or almost all new ones if `late`. Such states tend to expose torn batches."""
     rng = random.Random(seed)
     return lambda count: rng.randint(0, count) if rng.random() < chance else (count if late else 0)
 
 
 def samples(rng: random.Random) -> Iterator[Choice]:
-    """Nothing more survived; all did; then at random, by turns: half of it, few, all but few."""
+    """Yields choosers: no write survives, all survive, then in rotation a random half, a few, and all but a few."""
     yield oldest
     yield newest
     while True:
@@ -229,7 +233,7 @@ def samples(rng: random.Random) -> Iterator[Choice]:
 
 
 def state_count(trace: Trace, world: World, moment: Moment, without: str, limit: int) -> int:
-    """About how many states a moment has (never fewer than that), `limit` if there are more."""
+    """Returns an upper bound on the number of states of a crash point, capped at `limit`."""
     operations, events = moment
     count = 1
     recordings = [(recording, at) for name, (recording, at) in world.uncertain.items() if name != trace.ring_name]
@@ -263,21 +267,21 @@ def _disk_choices(disk: Disk) -> int:
 
 @dataclass
 class Bounds:
-    """How much is tried. `exhaustive`: a moment with at most so many states has all of them tried."""
+    """Limits of an exploration. A crash point with at most `exhaustive` states is explored exhaustively."""
 
     exhaustive: int = 64
     samples: int = 3
-    #: One in so many states is recovered under trace, and that recovery is cut off as well.
+    #: One in this many states is recovered with tracing, and that recovery is crashed too.
     second_every: int = 40
     second_moments: int = 6
     second_samples: int = 2
-    #: Once each moment had its share, sampling goes on until then.
+    #: After every crash point has been visited, sampling continues until this much time has passed in total.
     seconds: float = 0.0
 
 
 @dataclass
 class Tally:
-    """What was tried."""
+    """Counts of the crash points and states that were explored."""
 
     name: str
     moments: int = 0
@@ -300,16 +304,17 @@ Job = Callable[[Log, Trace], None]
 
 @dataclass
 class Start:
-    """A world to run a job in, and what its opening may show."""
+    """A world to run a job in, and the states that opening its log may return."""
 
     world: World
     may_show: Allowed
 
 
 class Explorer:
-    """Crashes one job at its moments. `again`: what a recovered log is used for before it is cut off in turn.
+    """Crashes a job at each of its crash points. `again` is the job that a recovered log runs before a second crash.
 
-    Planted bugs: `without` flush or fence; acknowledgements, or drains, that come so many ring events too early.
+    Three options inject bugs. `without` omits "flush" or "fence". `early_ack` and `early_drain` move acknowledgements
+    or drains earlier by that many ring events.
     """
 
     def __init__(
@@ -330,7 +335,7 @@ class Explorer:
         self._turn = 0
 
     def explore(self, start: Start, job: Job | None, again: Job | None = None) -> None:
-        """Violation: an invariant is broken in some state; its message names the state."""
+        """Explores all crash points. Raises `Violation`, which identifies the state, if an invariant is broken."""
         began = time.monotonic()
         trace, shown = self._run(start, job)
         moments = list(trace.moments())
@@ -378,7 +383,7 @@ class Explorer:
             self._second(opener, moment, replayed(opener.noted), again)
 
     def _second(self, opener: _Opener, moment: Moment, choose: Choice, again: Job | None) -> None:
-        """The power goes in the recovery from a crash, or soon after it."""
+        """Cuts the power a second time, during or soon after the recovery from a crash."""
         permitted = opener.permitted(moment)
         if permitted.retired:
             return
@@ -397,7 +402,7 @@ class Explorer:
 
 
 class _Opener:
-    """Lays states of one trace out, opens them, and judges. Equal bytes are recovered once."""
+    """Writes out, recovers and checks the states of one trace. Byte-identical states are recovered only once."""
 
     def __init__(
         self, explorer: Explorer, world: World, trace: Trace, before: Allowed, shown: State, where: str = ""
@@ -453,7 +458,7 @@ class _Opener:
 
 
 def recover(member: Member, twice: bool) -> State | str:
-    """Opens, closes as a kill does, and, if asked to, opens again: what the first one showed, or why it refused."""
+    """Opens the log and closes it uncleanly, twice if requested. Returns the first recovered state, or the error."""
     seen: list[tuple[int, State]] = []
     before = _generation(member)
     for _ in range(1 + twice):
@@ -464,7 +469,7 @@ def recover(member: Member, twice: bool) -> State | str:
         log.close(clean=False)
         seen.append((recovered.generation, State.of(recovered)))
     committed = member.changes.get("committed_index", int)()
-    if not seen[-1][1].shows(seen[0][1], committed + 1):  # on a disk without room more may have gone
+    if not seen[-1][1].shows(seen[0][1], committed + 1):  # a full disk may have released more entries
         raise Violation(NOTHING_DROPPED_COMES_BACK, f"opened with {seen[0][1]}, and again with {seen[-1][1]}")
     for earlier, later in pairwise([before, *(generation for generation, _ in seen)]):
         if later <= earlier:
@@ -481,7 +486,7 @@ def _generation(member: Member) -> int:
 
 
 def check_drained(state: dict[str, bytes | None], durable_lsn: int) -> None:
-    """Neither a segment, whole or not, nor the manifest goes further than what was fenced (D6)."""
+    """Checks that neither the manifest nor any segment, even a partial one, extends past the fenced LSN (D6)."""
     manifest = state.get(f"data/{MANIFEST_FILE}")
     if manifest is not None:
         with contextlib.suppress(ValueError):

@@ -1,11 +1,11 @@
-"""`make crash-states`: explores all scenarios and all planted bugs, and ends in two tables.
+"""`make crash-states`: explores all scenarios and all injected bugs, and prints two tables.
 
-Exit code 1: a violation, or a planted bug that was not found.
+Exits with code 1 if an invariant is violated or an injected bug is not detected.
 
-    CRASH_SECONDS=240   how long sampling goes on, all scenarios together, after each crash point had its share
-    CRASH_STATES=512    a crash point with at most so many states has every one of them tried
-    CRASH_SEED=N        the seed; a new one each time, printed, unless it is given
-    CRASH_ONLY=TEXT     only the scenarios whose name has TEXT in it, no planted bugs
+    CRASH_SECONDS=240   total sampling time for all scenarios, after every crash point has been visited
+    CRASH_STATES=512    a crash point with at most this many states is explored exhaustively
+    CRASH_SEED=N        the seed; if unset, a random seed is generated and printed
+    CRASH_ONLY=TEXT     run only the scenarios whose name contains TEXT, and no injected bugs
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def _print_row(tally: Tally) -> None:
 
 
 def _print_plants(tallies: list[Tally]) -> int:
-    """Returns how many planted bugs were not found."""
+    """Prints the table of injected bugs, and returns how many were not detected."""
     if tallies:
         print(f"\n{'planted bug':<42}{'states':>8}  found by")
     for plant, tally in zip(PLANTS, tallies, strict=False):

@@ -1,7 +1,7 @@
-"""A disk that fails, stalls and runs full when it is told to, and forgets as Linux does.
+"""A disk that fails, stalls or fills up on demand, and loses data as Linux does.
 
-After a failed sync the pages that were to be written count as written: a later sync of the same file succeeds, and does
-not write them. `power_cut` leaves of each file what syncs have really brought to disk.
+After a failed sync, the dirty pages are marked clean. A later sync of the same file succeeds without writing them.
+`power_cut` reduces each file to the contents that syncs have actually written.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ STALL_SECONDS = 30.0
 
 
 class FaultyDisk(Files):
-    """See the module."""
+    """A `Files` implementation with injectable write, sync and unlink failures."""
 
     def __init__(self) -> None:
-        #: How many of the next syncs of files fail; of folders; how many of the next writes.
+        #: The number of upcoming operations of each kind that fail.
         self.failing_syncs = 0
         self.failing_folder_syncs = 0
         self.failing_writes = 0
@@ -31,7 +31,7 @@ class FaultyDisk(Files):
         self.flowing = threading.Event()
         self.flowing.set()
         self.tries = 0
-        #: Files by inode: what is on disk, and what was dropped by a failed sync.
+        #: By inode: the durable contents, and the contents that a failed sync dropped.
         self._disk: dict[int, bytes] = {}
         self._dropped: dict[int, bytes] = {}
         self.synced_again: list[int] = []
@@ -84,7 +84,7 @@ class FaultyDisk(Files):
         super().sync_folder(path)
 
     def power_cut(self, folder: Path) -> None:
-        """Leaves on the files below `folder` what is on disk. Names are not forgotten."""
+        """Resets every file under `folder` to its durable contents. Directory entries are never lost."""
         for path in sorted(folder.rglob("*")):
             if path.is_file():
                 path.write_bytes(self._disk.get(path.stat().st_ino, b""))

@@ -1,4 +1,4 @@
-"""Helpers of the log's tests: a machine that can be changed, small rings, and shorthands."""
+"""Helpers for the log's tests: a configurable fake machine, small rings, and shorthands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KIB = 1 << 10
 #: Small enough to enumerate, large enough for a few records: two header pages and the data.
 SMALL_RING_BYTES = 8 * KIB + 16 * KIB
 CLUSTER, MEMBER, NUMBER, DISK = 0xC1, 0xA1, 3, b"\x07" * 16
-#: Folders of persistent memory between which a member's ring may move.
+#: Persistent-memory directories between which a member's ring may move.
 PLACES = ("pmem", "pmem-2")
 PATIENCE_SECONDS = 30.0
 NEVER_BYTES = 1 << 62
@@ -37,7 +37,7 @@ LOCAL_DISK: dict[str, Any] = {
 
 @dataclass
 class Machine(Environment):
-    """A host with persistent memory at level `level`; all of it can be changed between openings."""
+    """A fake host whose persistent memory has durability level `level`. Any field may change between generations."""
 
     name: str = "host-a"
     boot: str = "boot-1"
@@ -46,7 +46,7 @@ class Machine(Environment):
     file_system: str = "uuid:pmem0"
     kind: str = "ext4"
     shutdowns: int | None = None
-    #: File systems of folders by name, where it is another one.
+    #: File system identities by directory name, for directories that are not on `file_system`.
     others: dict[str, str] = dataclasses.field(default_factory=dict)
     bad: BadBlocks = NO_BAD_BLOCKS
 
@@ -86,13 +86,13 @@ class Machine(Environment):
 
 @dataclass
 class Member:
-    """A member's places. `folder` holds `data` and `pmem`."""
+    """A member's directories. `folder` contains `data` and `pmem`."""
 
     folder: Path
     machine: Machine
     ring: bool = True
     changes: dict[str, Any] = dataclasses.field(default_factory=dict)
-    #: The folder of persistent memory; it may move to another one.
+    #: The name of the persistent-memory directory. Tests change it to relocate the ring.
     place: str = "pmem"
 
     @property
@@ -116,10 +116,10 @@ class Member:
             "adr_path": self.pmem if self.ring else None,
             "adr_size_bytes": SMALL_RING_BYTES,
             "adr_size_limits_bytes": (KIB, 100 << 20),
-            # Tests drain when they say so.
+            # Tests drain explicitly.
             "drain_interval_seconds": 3600.0,
             "drain_size_bytes": 100 << 20,
-            # A little more than a batch or two: it runs out all the time.
+            # Only a batch or two, so that the zeroed space runs out often.
             "zero_ahead_bytes": 512,
             "environment": self.machine,
         }
@@ -160,7 +160,7 @@ def entries(term: int, first: int, count: int, payload: bytes = b"value") -> lis
 
 
 def durably(log: Log, batch: Iterable[Record]) -> int:
-    """Appends, and waits until it is durable."""
+    """Appends a batch and waits until it is durable."""
     lsn = log.append(list(batch))
     until(lambda: log.durable_lsn >= lsn or log.failed is not None)
     assert log.failed is None, log.failed
@@ -175,11 +175,11 @@ def until(condition: Any) -> None:
 
 
 def last_lsn(segment: Path, start_lsn: int) -> int:
-    """Where the last record of a segment's file ends, by its bytes: in disk mode zeros follow."""
+    """Returns the end LSN of the last record in a segment file, ignoring the trailing zeros of disk mode."""
     written = len(segment.read_bytes().rstrip(b"\0")) - SEGMENT_HEADER_BYTES
     return start_lsn + -(-max(0, written) // RECORD_ALIGN_BYTES) * RECORD_ALIGN_BYTES
 
 
 def contents(folder: Path) -> dict[str, bytes]:
-    """Every file below a folder."""
+    """Returns the contents of every file under a directory, by relative path."""
     return {str(path.relative_to(folder)): path.read_bytes() for path in sorted(folder.rglob("*")) if path.is_file()}

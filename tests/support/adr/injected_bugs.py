@@ -1,6 +1,6 @@
-"""Bugs planted on purpose (contracts D1 to D9): the crash states must find each, or they are blind.
+"""Injected bugs (contracts D1 to D9). Crash-state exploration must detect each one, or it has a blind spot.
 
-Each is one way to get the order of things wrong, put into the real code while a scenario is explored.
+Each bug is an ordering mistake that is patched into the real code while a scenario is explored.
 """
 
 from __future__ import annotations
@@ -149,7 +149,7 @@ def zeros_over_the_last_record(patch: pytest.MonkeyPatch) -> None:
 
 
 def zeros_over_durable_records(patch: pytest.MonkeyPatch) -> None:
-    """A segment that runs out of zeros is given them from the place where they began, not from where they ended."""
+    """Extends a segment's zeroed space from too early an offset, which overwrites durable records."""
     zero_ahead = Segments._zero_ahead
 
     def from_the_start(self: Any, end: int) -> None:
@@ -207,7 +207,7 @@ PLANTS = (
 
 
 def explore(plant: Plant, seed: int, bounds: Bounds) -> Tally:
-    """What exploring the plant's scenario finds with the bug in place: at least one violation, or it is blind."""
+    """Explores the bug's scenario with the bug injected. The result should contain at least one violation."""
     if not plant.scenario:
         return explore_generations(cancelling_seed(SEED, 1, 2))
     (scenario,) = (found for found in SCENARIOS if found.name == plant.scenario)

@@ -1,4 +1,4 @@
-"""Names of the log's invariants, shared by the crash states here and by the simulation of whole clusters."""
+"""Names of the log's invariants, shared by the crash-state tests and the cluster simulation."""
 
 from __future__ import annotations
 

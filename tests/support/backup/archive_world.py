@@ -195,7 +195,7 @@ class World(ExitStack):
 
 
 def settle(archiver):
-    """Steps until a snapshot that is needed is stored and noticed."""
+    """Steps the archiver until it has stored and noticed any snapshot that it needs."""
     for _ in range(2):
         archiver.step()
         archiver.wait_for_snapshot()

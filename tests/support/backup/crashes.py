@@ -9,7 +9,10 @@ from pathlib import Path
 
 
 def killed_at(step: int, folder: Path, run: Callable[[], object]) -> bool:
-    """A restore in a process of its own that ends before its ``step``th change to the folder; whether it came to it."""
+    """Runs a restore in a child process that exits before change number ``step`` to ``folder``.
+
+    Returns whether the child was killed, rather than finishing first.
+    """
     child = os.fork()
     if child == 0:
         left = iter(range(step))

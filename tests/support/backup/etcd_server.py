@@ -1,4 +1,4 @@
-"""A real etcd of one member, for the tests of backups."""
+"""A real single-member etcd for backup tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tools.debian import PackageUnavailable
 
 
 def etcd_programs() -> Path:
-    """The folder of etcd, etcdctl and etcdutl; the test is skipped where they are not to be had."""
+    """Returns the directory of etcd, etcdctl and etcdutl. Skips the test if they are unavailable."""
     try:
         return etcd_process.etcd_programs()
     except PackageUnavailable as error:
@@ -25,7 +25,7 @@ def etcd_programs() -> Path:
 
 @contextmanager
 def etcd(folder: Path, snapshot: Path | None = None, programs: Path | None = None) -> Iterator[EtcdProcess]:
-    """One that runs, until the end of the block; with a snapshot, on what that holds."""
+    """Runs etcd for the duration of the block, restored from `snapshot` if one is given."""
     made = EtcdProcess("etcd", folder, *free_ports(2), programs=programs or etcd_programs())
     made.arguments = ["--initial-cluster", f"etcd={made.peer_url}", "--unsafe-no-fsync"]
     if snapshot is not None:

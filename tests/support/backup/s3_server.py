@@ -1,7 +1,7 @@
-"""A real S3-compatible server as a process of the tests: MinIO on a loopback port, with credentials of its own.
+"""A real S3-compatible server for tests: a MinIO process on a loopback port, with test-only credentials.
 
-Whoever uses it has an environment in which the client library finds these credentials and asks nobody else for some: no
-file of the host, and no address at which a cloud would tell them.
+While it runs, the environment gives the client library these credentials and disables other sources: the host's
+configuration files and the cloud metadata service.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _START_SECONDS = 60
 
 
 def client_environment(folder: Path) -> dict[str, str]:
-    """Where the client library looks for credentials, and nowhere else."""
+    """Returns environment variables that restrict the client library to the test credentials."""
     return {
         "AWS_ACCESS_KEY_ID": KEY,
         "AWS_SECRET_ACCESS_KEY": SECRET,
@@ -39,7 +39,7 @@ def client_environment(folder: Path) -> dict[str, str]:
 
 @contextmanager
 def only_tests_credentials(folder: Path) -> Iterator[None]:
-    """This process, and all that it starts, in that environment."""
+    """Applies `client_environment` to this process and its children, and removes all other AWS_* variables."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     with patch.dict(os.environ, {**kept, **client_environment(folder)}, clear=True):
         yield
@@ -47,19 +47,19 @@ def only_tests_credentials(folder: Path) -> Iterator[None]:
 
 @dataclass
 class S3Server:
-    """One that runs."""
+    """A running MinIO server."""
 
     endpoint: str
     process: subprocess.Popen[bytes]
 
     def bucket(self, name: str) -> str:
-        """Makes a bucket."""
+        """Creates a bucket and returns its name."""
         client = boto3.client("s3", endpoint_url=self.endpoint, region_name="us-east-1")
         client.create_bucket(Bucket=name)
         return name
 
     def place(self, path: str, **options: str) -> str:
-        """A place in one of its buckets."""
+        """Returns the s3:// URL of a path on this server. The path starts with the bucket."""
         return f"s3://{path}?" + "&".join(
             f"{name}={value}" for name, value in {"endpoint": self.endpoint, **options}.items()
         )
@@ -67,7 +67,7 @@ class S3Server:
 
 @contextmanager
 def s3_server(folder: Path, **settings: str) -> Iterator[S3Server]:
-    """Starts MinIO; the test is skipped where there is none."""
+    """Starts MinIO. Skips the test if MinIO is unavailable."""
     try:
         program = installed("minio-server") / "minio"
     except PackageUnavailable as why:
@@ -96,7 +96,7 @@ def s3_server(folder: Path, **settings: str) -> Iterator[S3Server]:
 
 
 def _endpoint(process: subprocess.Popen[bytes], log: Path) -> str:
-    """The address that the system has chosen for it, once it is told."""
+    """Waits until MinIO logs its listen address, and returns that address."""
     deadline = time.monotonic() + _START_SECONDS
     while time.monotonic() < deadline and process.poll() is None:
         for line in log.read_text().splitlines():

@@ -1,6 +1,6 @@
-"""Clusters for the tests of the Python client: of this version, or with CLIENT_TESTS=etcd of a real etcd.
+"""Clusters for the Python client's tests. They run RaftKV, or a real etcd if CLIENT_TESTS=etcd.
 
-CLIENT_TESTS may also be the path of an etcd program.
+CLIENT_TESTS may also be the path of an etcd binary.
 """
 
 from __future__ import annotations
@@ -41,6 +41,6 @@ def endpoints(under_test: Cluster) -> list[str]:
 
 
 def compact(under_test: Cluster, revision: int) -> None:
-    """The members forget what was before that revision."""
+    """Compacts the cluster's history at `revision`."""
     with channel(endpoints(under_test)[0]) as connection:
         rpc_pb2_grpc.KVStub(connection).Compact(rpc_pb2.CompactionRequest(revision=revision), timeout=10)

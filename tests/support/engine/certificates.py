@@ -1,4 +1,4 @@
-"""Throw-away certificates: an authority, a server for localhost, a client."""
+"""Throwaway certificates for tests: a CA, and server and client certificates for localhost."""
 
 from __future__ import annotations
 
@@ -62,9 +62,12 @@ class Authority:
         *,
         serves: bool = True,
     ) -> Pair:
-        """A certificate for `localhost`, 127.0.0.1 and these hosts, good for both sides of a connection. `days`: from
-        when until it holds, from now. The same name again renews it: other certificate and key, in the same files.
-        `subject`: the common name, when it cannot be a file's. Unless it `serves`, it is good for clients alone."""
+        """Issues a server and client certificate for `localhost`, 127.0.0.1 and `hosts`.
+
+        `days` is the validity period, relative to now. Reusing a `name` renews the certificate: a new certificate and
+        key overwrite the same files. `subject` sets a common name that is not a valid file name. If `serves` is False,
+        the certificate is valid only for clients.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         common_name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject or name)])
         names = [x509.DNSName(host) for host in ("localhost", *hosts)]

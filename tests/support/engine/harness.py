@@ -1,4 +1,4 @@
-"""An engine with a small handler behind it, on a thread, for tests that talk to it as clients do."""
+"""An engine with a small request handler on a thread, for tests that connect to it as clients."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import Any
 import grpc
 from raftkv_node import _engine as native
 
-ECHO = "/test.Service/Echo"  # unary: answers what it got
-FAIL = "/test.Service/Fail"  # unary: PERMISSION_DENIED with the request as text
-HANG = "/test.Service/Hang"  # unary: never answered by the handler
-SIZE = "/test.Service/Size"  # unary: answers as many bytes as the request says in decimal
-CHAT = "/test.Service/Chat"  # streaming: answers each message, ends with the client
+ECHO = "/test.Service/Echo"  # unary: returns the request
+FAIL = "/test.Service/Fail"  # unary: returns PERMISSION_DENIED with the request as the message
+HANG = "/test.Service/Hang"  # unary: never responds
+SIZE = "/test.Service/Size"  # unary: returns N bytes, where the request is N in decimal
+CHAT = "/test.Service/Chat"  # streaming: echoes each message, and closes when the client does
 FLOOD = "/test.Service/Flood"  # streaming: answers "N SIZE" with N messages of SIZE bytes
-MUTE = "/test.Service/Mute"  # streaming: never says anything
+MUTE = "/test.Service/Mute"  # streaming: never responds
 _METHODS = [ECHO, FAIL, HANG, SIZE, CHAT, FLOOD, MUTE]
 _STREAMING = {CHAT, FLOOD, MUTE}
 
@@ -32,7 +32,7 @@ def wait_for(condition: Callable[[], Any], what: str, seconds: float = 20.0) -> 
 
 
 class Harness:
-    """Runs an engine's turns until closed. Everything that arrived is kept for the test to look at."""
+    """Runs an engine's event loop until closed, and records everything received for the test to inspect."""
 
     def __init__(self, **options: Any) -> None:
         self.engine = native.Engine(**options)
@@ -73,7 +73,7 @@ class Harness:
         return f"127.0.0.1:{self.port}"
 
     def pause(self) -> None:
-        """Stops polling; returns when that is so."""
+        """Stops polling, and returns once the thread has paused."""
         self._paused.clear()
         self._pause.set()
         self.engine.wake()
@@ -86,7 +86,7 @@ class Harness:
         return [event for event in self.events if event[0] == kind]
 
     def event(self, kind: int, number: int = 1) -> tuple[Any, ...]:
-        """The `number`th event of a kind, when it has come."""
+        """Waits for event number `number` of this kind, counted from 1, and returns it."""
         wait_for(lambda: len(self.of(kind)) >= number, f"event {kind}")
         return self.of(kind)[number - 1]
 

@@ -70,7 +70,7 @@ class Raw:
         return bool(self.of(h2.events.StreamEnded, stream) or self.of(h2.events.StreamReset, stream))
 
     def answer(self, stream: int) -> tuple[bytes, dict[str, str]]:
-        """Body and all header fields of a response, when it is complete."""
+        """Waits for a complete response, and returns its body and all header and trailer fields."""
         self.pump(lambda: self.ended(stream))
         body = b"".join(event.data for event in self.of(h2.events.DataReceived, stream))  # type: ignore[attr-defined]
         fields: dict[str, str] = {}

@@ -1,4 +1,4 @@
-"""An HTTPS client for tests of who is let in."""
+"""An HTTPS client for tests of which connections a server accepts."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Ways in which a store lies, planted into legal histories: each gives a history that no store could have made.
+"""Anomalies to inject into valid histories. Each one produces a history that no correct store could have produced.
 
-A plant changes what clients were told (or when they asked), so that the contradiction is certain whatever the rest of
-the history says; it gives False where the history has no place for it.
+An anomaly changes responses or invocation times so that the contradiction holds regardless of the rest of the history.
+Each function returns False if the history has no suitable operation to change.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Plant = Callable[[History, random.Random], bool]
 
 
 def _newest_read(one: Operation) -> bool:
-    """Whether it is a linearizable read of the newest state, answered."""
+    """Returns whether the operation is a successful linearizable read of the latest revision."""
     if one.outcome is not Outcome.OK or not isinstance(one.request, rpc_pb2.RangeRequest):
         return False
     return not one.request.serializable and not one.request.revision
@@ -37,7 +37,7 @@ def _revision(operation: Operation) -> int:
 
 
 def stale_read(history: History, rng: random.Random) -> bool:
-    """A read is answered from a state that was gone before it was invoked."""
+    """A read returns a state that was overwritten before the read was invoked."""
     late = max((one.returned for one in _done(history)), default=None)
     reads = list(_reads(history))
     if late is None or not reads:
@@ -52,7 +52,7 @@ def stale_read(history: History, rng: random.Random) -> bool:
 
 
 def lost_write(history: History, rng: random.Random) -> bool:
-    """A read of a key does not find what its newest revision is."""
+    """A read omits a key that exists at its revision."""
     reads = [one for one in _reads(history) if one.response.kvs]  # type: ignore[union-attr]
     if not reads:
         return False
@@ -64,7 +64,7 @@ def lost_write(history: History, rng: random.Random) -> bool:
 
 
 def write_done_twice(history: History, rng: random.Random) -> bool:
-    """An acknowledged put was sent again, and is seen at a second revision."""
+    """An acknowledged put is applied again at a second revision."""
     puts = [one for one in _done(history) if isinstance(one.request, rpc_pb2.PutRequest)]
     watches = [one for one in history.watches if one.request.start_revision == 1 and one.request.range_end]
     if not puts or not watches:
@@ -81,7 +81,7 @@ def write_done_twice(history: History, rng: random.Random) -> bool:
 
 
 def phantom_value(history: History, rng: random.Random) -> bool:
-    """A read finds a value that nobody has written."""
+    """A read returns a value that was never written."""
     reads = [one for one in _reads(history) if one.response.kvs]  # type: ignore[union-attr]
     if not reads:
         return False
@@ -90,7 +90,7 @@ def phantom_value(history: History, rng: random.Random) -> bool:
 
 
 def revisions_out_of_order(history: History, rng: random.Random) -> bool:
-    """Two writes, one after the other in real time, have exchanged their revisions."""
+    """Two writes that do not overlap in real time have their revisions swapped."""
     puts = [one for one in _done(history) if isinstance(one.request, rpc_pb2.PutRequest)]
     pairs = [(a, b) for a in puts for b in puts if a.returned < b.invoked]
     if not pairs:
@@ -102,7 +102,7 @@ def revisions_out_of_order(history: History, rng: random.Random) -> bool:
 
 
 def half_a_transaction(history: History, rng: random.Random) -> bool:
-    """A read of the revision of a transaction sees one of its two puts."""
+    """A read at a transaction's revision sees only one of its two puts."""
     for one in _done(history):
         if not isinstance(one.request, rpc_pb2.TxnRequest) or not one.response.succeeded:  # type: ignore[union-attr]
             continue
@@ -120,7 +120,7 @@ def half_a_transaction(history: History, rng: random.Random) -> bool:
 
 
 def uncommitted_value(history: History, rng: random.Random) -> bool:
-    """A read finds the value of a put that was refused."""
+    """A read returns the value of a rejected put."""
     refused = [
         one
         for one in history.operations
@@ -136,7 +136,7 @@ def uncommitted_value(history: History, rng: random.Random) -> bool:
 
 
 def revision_from_the_future(history: History, rng: random.Random) -> bool:
-    """A read, serializable or not, shows a write that is invoked only later."""
+    """A read, serializable or not, reflects a write that is invoked after the read returns."""
     candidates = [
         (read, write)
         for read in history.operations
@@ -152,7 +152,7 @@ def revision_from_the_future(history: History, rng: random.Random) -> bool:
 
 
 def wrong_transaction_branch(history: History, rng: random.Random) -> bool:
-    """A transaction says that its condition held, and it did not, or the other way round."""
+    """A transaction reports that its condition held, although it did not."""
     reading = [
         one
         for one in history.operations
@@ -165,7 +165,7 @@ def wrong_transaction_branch(history: History, rng: random.Random) -> bool:
 
 
 def false_compaction_error(history: History, rng: random.Random) -> bool:
-    """A read of a revision is refused as compacted before anyone has asked for that."""
+    """A read fails as compacted before any compaction was requested."""
     first = min((one.invoked for one in history.operations), default=None)
     if first is None:
         return False
@@ -186,12 +186,12 @@ def false_compaction_error(history: History, rng: random.Random) -> bool:
 
 
 def _told(history: History) -> list[tuple[Watch, int]]:
-    """Watches with the places of their responses that have events."""
+    """Returns (watch, position) for every watch response that has events."""
     return [(watch, place) for watch in history.watches for place, (_, one) in enumerate(watch.responses) if one.events]
 
 
 def event_lost(history: History, rng: random.Random) -> bool:
-    """One event is never told, though later ones are, or the end is reached."""
+    """An event is never delivered, although the watch is known to be complete past its revision."""
     places = [one for one in _told(history) if one[0].complete_to]
     if not places:
         return False
@@ -202,7 +202,7 @@ def event_lost(history: History, rng: random.Random) -> bool:
 
 
 def event_twice(history: History, rng: random.Random) -> bool:
-    """A response is told again."""
+    """A response is delivered twice."""
     places = _told(history)
     if not places:
         return False
@@ -212,7 +212,7 @@ def event_twice(history: History, rng: random.Random) -> bool:
 
 
 def events_out_of_order(history: History, rng: random.Random) -> bool:
-    """Two responses have changed places."""
+    """Two responses are swapped."""
     for watch in history.watches:
         places = [place for place, (_, one) in enumerate(watch.responses) if one.events]
         if len(places) > 1:
@@ -223,7 +223,7 @@ def events_out_of_order(history: History, rng: random.Random) -> bool:
 
 
 def revision_torn(history: History, rng: random.Random) -> bool:
-    """The events of one revision come in two responses that do not say so."""
+    """The events of one revision are split across two responses that are not marked as fragments."""
     for watch, place in _told(history):
         moment, whole = watch.responses[place]
         last = whole.events[-1].kv.mod_revision
@@ -237,7 +237,7 @@ def revision_torn(history: History, rng: random.Random) -> bool:
 
 
 def progress_overtakes(history: History, rng: random.Random) -> bool:
-    """Progress to a revision is told before its events."""
+    """A progress notification for a revision arrives before the events of that revision."""
     places = _told(history)
     if not places:
         return False
@@ -249,7 +249,7 @@ def progress_overtakes(history: History, rng: random.Random) -> bool:
 
 
 def wrong_previous_value(history: History, rng: random.Random) -> bool:
-    """An event names a previous value that never was."""
+    """An event has a previous value that never existed."""
     for watch, place in _told(history):
         for event in watch.responses[place][1].events:
             if event.HasField("prev_kv"):
@@ -259,7 +259,7 @@ def wrong_previous_value(history: History, rng: random.Random) -> bool:
 
 
 def filter_ignored(history: History, rng: random.Random) -> bool:
-    """A watch is told what it has filtered out."""
+    """A watch receives an event that its filter excludes."""
     for watch, place in _told(history):
         kind = watch.responses[place][1].events[0].type
         if watch.responses[place][1].events[0].kv.mod_revision:
@@ -269,7 +269,7 @@ def filter_ignored(history: History, rng: random.Random) -> bool:
 
 
 def resumed_too_late(history: History, rng: random.Random) -> bool:
-    """A watch from a start revision begins behind its first event."""
+    """A watch with a start revision skips its first event."""
     for watch, place in _told(history):
         events = watch.responses[place][1].events
         first = place == 1 and watch.request.start_revision > 0
@@ -280,7 +280,7 @@ def resumed_too_late(history: History, rng: random.Random) -> bool:
 
 
 def cancelled_for_nothing(history: History, rng: random.Random) -> bool:
-    """A watch is cancelled as compacted at a revision that nobody compacted."""
+    """A watch is cancelled as compacted at a revision that was never compacted."""
     if not history.watches:
         return False
     watch = history.watches[0]

@@ -1,8 +1,8 @@
-"""Wing and Gong's search over whole states, for histories of a few operations: the oracle of the checker's tests.
+"""Wing and Gong's search over whole states, for very short histories. It is the oracle for the checker's tests.
 
-It knows nothing of what revisions mean: it tries every order that respects real time, with every choice of unknown
-operations that took effect, until the model gives all the answers. Serializable reads may take their place at any
-time before they were answered. Watches are not looked at.
+The search does not interpret revisions. It tries every order that respects real time, with every subset of the
+operations of unknown outcome, until the model reproduces all responses. A serializable read may be placed at any time
+before its response. Watches are ignored.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.support.store.model import Model
 
 
 def explains(history: History) -> bool:
-    """Whether some order explains all answers."""
+    """Returns whether some order of the operations explains all responses."""
     operations = [one for one in history.operations if one.outcome is not Outcome.FAILED]
     return _search(operations, Model())
 

@@ -1,27 +1,27 @@
-"""Is a history linearizable? And did every watch keep its promises?
+"""Checks that a history is linearizable and that every watch met its guarantees.
 
-In general the question is answered by a search: find an order of all operations that respects real time (who was
-answered before another was invoked comes first) and in which a single key space gives exactly these answers. Wing and
-Gong's search, and what grew from it, tries orders; cutting the history by key, which makes that fast elsewhere, is not
-valid here, since a transaction joins keys.
+In general this requires a search for an order of all operations that respects real time (an operation that returned
+before another was invoked comes first) and in which a single key space gives exactly the recorded responses. Wing and
+Gong's algorithm and its successors try such orders. Partitioning the history by key, the usual optimization, is not
+valid here because a transaction spans keys.
 
-But every answer of etcd carries a revision, and each effective write makes exactly one. So the order is given: writes
-by their revision, each read behind the write whose revision its header names. What is left to find is which writes of
-unknown outcome made the revisions that nobody was answered. The search goes up the revisions; where there is a gap, it
-tries the writes of unknown outcome that could have made it, guided by what watches and reads told of that revision, and
-goes back when something later contradicts. In practice nearly nothing is ever tried twice.
+However, every etcd response carries a revision, and each effective write creates exactly one. That fixes the order:
+writes sort by revision, and each read follows the write whose revision is in its header. It only remains to find which
+writes of unknown outcome created the revisions that no write's response accounts for. The search visits revisions in
+ascending order. At a gap it tries the candidate writes, guided by what watches and reads reported for that revision,
+and it backtracks on a later contradiction. In practice it almost never backtracks.
 
-An order by revision respects real time if no pair contradicts: an operation that was answered before another was
-invoked must not have a higher revision, nor the same one if the other is the write that made it. With the answers of
-all operations and reads compared with the model at their revisions, that is linearizability, no more and no less.
+The order by revision respects real time if no pair of operations contradicts it. An operation that returned before
+another was invoked must not have a higher revision, nor the same revision if the later one is the write that created
+it. This check, together with comparing every response with the model at its revision, is exactly linearizability.
 
-- A serializable read may see any state of the past: real time bounds it from above only. Within a session, reads never
-  go back. What one has seen is committed, so linearizable operations invoked later must see it: it counts there.
-- Compactions make no revision. What must and what may be compacted at a moment follows from the answers before it and
-  the invocations until then; an answer outside of these bounds is a contradiction.
+- A serializable read may see any past state, so real time gives it only an upper bound. Within a session, revisions
+  never decrease. The state that it saw is committed, so linearizable operations invoked later must see it too.
+- Compactions create no revision. Earlier responses determine what must be compacted at a given time, and earlier
+  invocations determine what may be. A response outside these bounds is a contradiction.
 
-`check` raises `Contradiction`, which names what contradicts what. It never does for a history that is legal. Gaps that
-could be filled in too many ways end in `Undecided`, which is neither; watches over all keys prevent that.
+`check` raises `Contradiction`, which names the conflicting operations. It never does so for a valid history. If gaps
+can be filled in too many ways, it raises `Undecided`, which is not a verdict. A watch on all keys prevents that.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ from tests.support.histories.watches import check_watches
 COMPACTED = "mvcc: required revision has been compacted"
 FUTURE = "mvcc: required revision is a future revision"
 MAX_ATTEMPTS = 1_000_000
-"""So many fillings of gaps are tried before the answer is `Undecided`."""
+"""Maximum number of attempts to fill gaps before `Undecided` is raised."""
 
 
 class Contradiction(AssertionError):
-    """No order of the operations explains the answers. The text says which ones contradict."""
+    """No order of the operations explains the responses. The message names the conflicting operations."""
 
     def __init__(self, rule: str, text: str, *operations: Operation) -> None:
         lines = [f"{rule}: {text}", *(f"  - {one.describe()}" for one in operations)]
@@ -58,12 +58,12 @@ class Contradiction(AssertionError):
 
 
 class Undecided(Exception):
-    """Too many ways to fill the gaps: more must be watched to tell."""
+    """The gaps can be filled in too many ways. A verdict requires watches on more keys."""
 
 
 @dataclass(frozen=True)
 class Checked:
-    """What was checked, for a table."""
+    """Counts of what was checked, for reports."""
 
     operations: int
     acknowledged_writes: int
@@ -73,9 +73,9 @@ class Checked:
     unknown_took_effect: int
     watch_events: int
     bookmarks: int
-    """Notifications of progress that watches were given."""
+    """The number of progress notifications that watches received."""
     revision: int
-    """The newest revision that anybody has seen."""
+    """The highest revision that any client observed."""
 
 
 def check(history: History, max_attempts: int = MAX_ATTEMPTS) -> Checked:
@@ -93,7 +93,7 @@ def _revision(response: Message) -> int:
 
 
 def _writes(operation: Operation) -> bool:
-    """Whether an answered operation made a revision."""
+    """Returns whether a successful operation created a revision."""
     return _changed(operation.response)
 
 
@@ -115,7 +115,7 @@ def _only_reads(request: Message) -> bool:
 
 
 def _serializable(request: Message) -> bool:
-    """Whether it may see the past; of a transaction: if all that it does is to read so."""
+    """Returns whether a request may see a past state. A transaction may if it has only serializable reads."""
     if isinstance(request, rpc_pb2.TxnRequest):
         ops = [*request.success, *request.failure]
         return bool(ops) and all(_serializable(getattr(one, one.WhichOneof("request"))) for one in ops)
@@ -123,15 +123,15 @@ def _serializable(request: Message) -> bool:
 
 
 class _Evidence:
-    """What has been seen of each revision: puts by (key, value), deleted keys, and what else there was not."""
+    """What clients observed of each revision: puts, deleted keys, and ranges in which nothing else changed."""
 
     def __init__(self) -> None:
         self.puts: dict[int, dict[bytes, KeyValue]] = defaultdict(dict)
         self.deletes: dict[int, set[bytes]] = defaultdict(set)
         self.told: dict[int, set[tuple[bytes, bytes, frozenset[bytes]]]] = defaultdict(set)
-        """Of an interval (first key, end) a watch was told that exactly these keys were changed."""
+        """By revision: (key, range end, changed keys) from each watch that reported all changes in that range."""
         self.before: dict[int, dict[bytes, KeyValue]] = defaultdict(dict)
-        """What events of watches have shown as the value before them."""
+        """By revision: the key-values that later watch events reported as previous values."""
 
     def gather(self, history: History) -> None:
         for operation in history.operations:
@@ -150,7 +150,7 @@ class _Evidence:
                 self._gather_whole(watch)
 
     def _gather_whole(self, watch: Watch) -> None:
-        """What such a watch is told of a revision is all that changed in its interval."""
+        """Records the events of an unfiltered, unfragmented watch as the complete changes in its range."""
         for _, response in watch.responses:
             keys: dict[int, set[bytes]] = defaultdict(set)
             for event in response.events:
@@ -175,11 +175,11 @@ class _Evidence:
             self.puts[kv.mod_revision].setdefault(kv.key, kv)
 
     def denies(self, revision: int, changes: list[tuple[str, KeyValue, KeyValue | None]]) -> str:
-        """Why these changes cannot be those of the revision; empty if they can."""
+        """Returns why these cannot be the changes of the revision, or an empty string if they can."""
         made = {kv.key: (kind, kv) for kind, kv, _ in changes}
         for key, seen in self.puts.get(revision, {}).items():
             kind, kv = made.get(key, ("", KeyValue()))
-            # A read of keys only shows no value.
+            # A keys-only read returns no value.
             if kind != "put" or (seen.version, seen.create_revision) != (kv.version, kv.create_revision):
                 return f"{key!r} was seen with that revision: {' '.join(str(seen).split())}"
             if seen.value and seen.value != kv.value:
@@ -190,10 +190,10 @@ class _Evidence:
         return ""
 
     def denies_more(self, revision: int, changes: list[tuple[str, KeyValue, KeyValue | None]]) -> str:
-        """Why these changes were not those of the revision, as watches tell; empty if they may have been.
+        """Returns why watch events rule out these changes for the revision, or an empty string if they do not.
 
-        It chooses among writes of unknown outcome. (Of those that were answered the revision is known; there it is the
-        watch that is judged.)
+        This is used only to choose among writes of unknown outcome. An acknowledged write has a known revision, so a
+        mismatch there is blamed on the watch.
         """
         for key, end, told in self.told.get(revision, ()):
             for _, kv, _ in changes:
@@ -208,7 +208,7 @@ class _Evidence:
 
 
 class _Floor:
-    """The highest revision that was seen by whoever was answered before a moment."""
+    """The highest revision in any response that was received before a given time."""
 
     def __init__(self, seen: list[tuple[float, int, Operation | None]]) -> None:
         seen.sort(key=lambda one: one[0])
@@ -216,7 +216,7 @@ class _Floor:
         self._best = list(accumulate(seen, lambda a, b: b if b[1] > a[1] else a))
 
     def before(self, moment: float) -> tuple[int, Operation | None]:
-        """Revision and the operation that has seen it (None: a watch)."""
+        """Returns the revision and the operation that observed it (None for a watch)."""
         place = bisect_left(self._times, moment)
         return self._best[place - 1][1:] if place else (1, None)
 
@@ -334,7 +334,7 @@ class _Check:
     # -- the search ----------------------------------------------------------------------------------------------------
 
     def _rebuild(self) -> None:
-        """Goes up the revisions; leaves the timeline at the newest one."""
+        """Replays the revisions in ascending order, and leaves the timeline at the latest one."""
         self._observe(1)
         if self.failure is not None:
             raise self.failure
@@ -355,7 +355,7 @@ class _Check:
                 self._take_back(revision - 1)
 
     def _choices(self, revision: int) -> Iterator[Operation]:
-        """Who may have made the revision."""
+        """Yields the operations that may have created the revision."""
         if revision in self.by_revision:
             yield self.by_revision[revision]
             return
@@ -370,7 +370,7 @@ class _Check:
                 continue
             if self.floor.before(operation.invoked)[0] >= revision:
                 break
-            # Of equal requests the earliest fits wherever a later one does.
+            # Among identical requests, the earliest fits wherever a later one does.
             if self.fingerprints[operation] in tried:
                 continue
             tried.add(self.fingerprints[operation])
@@ -410,7 +410,7 @@ class _Check:
         return False
 
     def _observe(self, revision: int) -> bool:
-        """Compares all that saw exactly this revision."""
+        """Compares every operation that observed exactly this revision with the model."""
         for operation in self.observers.get(revision, ()):
             expected = self.timeline.apply(operation.request)
             assert operation.response is not None
@@ -427,7 +427,7 @@ class _Check:
         return True
 
     def _fail(self, revision: int, rule: str, text: str, *operations: Operation) -> None:
-        """The failure at the highest revision is the one that explains."""
+        """Records a failure. The failure at the highest revision is the most informative, so that one is kept."""
         if revision > self.deepest:
             self.deepest, self.failure = revision, Contradiction(rule, text, *operations)
 
@@ -472,7 +472,7 @@ class _Check:
 
 
 class _Compactions:
-    """What must and what may be compacted at a moment."""
+    """Lower and upper bounds on the compacted revision at a given time."""
 
     def __init__(self, operations: list[Operation]) -> None:
         self._all = [one for one in operations if isinstance(one.request, rpc_pb2.CompactionRequest)]
@@ -487,12 +487,12 @@ class _Compactions:
                 raise Contradiction("COMPACTION_IS_TRUE", "one revision was compacted twice", other, one)
 
     def at_least(self, moment: float) -> Operation | None:
-        """The highest compaction that was answered before the moment."""
+        """Returns the highest compaction that was acknowledged before `moment`."""
         place = bisect_left(self._done[0], moment)
         return self._done[1][place - 1] if place else None
 
     def at_most(self, moment: float) -> int:
-        """The highest revision whose compaction was asked for until the moment, and not refused."""
+        """Returns the highest revision whose compaction was requested by `moment` and not rejected."""
         place = bisect_right(self._asked[0], moment)
         return _asked_revision(self._asked[1][place - 1]) if place else 0
 
@@ -549,7 +549,7 @@ def _puts(request: Message) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _same(expected: object, actual: Message) -> bool:
-    """Whether an answer is the expected one. Of headers the outermost revision counts; those inside may be left out."""
+    """Returns whether a response is the expected one. Of the headers, only the outermost revision is compared."""
     if not isinstance(expected, Message) or type(expected) is not type(actual):
         return False
     if _revision(expected) != _revision(actual):
@@ -569,7 +569,7 @@ def _without_headers(response: Message) -> None:
 
 
 def _mentioned(expected: object) -> Iterator[int]:
-    """Revisions of the key-values in an answer, the newest first."""
+    """Yields the revisions of the key-values in a response, newest first."""
     if isinstance(expected, rpc_pb2.RangeResponse):
         yield from sorted({kv.mod_revision for kv in expected.kvs}, reverse=True)
 

@@ -1,8 +1,8 @@
-"""Legal histories, made by a cluster that is right: one key space, a member that lags, clients that are cut off.
+"""Generates valid histories from a simulated correct cluster with a lagging member and clients that disconnect.
 
-An operation is invoked, takes effect at some later moment, and is answered later still; each step is an event of its
-own, in an order drawn from the seed. A client that is cut off never hears of its operation, which may take effect at
-any time, or never.
+An operation is invoked, takes effect later, and returns later still. Each step is a separate event, in an order that
+the seed determines. A disconnected client never gets its response, and its operation may take effect at any time or
+never.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Op, Compare = rpc_pb2.RequestOp, rpc_pb2.Compare
 
 @dataclass
 class _Shape:
-    """What a history is made of."""
+    """The size of a history and its mix of operations."""
 
     operations: int = 60
     clients: int = 4
@@ -39,7 +39,7 @@ class _Shape:
 
 
 class Generator:
-    """Makes one history from a seed."""
+    """Generates one history from a seed."""
 
     def __init__(self, seed: int, **shape: Any) -> None:
         self.rng = random.Random(seed)
@@ -105,14 +105,14 @@ class Generator:
             return self.read(self.rng.random() < self.shape.serializable)
         return self.write()
 
-    # -- life ----------------------------------------------------------------------------------------------------------
+    # -- simulation ----------------------------------------------------------------------------------------------------
 
     def tick(self) -> float:
         self.now += self.rng.choice([0.001, 0.01, 0.1])
         return self.now
 
     def make(self) -> History:
-        """The history."""
+        """Generates and returns the history."""
         idle = [f"c{number}" for number in range(self.shape.clients)]
         waiting: list[tuple[Operation, str]] = []
         effective: list[tuple[Operation, object]] = []
@@ -153,7 +153,7 @@ class Generator:
         return self.history
 
     def _follow(self) -> None:
-        """The lagging member applies some more."""
+        """Applies a random number of further requests to the lagging member."""
         while self.copied < len(self.log) and self.rng.random() < 0.6:
             self.lagging.apply(self.log[self.copied])
             self.copied += 1
@@ -186,7 +186,7 @@ class Generator:
         operation.outcome, operation.response = Outcome.OK, answer
 
     def _watch(self, number: int) -> None:
-        """A watch, broken off and resumed now and then; all of it told when the history is over."""
+        """Adds a watch that is occasionally interrupted and resumed. Its events arrive after all operations end."""
         rng = self.rng
         request = rpc_pb2.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=rng.random() < 0.7, progress_notify=True)
         if number and rng.random() < 0.5:
@@ -208,7 +208,7 @@ class Generator:
             request.start_revision = last + 1
 
     def _tell(self, watch: Watch) -> int | None:
-        """Tells events; the revision of the last one if the watch breaks off, None at the end."""
+        """Delivers events. Returns the last delivered revision if the watch is interrupted, or None if it completes."""
         rng, request = self.rng, watch.request
         response = rpc_pb2.WatchResponse(header=rpc_pb2.ResponseHeader(revision=self.truth.revision))
         for revision in range(max(request.start_revision, 2), self.truth.revision + 1):

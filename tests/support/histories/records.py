@@ -1,7 +1,7 @@
-"""What clients saw of a cluster: operations with their times and answers, and all that watches were told.
+"""The history that clients observed: operations with their times and responses, and all watch responses.
 
-Requests and answers are etcd's own messages, so that a recorder copies nothing and loses nothing. Times are seconds of
-one clock that all clients share and that never jumps; only their order counts.
+Requests and responses are etcd's own messages, so a recorder neither copies nor loses anything. Times are in seconds on
+one monotonic clock that all clients share. Only their order matters.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ NEVER = math.inf
 
 class Outcome(enum.Enum):
     OK = "ok"
-    """It was answered, so it took effect between invocation and answer."""
+    """The operation succeeded, so it took effect between its invocation and its response."""
     FAILED = "failed"
-    """It was refused: it never takes effect."""
+    """The operation was rejected and never takes effect."""
     UNKNOWN = "unknown"
-    """It may have taken effect, or may do so at any later time, or never."""
+    """The operation may have taken effect, may do so at any later time, or may never do so."""
 
 
 @dataclass(slots=True, eq=False)
@@ -37,12 +37,12 @@ class Operation:
     outcome: Outcome = Outcome.UNKNOWN
     response: Message | None = None
     error: str = ""
-    """The text of the answer's status, as etcd words it."""
+    """The error message of the response, in etcd's wording."""
     session: str = ""
-    """Serializable reads of one session never go back: one client, one member, one life of its process. Empty: none."""
+    """Identifies one client, member and process lifetime, within which reads are monotonic. Empty if there is none."""
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Returns a one-line, human-readable description."""
         until = "never" if self.returned == NEVER else f"{self.returned:.6f}"
         text = " ".join(str(self.request).split())
         answer = self.error if self.response is None else " ".join(str(self.response).split())
@@ -52,23 +52,23 @@ class Operation:
 
 @dataclass(slots=True, eq=False)
 class Watch:
-    """One watch from its creation to its end. Whoever resumes makes a new one, with a start revision."""
+    """One watch from creation to end. A resumed watch is a new `Watch` with a start revision."""
 
     client: str
     request: rpc_pb2.WatchCreateRequest
     responses: list[tuple[float, rpc_pb2.WatchResponse]] = field(default_factory=list)
-    """All responses with their times, in the order of their arrival: the one that says *created* is the first."""
+    """All responses with their times, in order of arrival. The first one has `created` set."""
     complete_to: int = 0
-    """The recorder vouches that it waited long enough: every event up to this revision must be there. 0: no promise."""
+    """The recorder waited long enough that every event up to this revision must be present. 0 means no guarantee."""
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Returns a one-line, human-readable description."""
         return f"watch of {self.client} {{{' '.join(str(self.request).split())}}}"
 
 
 @dataclass(slots=True, eq=False)
 class History:
-    """All that was seen of one cluster since its key space was empty (revision 1)."""
+    """Everything that clients observed of one cluster since its key space was empty (revision 1)."""
 
     operations: list[Operation] = field(default_factory=list)
     watches: list[Watch] = field(default_factory=list)

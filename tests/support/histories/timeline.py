@@ -1,4 +1,4 @@
-"""The key space at every revision: the model of the store's tests, so kept that 100,000 revisions fit."""
+"""The key space at every revision: the model from the store's tests, stored compactly enough for 100,000 revisions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _Change = tuple[str, KeyValue, KeyValue | None]
 
 
 class _Past:
-    """States by revision: the newest at hand, others made from the versions of each key."""
+    """States by revision. The latest is stored, and older ones are rebuilt from the versions of each key."""
 
     def __init__(self) -> None:
         self.newest: State = {}
@@ -34,7 +34,7 @@ class _Past:
         return state
 
     def record(self, state: State, changes: list[_Change]) -> None:
-        """The state after one more revision."""
+        """Records the state of the next revision."""
         for kind, kv, _ in changes:
             revisions, values = self.versions.setdefault(kv.key, ([], []))
             revisions.append(self.length)
@@ -43,7 +43,7 @@ class _Past:
         self.length += 1
 
     def undo(self, changes: list[_Change]) -> None:
-        """The state before the newest revision."""
+        """Restores the state before the latest revision."""
         for _, kv, old in changes:
             for column in self.versions[kv.key]:
                 column.pop()
@@ -55,7 +55,7 @@ class _Past:
 
 
 class Timeline(Model):
-    """The model; `changes[r]` are the changes of revision r. Compactions are left to the checker."""
+    """The store model with undo. `changes[r]` holds the changes of revision r. The checker handles compactions."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -68,10 +68,10 @@ class Timeline(Model):
             self.changes.append(self.open_changes)
 
     def undo(self) -> None:
-        """Takes the newest revision back."""
+        """Undoes the latest revision."""
         self._past.undo(self.changes.pop())
 
     @property
     def newest(self) -> State:
-        """The state at the newest revision; not to be changed."""
+        """The state at the latest revision. Callers must not modify it."""
         return self._past.newest

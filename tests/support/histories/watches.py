@@ -1,11 +1,14 @@
-"""The guarantees of watches, against the key space at every revision.
+"""Checks the guarantees of watches against the key space at every revision.
 
-*Ordered* and *unique*: events come by revision, each once. *Reliable*: none of the subscribed interval is missing below
-what was told. *Atomic*: those of one revision in one response, or in parts marked as such. *Resumable*: a watch
-from a start revision goes on exactly there. *Bookmarkable*: progress to a revision comes after every event up to it.
-All of these together say: what a watch was told is the changes of its interval, filtered, from its start up to the
-highest revision that it heard of. Beyond that, previous values and filters are right, and a watch is cancelled as
-compacted only if that is so.
+- Ordered and unique: events arrive in revision order, each once.
+- Reliable: no event in the watched range is missing below a delivered revision.
+- Atomic: the events of one revision arrive in one response, or in responses marked as fragments.
+- Resumable: a watch with a start revision receives every event from that revision on.
+- Bookmarkable: a progress notification arrives only after all events up to its revision.
+
+Together these mean that a watch receives exactly the filtered changes of its range, from its start up to the highest
+revision reported to it. The module also checks previous values, filters, and that a watch is cancelled as compacted
+only after such a compaction.
 """
 
 from __future__ import annotations
@@ -23,13 +26,13 @@ _Expected = tuple[int, str, KeyValue, KeyValue | None]
 
 
 def check_watches(history: History, timeline: Timeline, contradiction: Callable[..., Exception]) -> int:
-    """Checks all watches; the number of events that they were told."""
+    """Checks all watches, and returns the number of events that they received."""
     compactions = _Compactions(history.operations)
     return sum(_Told(watch, timeline, compactions, contradiction).check() for watch in history.watches)
 
 
 class _Compactions:
-    """The highest compaction that may have been done at a moment."""
+    """The highest revision that may have been compacted at a given time."""
 
     def __init__(self, operations: list[Operation]) -> None:
         asked = sorted(
@@ -49,7 +52,7 @@ class _Compactions:
 
 
 class _Told:
-    """One watch, response after response."""
+    """Checks the responses of one watch in order."""
 
     def __init__(self, watch: Watch, timeline: Timeline, compactions: _Compactions, error: Callable[..., Exception]):
         self.watch = watch
@@ -57,9 +60,9 @@ class _Told:
         self.compactions = compactions
         self.error = error
         self.reached = 0
-        """Everything up to this revision has been told."""
+        """All events up to this revision have been delivered."""
         self.parts: list[Event] = []
-        """Events of fragments that are not complete yet."""
+        """Events from the fragments of a response that is not yet complete."""
         self.count = 0
         self.expected: Iterator[_Expected] = iter(())
         self.next: _Expected | None = None
@@ -111,7 +114,7 @@ class _Told:
         whole, self.parts = self.parts, []
         for event in whole:
             by_revision.setdefault(event.kv.mod_revision, []).append(event)
-        # Within a revision the order is the transaction's; it is compared as a set.
+        # Within a revision, events are in transaction order, so they are compared as a set.
         revisions = [one.kv.mod_revision for one in whole]
         if revisions != sorted(revisions):
             raise self.fail("WATCH_ORDERED", f"revisions {revisions} in one response")

@@ -1,4 +1,4 @@
-"""etcd's Auth service in memory, as strict about logging in as a node is."""
+"""An in-memory fake of etcd's Auth service that enforces authentication as strictly as a member does."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ READS = ("AuthStatus", "UserList", "UserGet", "RoleList", "RoleGet")
 
 @dataclass
 class FakeAccounts:
-    """What a cluster knows of users; a token is its user's name."""
+    """The users and roles of a cluster. A token is simply the user's name."""
 
     enabled: bool = False
     passwords: dict[str, str] = field(default_factory=dict)
@@ -21,7 +21,7 @@ class FakeAccounts:
     roles: dict[str, dict[tuple[bytes, bytes], int]] = field(default_factory=dict)
 
     def call(self, rpc: str, request: Any, token: str) -> Any:
-        """One call; ``SetPassword`` is also the operator's, without having logged in."""
+        """Handles one RPC. A password change needs no login, because the operator can use ``SetPassword``."""
         if rpc == "Authenticate":
             if not self.enabled:
                 raise MemberError("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")

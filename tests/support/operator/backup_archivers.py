@@ -17,7 +17,7 @@ class Archivers:
         self._world = world
         self.accepted_key = None
         self.error = ""
-        """Why every archiver is stuck."""
+        """If set, the error that blocks every archiver."""
         self.unreachable = False
         self.restorable = True
         self.drill_error = ""

@@ -1,4 +1,4 @@
-"""A namespace in memory for backups: objects, a clock, and pods that save and delete files as they are told."""
+"""An in-memory namespace for backup tests: objects, a clock, and pods that save and delete files."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class CrashError(BaseException):
 
 
 class BackupWorld:
-    """``observe.seams.Kube``, and all that lives behind it."""
+    """A fake of the operator's ``Kube`` interface, with the objects, pods and storage behind it."""
 
     def __init__(self) -> None:
         self.now = START
@@ -48,10 +48,13 @@ class BackupWorld:
         """Whether a service mesh adds a container that never exits."""
         self.archivers = Archivers(self)
         self.fate: Callable[[Object], str] = lambda _pod: ""
-        """Why a pod fails, in its last words; empty: it does what it is told. ``stay``: it goes on."""
+        """Returns the termination message with which a pod fails.
+
+        Empty: the pod succeeds. ``stay``: it keeps running.
+        """
         self.writes = 0
         self.crash_at = 0
-        """The write at which the operator is killed, before or after it was done."""
+        """The number of the write at which the operator is killed: before it, or after it if ``crash_after`` is set."""
         self.crash_after = False
         self._count = 0
         self.restart_operator()
@@ -61,13 +64,13 @@ class BackupWorld:
         self.put(CLUSTERS, "demo", {"spec": {"replicas": 3}, "status": status})
 
     def restart_operator(self) -> None:
-        """Starts an operator that remembers nothing."""
+        """Starts a new operator with no in-memory state."""
         self.keeper = BackupReconciler(self, lambda: self.now, self.archivers.probe)
 
-    # --- people ---
+    # --- user actions ---
 
     def put(self, resource: Resource, name: str, body: Object) -> Object:
-        """An object that a person makes."""
+        """Creates an object, as a user would."""
         self._count += 1
         meta = {
             "name": name,
@@ -82,11 +85,11 @@ class BackupWorld:
         return self.objects[resource.plural, name]
 
     def backup(self, name: str = "one", **spec: Any) -> Object:
-        """A backup that a person asks for."""
+        """Creates a backup resource."""
         return self.put(BACKUPS, name, {"spec": {"cluster": "demo", "to": TO, **spec}})
 
     def schedule(self, name: str = "nightly", **spec: Any) -> Object:
-        """A schedule that a person makes."""
+        """Creates a backup schedule."""
         return self.put(SCHEDULES, name, {"spec": {"cluster": "demo", "to": TO, "schedule": "0 2 * * *", **spec}})
 
     def remove(self, resource: Resource, name: str) -> None:
@@ -127,7 +130,7 @@ class BackupWorld:
     # --- time ---
 
     def run(self, seconds: float) -> None:
-        """So much time passes: the operator and the pods do what is due. One that was killed is started anew."""
+        """Advances time, running the operator and the pods as they become due. A killed operator is restarted."""
         end = self.now + timedelta(seconds=seconds)
         due: dict[tuple[str, str], datetime] = {}
         states: dict[tuple[str, str], str] = {}
@@ -149,7 +152,7 @@ class BackupWorld:
         self.now = end
 
     def _state(self, plural: str, name: str) -> str:
-        """What a watch would tell of the object, its pods and its backups."""
+        """Returns a fingerprint that changes whenever the object, its pods or its backups change."""
         return " ".join(
             f"{key}{body['metadata']['resourceVersion']}"
             for key, body in self.objects.items()
@@ -159,7 +162,7 @@ class BackupWorld:
     def _step(self, key: tuple[str, str]) -> float:
         step = self.keeper.step((key[0], "default", key[1]))
         try:
-            step.send(None)  # nothing here is ever waited for
+            step.send(None)  # the fakes never suspend the coroutine
         except StopIteration as done:
             return float(done.value)
         except CrashError:
@@ -178,7 +181,7 @@ class BackupWorld:
                 self._end(*key)
 
     def _run_pods(self) -> bool:
-        """Whether a pod has changed."""
+        """Runs the pods for one step, and returns whether any of them changed."""
         moved = self.archivers.run()
         for body in self.of(PODS).values():
             if LABEL_TASK not in (body["metadata"].get("labels") or {}) or finished(body):

@@ -1,4 +1,4 @@
-"""Backups in the world in memory, and the init containers that make a founder's disk of one."""
+"""Backups in the simulated cluster, and the init containers that restore the first member's disk from one."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ if TYPE_CHECKING:
 
 
 class Backups:
-    """Which there are, and what was made of them."""
+    """The existing backups, and the disks that were restored from them."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.places: set[str] = set()
-        """Places from which something can be restored."""
+        """The locations that can be restored from."""
         self.revisions: dict[str, int] = {}
-        """What a backup at such a place has come to, where it is not the first revision."""
+        """The revision of the backup at each location. Defaults to 1."""
         self.tries = 0
         self.arguments: list[str] = []
-        """What the last one was given."""
+        """The arguments of the latest restore."""
         self.made_of: dict[str, str] = {}
-        """Disk uuid to the place that its first state came from."""
+        """Maps a disk UUID to the location that the disk was restored from."""
         self.trouble = ""
-        """Why no backup can be made."""
+        """If set, every backup fails with this message."""
         self.unscheduled = ""
-        """Why the pod of none begins."""
+        """If set, every backup stays pending with this message."""
         self.hangs = False
-        """Whether none that runs comes to its end."""
+        """Whether running backups never finish."""
 
     def run(self) -> None:
-        """Those that the operator has asked for get on."""
+        """Advances each backup that the operator has requested by one step."""
         for made in self._world.of(BACKUPS):
             label, status = made["metadata"].get("labels", {}).get(LABEL), made.setdefault("status", {})
             raft = self._world.clusters.get(int(label or "0", 16))

@@ -18,7 +18,7 @@ MEMBERS, CLIENTS, AUTHORITY = f"{NAME}-tls", f"{NAME}-tls-client", f"{NAME}-tls-
 
 
 def created(spec: Object | None = None) -> World:
-    """A world that began a month ago, so that what is issued a little later holds today."""
+    """Returns a world whose clock starts 30 days ago, so that the certificates it issues are valid in real time."""
     world = World()
     world.now = datetime.now(UTC).replace(microsecond=0) - timedelta(days=30)
     world.apply(spec or secure())
@@ -41,7 +41,7 @@ def annotate(world: World, name: str, word: str) -> None:
 
 
 def handshake(server: dict[str, bytes], client: dict[str, bytes], folder: Path, host: str) -> None:
-    """A server with one Secret and a client with another one check each other, without a socket."""
+    """Performs an in-memory mutual TLS handshake between a server and a client, each with its own Secret."""
     contexts = []
     for side, data in ((ssl.PROTOCOL_TLS_SERVER, server), (ssl.PROTOCOL_TLS_CLIENT, client)):
         context = ssl.SSLContext(side)

@@ -1,4 +1,4 @@
-"""The operator's two seams on the world in memory: a Kubernetes API, and nodes with a leader that keep the rules."""
+"""Fakes of the operator's two interfaces, backed by the simulated world: the Kubernetes API and the members."""
 
 from __future__ import annotations
 
@@ -56,14 +56,13 @@ from tests.support.operator.world import (
 
 
 class FakeKube:
-    """``observe.seams.Kube`` on the world."""
+    """A fake of the operator's ``Kube`` interface."""
 
     def __init__(self, world: World) -> None:
         self.world = world
 
     def _stays_at_home(self, resource: Resource, namespace: str) -> None:
-        """A custom resource must never make the operator touch what belongs to another namespace: whoever may write
-        the one could read the other's Secrets."""
+        """Rejects access to another namespace, which would let the author of a custom resource read its Secrets."""
         if resource not in (NODES, PERSISTENT_VOLUMES) and namespace != NAMESPACE:
             raise ViolationError(f"{resource.plural} of namespace {namespace!r} are none of this cluster's business")
 
@@ -154,7 +153,7 @@ class FakeKube:
         return self.world.side_effect(f"merge {resource.kind} {name} {subresource}", run)
 
     def _check_growth(self, claim: Object, patch: Object) -> None:
-        """What an API server checks of a claim that changes."""
+        """Validates a change of a claim's size, as an API server does."""
         if claim["spec"]["storageClassName"] in self.world.fixed_classes:
             raise KubeError(403, "Forbidden", NO_GROWTH)
         before, wished = (one["spec"]["resources"]["requests"]["storage"] for one in (claim, patch))
@@ -231,8 +230,7 @@ class FakeKube:
         return current
 
     def _is_member(self, entry: Object) -> bool:
-        """Whether the configuration has this very member, or a claim its identity: a lost status may have forgotten
-        it."""
+        """Returns whether the Raft configuration or a claim has this exact member, which a lost status may omit."""
         claim = self.world.get(CLAIMS, f"data-{NAME}-{entry['number']}") or {"metadata": {}}
         if (claim["metadata"].get("annotations") or {}).get(constants.ANNOTATION_MEMBER_ID) == entry.get("memberID"):
             return "memberID" in entry
@@ -249,7 +247,7 @@ class FakeKube:
             raise ViolationError("a second founder was chosen")
 
     def _check_latch(self, old: Object | None, new: Object) -> None:
-        """M1, M2: what was issued stays, numbers only grow."""
+        """M1, M2: issued identities never change, and member numbers only increase."""
         if old is None:
             return
         if new.get("rewinding"):
@@ -281,7 +279,7 @@ NO_GROWTH = (
     'persistentvolumeclaims "data" is forbidden: only dynamically provisioned pvc can be resized and the storageclass '
     "that provisions the pvc must support resize"
 )
-"""Kubernetes' words."""
+"""The message that Kubernetes returns."""
 NO_LESS = "spec.resources.requests.storage: Forbidden: field can not be less than previous value"
 
 
@@ -296,7 +294,7 @@ def _merge(target: Object, patch: Object) -> None:
 
 
 class FakeMembers:
-    """``observe.seams.Members`` on the world: the rules of the nodes and of the leader."""
+    """A fake of the operator's ``Members`` interface that enforces the rules of the members and the leader."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -403,7 +401,7 @@ class FakeMembers:
         self.world.side_effect("bootstrap", run)
 
     def _begins_anew(self, identity: NodeIdentity) -> bool:
-        """Whether a person has said so, and it was not obeyed before (M3)."""
+        """Returns whether the user requested a new identity, and the request has not been carried out yet (M3)."""
         world = self.world
         word = world.cluster["spec"].get("bootstrap", {}).get("identity")
         uid = world.cluster["metadata"]["uid"]
@@ -467,7 +465,7 @@ class FakeMembers:
             self.world.rules.told_to_leave(raft, settings)
             kept = replace(settings, leaving=tuple(sorted(settings.leaving)))
             if not highest_level(self._disk(address)[0]):
-                kept = replace(kept, finalize_after_seconds=0)  # release 0.1.0 forgets it
+                kept = replace(kept, finalize_after_seconds=0)  # release 0.1.0 drops this field
             raft.settings = kept
             raft.index, raft.busy = raft.index + 1, 1
 

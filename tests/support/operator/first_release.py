@@ -1,7 +1,7 @@
-"""The operator of release 0.1.0 on the world in memory: its own code, out of the repository's history.
+"""Runs the operator of release 0.1.0, taken from the Git history, against the simulated world.
 
-Its modules are called as today's are. So they are imported while those stand aside, and what crosses between them and
-the world (resources, errors, views) is translated by name.
+Its modules have the same names as the current ones, so the current ones are removed from `sys.modules` during the
+import. Values that pass between the old code and the world (resources, errors, views) are translated by name.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ PACKAGE = "raftkv_operator"
 
 @cache
 def first_release() -> dict[str, ModuleType]:
-    """The modules of release 0.1.0's operator by their names of then."""
+    """Imports the operator of release 0.1.0, and returns its modules by their names in that release."""
     command = ["git", "archive", COMMIT, f"operator/{PACKAGE}"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
@@ -41,7 +41,7 @@ def first_release() -> dict[str, ModuleType]:
     today = {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] == PACKAGE}
     sys.path.insert(0, f"{folder}/operator")
     registry: Any = prometheus_client.REGISTRY
-    registry.register = lambda _: None  # today's operator has its metrics there, under the same names
+    registry.register = lambda _: None  # the current operator has registered the same metric names
     try:
         __import__(f"{PACKAGE}.loop")
         return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] == PACKAGE}
@@ -56,7 +56,7 @@ def _seams() -> Any:
 
 
 def _translated(value: Any, into: Any) -> Any:
-    """The same value in the words of the other release's views: what that one does not know is left out."""
+    """Converts a value to the other release's type of the same name, dropping fields that the type lacks."""
     if isinstance(value, enum.Enum):
         return getattr(into, type(value).__name__)[value.name]
     if is_dataclass(value) and not isinstance(value, type):
@@ -74,7 +74,7 @@ def _translated(value: Any, into: Any) -> Any:
 
 
 class _Across:
-    """Calls something of today's world with what release 0.1.0 says, and answers in its words."""
+    """Adapts a current fake to the argument, result and error types of release 0.1.0."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner
@@ -98,7 +98,7 @@ class _Across:
 
 
 def first_operator(world: World) -> Any:
-    """A freshly started operator of release 0.1.0; ``world.step`` runs a pass of it."""
+    """Returns a newly started operator of release 0.1.0. ``world.step`` runs one pass of it."""
     loop = first_release()[f"{PACKAGE}.loop"]
     members = _Across(FakeMembers(world))
     return loop.ClusterLoop((NAMESPACE, NAME), _Across(world.kube), lambda _: members, clock=lambda: world.now)

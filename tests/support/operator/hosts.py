@@ -1,8 +1,10 @@
-"""The machines of the world in memory: hosts that fail, are cordoned or taken away, a scheduler, and volumes.
+"""The hosts, scheduler and volumes of the simulated world. Hosts can fail, be cordoned or be removed.
 
-As strict as Kubernetes where a member's disk hangs on it: a claim that is being deleted goes when the last pod on it
-stops; a pod on a dead host hangs until that host is back or its Node object is deleted; a ring that was not drained
-stays on its host, and the disk that belongs to it is of no use elsewhere.
+The simulation is as strict as Kubernetes wherever a member's disk is at stake:
+
+- A terminating claim is deleted when the last pod that uses it stops.
+- A pod on a dead host stays terminating until the host returns or its Node object is deleted.
+- An undrained log buffer stays on its host, and the disk that belongs to it is unusable elsewhere.
 """
 
 from __future__ import annotations
@@ -24,27 +26,27 @@ LOCAL_CLASS = "nvme"
 """The storage class whose volumes are always local to a host."""
 DISK_MODE = "disk mode"
 EVICTION = timedelta(seconds=300)
-"""So long after a host was last heard of its pods are marked for deletion."""
+"""Time from a host's last heartbeat until its pods are marked for deletion."""
 
 
 @dataclass
 class Disk:
-    """What lies on a claim."""
+    """The contents of a member's data volume."""
 
     uuid: str
     identity: NodeIdentity | None = None
     wiped: bool = False
     ring: str = ""
-    """The host on which an undrained ring of it lies."""
+    """The host that holds this disk's undrained log buffer, if any."""
     dirty_on: str = ""
     """The ``Machines.buffer_of`` on which its log is open. Empty if the log was closed cleanly."""
     made_by: str = ""
-    """The uid of the pod in which its log was made."""
+    """The UID of the pod that created this disk's log."""
     defragmentation: DefragmentationState | None = None
 
 
 class Machines:
-    """Hosts, scheduler, volumes and pods. ``World`` adds the API server, nodes and Raft."""
+    """Hosts, scheduler, volumes and pods. ``World`` adds the API server, members and Raft."""
 
     now: datetime
     objects: dict[tuple[str, str], Object]
@@ -56,24 +58,24 @@ class Machines:
         self.bad_versions: set[str] = set()
         """Versions whose image cannot be pulled."""
         self.local_disks = False
-        """Whether new volumes lie on the host on which they are first used."""
+        """Whether new volumes are local to the host on which they are first used."""
         self.topology_key = HOSTNAME
         """The Node label by which a local volume names its host. A CSI driver has its own."""
         self.parks_pods = False
         """Whether the scheduler retries a pod that another pod's anti-affinity kept out only after five minutes."""
         self._retry_at: dict[str, datetime] = {}
         self.fixed_classes: set[str] = set()
-        """Storage classes that let no disk grow."""
+        """Storage classes that do not allow volume expansion."""
         self.largest_disk = ""
-        """No disk grows to more, whatever its claim asks for; empty: there is no end."""
+        """Maximum size to which a volume expands, whatever its claim requests. Empty means no limit."""
         self.lowers_requests = True
-        """Whether the API server lets a claim ask for less than before, as those before Kubernetes 1.32 do not."""
+        """Whether the API server lets a claim lower its storage request. Kubernetes before 1.32 does not."""
         self.unknown_classes: set[str] = set()
-        """Storage classes that nobody has made: disks of them never come."""
+        """Storage classes that do not exist. Their claims are never bound."""
         self.alarms: set[tuple[str, int]] = set()
         """The alarms that every member reports: each name, with the id of the member that it is about."""
         self.refusals: dict[str, tuple[int, str]] = {}
-        """Claim uid to the exit code and message with which its node refuses."""
+        """Maps a claim's UID to the exit code and message with which its member refuses to start."""
         self.missing_paths: set[str] = set()
         """hostPath directories that no host has."""
 
@@ -89,10 +91,10 @@ class Machines:
         """Creates an object."""
         raise NotImplementedError
 
-    # --- what people and fate do to hosts ---
+    # --- administrator actions and host faults ---
 
     def add_host(self, name: str, labels: dict[str, str]) -> None:
-        """A host joins."""
+        """Adds a ready host."""
         ready = {"type": "Ready", "status": "True", "lastTransitionTime": format_time(self.now)}
         body = {"metadata": {"name": name, "labels": {HOSTNAME: name, **labels}}, "spec": {}}
         self.store(NODES, {**body, "status": {"conditions": [ready]}})
@@ -110,12 +112,12 @@ class Machines:
             self.end_pod(pod)
 
     def remove_host(self, host: str) -> None:
-        """The machine is gone, and somebody has deleted its Node object."""
+        """Simulates the permanent loss of a host and the deletion of its Node object."""
         self.dead_hosts.add(host)
         self.objects.pop((NODES.plural, host))
 
     def keep_hosts(self, *names: str) -> None:
-        """There are no others any more, dead or alive."""
+        """Removes all hosts except the named ones, and clears the set of dead hosts."""
         for host in set(HOSTS) - {*names}:
             self.remove_host(host)
         self.dead_hosts.clear()
@@ -129,10 +131,10 @@ class Machines:
         pod = self.get(PODS, f"{name}-0")
         return (pod or {"spec": {}})["spec"].get("nodeName") or ""
 
-    # --- the end of pods and claims ---
+    # --- deletion of pods and claims ---
 
     def end_pod(self, pod: Object, clean: bool = True) -> None:
-        """A pod is deleted: at once on a live host, on a dead one it hangs. A clean end drains its ring."""
+        """Deletes a pod, or leaves it terminating if its host is dead. A clean stop drains the log buffer."""
         host = pod["spec"].get("nodeName")
         if host in self.dead_hosts and self.get(NODES, host) is not None:
             grace = timedelta(seconds=constants.TERMINATION_GRACE_SECONDS)
@@ -149,7 +151,7 @@ class Machines:
                 self.objects.pop((CLAIMS.plural, claim["metadata"]["name"]))
 
     def end_claim(self, claim: Object) -> None:
-        """A claim is deleted: it goes with the last pod that was bound to a host on it."""
+        """Deletes a claim, or leaves it terminating while a scheduled pod uses it."""
         used = any(
             claim in (self.claim_of(pod), self.buffer_claim_of(pod)) and pod["spec"].get("nodeName")
             for pod in self.of(PODS)
@@ -187,25 +189,25 @@ class Machines:
         return kind in holders and all(one["metadata"]["uid"] != uid for one in self.of(holders[kind]))
 
     def local_host(self, claim: Object) -> str:
-        """The host on which a claim's disk lies; empty for one that can be used anywhere."""
+        """Returns the host to which a claim's volume is local, or an empty string if any host can use it."""
         volume = self.get(PERSISTENT_VOLUMES, claim["spec"].get("volumeName", ""))
         place = _node_terms((volume or {"spec": {}})["spec"].get("nodeAffinity", {}).get("required"))
         return place[0] if place else ""
 
     def place_of(self, claim: Object) -> str:
-        """The host with which a member's disk or ring would go."""
+        """Returns the host whose loss would also lose a member's disk or log buffer."""
         disk = self.disks.get(claim["metadata"]["uid"])
         return self.local_host(claim) or (disk.ring if disk else "")
 
     def claim_uid(self, pod: Object) -> str:
-        """Its uid; empty if there is none."""
+        """Returns the UID of the pod's data claim, or an empty string if the claim does not exist."""
         claim = self.claim_of(pod)
         return str(claim["metadata"]["uid"]) if claim is not None else ""
 
     # --- controllers ---
 
     def run_hosts(self) -> None:
-        """Nodes become ready or not; pods of dead hosts are marked, and those of hosts that are gone are forgotten."""
+        """Updates Node readiness, evicts pods from dead hosts, and deletes the pods of removed hosts."""
         for node in self.of(NODES):
             (ready,) = node["status"]["conditions"]
             word = "Unknown" if node["metadata"]["name"] in self.dead_hosts else "True"
@@ -237,7 +239,7 @@ class Machines:
                     self.objects.pop((STATEFUL_SETS.plural, name))
 
     def schedule(self, pod: Object) -> None:
-        """Binds a pod to the best host, or says why there is none."""
+        """Binds a pod to the best host, or marks it unschedulable with the reasons."""
         if self.now < self._retry_at.get(pod["metadata"]["uid"], self.now):
             return
         reasons: Counter[str] = Counter()
@@ -264,7 +266,7 @@ class Machines:
         self._provide_volume(pod, host)
 
     def next(self) -> int:
-        """A number never given before."""
+        """Returns a new unique number."""
         raise NotImplementedError
 
     def _provide_volume(self, pod: Object, host: str) -> None:
@@ -286,7 +288,7 @@ class Machines:
         claim["status"] = {"phase": "Bound", "capacity": dict(claim["spec"]["resources"]["requests"])}
 
     def _unfit(self, pod: Object, node: Object) -> str:
-        """Why a pod cannot go to a host; empty if it can."""
+        """Returns why a pod cannot be scheduled on a host, or an empty string if it can."""
         host = node["metadata"]["name"]
         if node["status"]["conditions"][0]["status"] != "True":
             return "node(s) had untolerated taint(s)"

@@ -21,7 +21,7 @@ CORE = "/api/v1/namespaces/shop"
 
 
 class Server(ThreadingHTTPServer):
-    """An API server that knows one cluster, notes edits, and gives no Secret."""
+    """An API server that serves one cluster, records patches, and serves no Secrets."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
@@ -31,7 +31,7 @@ class Server(ThreadingHTTPServer):
         self.forbidden = ""
 
     def answer(self, path: str) -> Object | str | None:
-        """What stands at a path."""
+        """Returns the response body for a path, or None if the path is unknown."""
         record = self.record
         lists = {"pods": record["pods"], "persistentvolumeclaims": record["claims"], "events": record["events"]}
         if path.startswith(CORE) and path.rpartition("/")[2] in lists:
@@ -83,7 +83,7 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
-    """The server, and a kubeconfig for it whose context names the namespace; no other one is in reach."""
+    """Starts the server, and makes a kubeconfig for it the only one visible. Its context sets the namespace."""
     found = Server()
     config = tmp_path / "config"
     text = CONFIG.format(port=found.server_address[1]).replace("user: u}", "user: u, namespace: shop}")

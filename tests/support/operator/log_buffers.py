@@ -67,7 +67,7 @@ def buffer_claims(world: World) -> list[Object]:
 
 
 def check_changed(world: World) -> None:
-    """Checks that the original members run on the desired log buffer, and that nothing of the change is left."""
+    """Checks that the original members run on the desired log buffer, and that the change left nothing behind."""
     world.check_settled()
     assert numbers(world) == [1, 2, 3]
     assert {buffer.place for buffer in pod_buffers(world)} == {world.spec.log_buffer.place}

@@ -15,7 +15,7 @@ def claim_uid(world: World, number: int) -> str:
 
 
 def refusing(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
-    """Nodes that refuse to start, in a world of so many hosts."""
+    """Returns a world with `hosts` hosts, in which the given members refuse to start with exit code `code`."""
     world = settled(3)
     for host in HOSTS[hosts:]:
         world.remove_host(host)
@@ -26,7 +26,7 @@ def refusing(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
 
 
 def kept_out() -> World:
-    """A member finds no host beside others that must not share theirs yet."""
+    """Returns a world in which a member is unschedulable because the other pods still have required anti-affinity."""
     world = refusing(0, hosts=2)
     for disk in world.disks.values():
         disk.ring = "" if disk.ring == HOSTS[2] else disk.ring

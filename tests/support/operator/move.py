@@ -1,4 +1,4 @@
-"""A cluster that follows another one, and the pod that brings it there: as strict as node and command are."""
+"""A simulated replica cluster and its `raftkv follow` pod, as strict as the real member and command."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ SOURCE = "http://etcd-1:2379"
 
 @dataclass
 class Move:
-    """The way after a source, which has 100 revisions."""
+    """The state of replication from a source cluster that has 100 revisions."""
 
     phase: FollowPhase = FollowPhase.NONE
     revision: int = 1
     claims: int = 0
     silent_seconds: int = 0
     closed: bool = False
-    """Whether the source's client ports are."""
+    """Whether the source's client ports are closed."""
     fails: str = ""
-    """Why a cutover ends, having taken everything back."""
+    """If set, the error with which a cutover fails after undoing its changes."""
     slow: bool = False
-    """Whether the snapshot takes its time."""
+    """Whether the snapshot keeps loading."""
     refusals: int = 0
-    """How often the present pod has ended so."""
+    """How often the current pod has exited with that error."""
     cutovers: int = 0
 
     def state(self) -> FollowState:
         return FollowState(self.phase, self.revision, 100, self.silent_seconds, self.claims)
 
     def check(self, world: World, body: Object | None) -> None:
-        """A follower is made, changed or (without a body) removed."""
+        """Checks that the follow Deployment may be created, updated or, if `body` is None, deleted."""
         self.refusals = 0
         follow = world.cluster["spec"].get("bootstrap", {}).get("follow")
         if body is None:
@@ -62,7 +62,7 @@ class Move:
         return "--promote" in body["spec"]["template"]["spec"]["containers"][0]["args"]
 
     def tick(self, world: World) -> None:
-        """What the pod does in a second."""
+        """Runs the follow pod for one second."""
         body = world.get(DEPLOYMENTS, f"{NAME}-follow")
         if body is None or not body["spec"] or not any(raft.leader for raft in world.clusters.values()):
             return
@@ -88,7 +88,7 @@ class Move:
             self.phase = FollowPhase.OPENED
 
     def pods(self) -> list[Any]:
-        """The follower's."""
+        """Returns the pods of the follow Deployment."""
         ended = {"terminated": {"exitCode": 1, "message": f"a line\nraftkv follow: {self.fails}"}}
         container = {"restartCount": self.refusals, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
         container |= {"name": "follow", "lastState": ended if self.refusals else {}}

@@ -39,7 +39,7 @@ def until(what: str, true: Callable[[], Any]) -> Any:
 
 
 class Api:
-    """An API server, and what an administrator does on it."""
+    """An API server, with the actions that an administrator performs on it."""
 
     def __init__(self, config: Path) -> None:
         self.config = config
@@ -57,7 +57,7 @@ class Api:
             self.ask(lambda client, item=item: apply(client, item))
 
     def status(self) -> dict[str, Any]:
-        """Of the cluster."""
+        """Returns the status of the cluster resource."""
         found: dict[str, Any] = self.ask(lambda client: client.get(RAFTKV, NAME, NAMESPACE))
         return found.get("status") or {}
 
@@ -77,7 +77,7 @@ def api(tmp_path: Path) -> Iterator[Api]:
 
 
 class Operator:
-    """``raftkv operator`` as a process of its own."""
+    """``raftkv operator`` running as a separate process."""
 
     def __init__(self, log: Path, config: Path, arguments: tuple[str, ...]) -> None:
         with socket.socket() as free:
@@ -90,7 +90,7 @@ class Operator:
             self.process = subprocess.Popen(command, stderr=output, stdout=output)
 
     def health(self, path: str = "healthz") -> tuple[int, str]:
-        """What the liveness probe gets, or another path."""
+        """Returns the HTTP status and body for `path`, which defaults to the liveness probe."""
         try:
             with urllib.request.urlopen(f"http://{self.address}/{path}", timeout=5) as answer:
                 return answer.status, answer.read().decode()
@@ -100,7 +100,7 @@ class Operator:
             return 0, ""
 
     def stop(self) -> int:
-        """SIGTERM, and the exit code."""
+        """Sends SIGTERM and returns the exit code."""
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(PATIENCE_SECONDS)
 

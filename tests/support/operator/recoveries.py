@@ -1,4 +1,4 @@
-"""Clusters that are given up, in the world in memory: what must hold at that very moment, and what the node does."""
+"""Abandoning a cluster in the simulated world: the invariants at that moment, and the member's part in recovery."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def check_given_up(world: World, old: Object, new: Object) -> None:
-    """M2: the one exception. Nobody of the old cluster can acknowledge any more, and none of its ids is used again."""
+    """Checks the one exception to M2: no old member can still acknowledge writes, and no old ID is reused."""
     raft = world.clusters.get(int(old["clusterID"], 16))
     if raft is not None and not given_up_by_a_person(world.cluster["spec"], raft):
         raise ViolationError("M2: a cluster was given up that has a leader, or that nobody wants given up")
@@ -43,7 +43,7 @@ def check_given_up(world: World, old: Object, new: Object) -> None:
 
 
 def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, str]:
-    """``raftkv node --found-anew``: exit code and message."""
+    """Simulates ``raftkv node --found-anew``, and returns its exit code and message."""
     given = [one.replace("$(NODE_NAME)", pod["spec"]["nodeName"]) for one in arguments]
     config = parse_arguments(given, {})
     wish = config.found_anew
@@ -70,7 +70,7 @@ def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, st
     if disk.dirty_on not in ("", world.buffer_of(pod)) and not world.has_lost_buffer(disk):
         raise ViolationError(f"a cluster is made of a disk, and its entries in {disk.dirty_on} are left out")
     disk.ring = disk.dirty_on = ""
-    world.refusals.pop(claim["metadata"]["uid"], None)  # it was of another place
+    world.refusals.pop(claim["metadata"]["uid"], None)  # the refusal applied to the previous location
     disk.uuid = wish.disk_uuid.hex()
     disk.identity = NodeIdentity(
         wish.cluster_id, wish.member_id, config.number, disk.uuid, config.name, config.peer_url, config.client_urls

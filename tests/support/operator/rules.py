@@ -1,7 +1,7 @@
-"""What the operator may not do to a member (J1 to J12), watched by the world, which knows the truth about every disk.
+"""Rules J1 to J12, which limit what the operator may do to a member, checked against the true state of every disk.
 
-Each rule that forbids something raises ``ViolationError`` under its name at the call that breaks it. The rules that
-promise something (a lost member is replaced) are asked for when a cluster does not come to rest.
+A safety rule raises ``ViolationError`` with the rule's name at the call that breaks it. The liveness rules, for example
+that a lost member is replaced, are checked when a cluster fails to converge.
 """
 
 from __future__ import annotations
@@ -26,24 +26,23 @@ if TYPE_CHECKING:
 
 NAME = "demo"
 SLACK = timedelta(seconds=45)
-"""The operator looks every now and then, and an election is no break: so much its patience may differ from the
-truth."""
+"""Tolerance for grace periods, because the operator only polls and an election does not reset its timers."""
 FINAL = {constants.EXIT_PROVEN_LOST: "ProvenLost", constants.EXIT_CORRUPT: "Corrupt"}
 KILLED = 137
 HALTING = (constants.EXIT_USAGE, constants.EXIT_MISMATCH, constants.EXIT_DURABILITY, constants.EXIT_NEWER)
 
 
 class ViolationError(BaseException):
-    """Something that must never happen has happened. Not an ``Exception``: the operator must not get over it."""
+    """An invariant was violated. This is not an ``Exception``, so that the operator cannot catch it and continue."""
 
 
 def given_up_by_a_person(spec: Object, raft: Raft) -> bool:
-    """M2: whether a cluster has no leader, and a person says that it is to be stopped for good."""
+    """M2: returns whether the cluster has no leader and the user has requested that it be abandoned."""
     return not raft.leader and spec.get("recovery", {}).get("clusterID") == f"{raft.cluster_id:016x}"
 
 
 def is_saved(world: World, raft: Raft) -> bool:
-    """Whether a last backup has all that a cluster has ever acknowledged."""
+    """Returns whether a final backup contains every write that the cluster has acknowledged."""
     label = f"{raft.cluster_id:016x}"
     made = [one for one in world.of(BACKUPS) if one["metadata"].get("labels", {}).get(LABEL) == label]
     done = [one["status"]["revision"] for one in made if one.get("status", {}).get("phase") == "Completed"]
@@ -51,23 +50,23 @@ def is_saved(world: World, raft: Raft) -> bool:
 
 
 class Rules:
-    """The truth about each member's disk, and what is forbidden by it."""
+    """Tracks the true state of each member's disk, and checks the operator's actions against it."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._lost_since: dict[int, datetime] = {}
         self._leader_seen_at: datetime | None = None
         self.rewinds: set[int] = set()
-        """Clusters of which the latch has said that they go back. A stale operator may stop a member for it later."""
+        """Clusters whose identity has recorded an in-place restore. A stale operator may stop a member for it later."""
         self.scaled_in = False
-        """Whether a person has wished fewer members since the cluster last was at rest."""
+        """Whether the user has scaled in since the cluster last converged."""
 
-    # --- the truth ---
+    # --- true state ---
 
     def loss(self, number: int, *, for_good: bool = False) -> str:
-        """What has become of a member's disk: one of the latch's words, ``Vanishing``, or nothing.
+        """Returns how a member's disk is lost: a replacement reason, ``Vanishing``, or an empty string if it is not.
 
-        ``for_good``: a host that is only down does not count.
+        With ``for_good``, a host that is only down does not count.
         """
         world = self._world
         claim, pod = world.get(CLAIMS, f"data-{NAME}-{number}"), world.get(PODS, f"{NAME}-{number}-0")
@@ -88,7 +87,7 @@ class Rules:
         return "Gone" if any(self._is_lost(host) for host in gone) else ""
 
     def needs_new_disk(self, number: int) -> bool:
-        """Whether a person wishes a disk for a member that its own cannot become, or another member (J12)."""
+        """Returns whether the spec requires a disk that this member's cannot become, or its replacement (J12)."""
         spec, claim = self._world.spec, self._world.get(CLAIMS, f"data-{NAME}-{number}")
         if claim is None:
             return False
@@ -100,12 +99,12 @@ class Rules:
         return fixed or spec.storage_class not in (None, kind)
 
     def is_named(self, number: int) -> bool:
-        """J12: whether a person wants this very member replaced: nobody has to wait for that."""
+        """J12: returns whether the spec lists this member for replacement, which needs no grace period."""
         members = [identity for raft in self._world.clusters.values() for identity, _ in raft.members.values()]
         return any(one.number == number and one.member_id in self._world.spec.replace_members for one in members)
 
     def must_be_vacated(self, number: int) -> bool:
-        """Whether a person has named the host on which its disk lies: nobody has to wait for that."""
+        """Returns whether ``leaveHosts`` lists the host of this member's disk, which needs no grace period."""
         return not self._local_hosts(number).isdisjoint(self._world.spec.leave_hosts)
 
     def _local_hosts(self, number: int) -> set[str]:
@@ -118,7 +117,7 @@ class Rules:
         return host in self._world.dead_hosts or self._world.get(NODES, host) is None
 
     def tick(self) -> None:
-        """Notes since when each member has been lost while there was a leader and nobody had paused the operator."""
+        """Records since when each member has been lost, counting only time with a leader and an unpaused operator."""
         world = self._world
         spec = world.objects.get(("raftkvclusters", NAME), {"spec": {}})["spec"]
         if any(raft.leader for raft in world.clusters.values()):
@@ -131,10 +130,10 @@ class Rules:
                 else:
                     self._lost_since.pop(identity.number, None)
 
-    # --- what is forbidden ---
+    # --- safety rules ---
 
     def told_to_leave(self, raft: Raft, settings: Settings) -> None:
-        """J1, J6, J9: who is to go, and whose vote is to become somebody else's."""
+        """J1, J6, J9: checks the members that the new settings mark as leaving, and whose votes therefore move."""
         staying = [i.number for m, (i, _) in raft.members.items() if m not in settings.leaving]
         due_for_replacement = [number for number in staying if self.loss(number) == "Vanishing"]
         for member in settings.leaving:
@@ -155,7 +154,7 @@ class Rules:
             self._check_patience(identity.number, loss)
 
     def _check_replacement(self, old: Object, new: Object) -> None:
-        """J1, J6: another member is wished although there are as many as a person wants: one of them must be lost."""
+        """J1, J6: a member may be added to a cluster that has its desired size only if another one is lost."""
         world = self._world
         removed = {f"{m:016x}" for raft in world.clusters.values() for m in raft.removed}
         before = [m["number"] for m in old["members"] if m.get("memberID") not in removed and not m.get("condemned")]
@@ -168,7 +167,7 @@ class Rules:
         if not lost and any(self.needs_new_disk(number) for number in before):
             return
         if any(self.must_be_vacated(number) and number not in world.running() for number in before):
-            return  # that one is replaced, whoever else is lost
+            return  # that member is replaced regardless of other losses
         if not lost:
             raise ViolationError("J1: a member is replaced, and the disks and hosts of all are there")
         if all(self._is_early(number, losses[number]) for number in lost):
@@ -199,7 +198,7 @@ class Rules:
         return loss in ("Gone", "Absent") and self._world.now - since < grace_period - SLACK
 
     def replacement_reason(self, old: Object, new: Object) -> None:
-        """J1, J4, J6: what the latch says of members that are given up."""
+        """J1, J4, J6: checks the replacement reasons that the new cluster identity records."""
         self._check_replacement(old, new)
         before = {m["number"]: m.get("condemned", "") for m in old["members"]}
         for member in new["members"]:
@@ -225,7 +224,7 @@ class Rules:
         return pod is not None and disk is not None and self._world.too_old(pod, disk)
 
     def stopped(self, number: int) -> None:
-        """J5, J7, J8: a StatefulSet is scaled to 0."""
+        """J5, J7, J8: checks that a member's StatefulSet may be scaled to 0."""
         world = self._world
         disk = self._disk(number)
         if disk is None or disk.identity is None or "deletionTimestamp" in world.cluster["metadata"]:
@@ -240,7 +239,7 @@ class Rules:
             return
         pod = world.get(PODS, f"{NAME}-{number}-0")
         if pod is not None and disk.ring not in ("", pod["spec"].get("nodeName")):
-            return  # it cannot run where it is, and its host may be another's
+            return  # the member cannot run on this host, which another member may need
         others = world.live_voters(raft) - {member}
         if not raft.leader or len(others) <= len(_voters(raft)) // 2:
             raise ViolationError(f"J7: {NAME}-{number} is stopped, and there is no quorum without it")
@@ -256,7 +255,7 @@ class Rules:
         )
 
     def pod_ends(self, number: int) -> None:
-        """J8: the operator ends a pod, for whatever reason but that its member is removed."""
+        """J8: checks that the operator may delete a member's pod. A removed member is exempt."""
         world, disk = self._world, self._disk(number)
         claim, pod = world.get(CLAIMS, f"data-{NAME}-{number}"), world.get(PODS, f"{NAME}-{number}-0")
         if claim is None or pod is None or disk is None or disk.identity is None:
@@ -274,14 +273,14 @@ class Rules:
                 raise ViolationError(f"J13: {NAME}-{number} loses its log buffer, and there is no quorum without it")
 
     def started(self, number: int) -> None:
-        """J4: a StatefulSet is scaled up again."""
+        """J4: checks that a member's StatefulSet may be scaled up again."""
         entries = self._world.status.get("identity", {}).get("members", ())
         member = next((m for m in entries if m["number"] == number), {})
         if member.get("condemned") in FINAL.values():
             raise ViolationError(f"J4: {NAME}-{number} is started again, and its loss was proven")
 
     def allows_pause(self, pod: Object) -> bool:
-        """J10: whether a person has asked for the restart of this very pod, and everybody was told."""
+        """J10: returns whether the user requested a restart of this exact pod, and an Event announced the pause."""
         notes: dict[str, Any] = self._world.cluster["metadata"].get("annotations") or {}
         wished = template(self._world.spec)
         name = pod["metadata"]["name"].removesuffix("-0")
@@ -289,10 +288,10 @@ class Rules:
         older = wished.outdates(Template.read(pod["metadata"]["annotations"]))
         return asked and older and any(event["reason"] == "ClusterPauses" for event in self._world.events)
 
-    # --- what is promised ---
+    # --- liveness rules ---
 
     def unkept(self) -> str:
-        """The promise that a cluster which does not come to rest has broken, if it is one of these."""
+        """Returns the liveness rule that a non-converging cluster violates, or an empty string if none applies."""
         rules = {"Gone": "J2", "Absent": "J3", "ProvenLost": "J4", "Corrupt": "J4", "Vanishing": "J8"}
         for raft in self._world.clusters.values():
             for identity, _ in raft.members.values():

@@ -67,7 +67,7 @@ def _broken_rules(schema: dict[str, Any], value: Any, old: Any) -> Iterator[str]
 
 
 def _validate(spec: dict[str, Any], old: dict[str, Any] | None = None, name: str = "demo") -> list[str]:
-    """What an API server would say: schema errors, else broken rules."""
+    """Returns the errors that an API server would report: schema errors if there are any, otherwise CEL errors."""
 
     def whole(part: dict[str, Any]) -> dict[str, Any]:
         return {"metadata": {"name": name}, "spec": _defaulted(SCHEMA["properties"]["spec"], deepcopy(part))}

@@ -11,7 +11,7 @@ FILE = {"from": {"s3": {"bucket": "backups", "path": "demo.db"}}}
 
 
 def restored(**what: Any) -> dict[str, Any]:
-    """A cluster that is to begin with this."""
+    """Returns the spec of a cluster that is bootstrapped from this restore source."""
     return {"replicas": 3, "bootstrap": {"restore": what}}
 
 

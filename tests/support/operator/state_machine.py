@@ -45,14 +45,14 @@ OPERATIONS = st.one_of(
 
 @dataclass
 class Life:
-    """One world, the operator in charge, and what a second one saw but has not done yet."""
+    """A world, its active operator, and an action that a second operator has decided on but not yet executed."""
 
     world: World
     loop: ClusterLoop
     late: tuple[Executor, Action] | None = None
 
     def do(self, operation: tuple[str, int]) -> None:
-        """One operation of a person, of fate, or of time."""
+        """Applies one operation: a user's edit, a fault, or the passage of time."""
         name, value = operation
         getattr(self, f"_{name}")(value)
 
@@ -71,7 +71,7 @@ class Life:
         self.world.scale(0)
 
     def _lose_status(self, _: int) -> None:
-        """A restored custom resource has no status; before the opening there is nothing to go on from."""
+        """Drops the status, as restoring the resource does. An unopened cluster is skipped, as it cannot recover."""
         if self.world.status.get("identity", {}).get("phase") == "Opened":
             self.world.cluster.pop("status")
             self.world.touch(self.world.cluster)
@@ -80,7 +80,7 @@ class Life:
         self.world.apply({**self.world.cluster["spec"], "version": f"0.3.{patch}"})
 
     def _go_back(self, _: int) -> None:
-        """To the release before, which cannot be started any more where the cluster's upgrade is final."""
+        """Rolls back to release 0.1.0, which cannot start once the cluster's upgrade is finalized."""
         self.world.apply({**self.world.cluster["spec"], "version": "0.1.0"})
 
     def _kill_pod(self, which: int) -> None:
@@ -113,34 +113,34 @@ class Life:
         failing = [uid for uid, (code, _) in self.world.refusals.items() if code == 137]
         if failing:
             self.world.refusals.pop(failing[which % len(failing)])
-            self.world.tick()  # its pod says so before anybody looks
+            self.world.tick()  # the pod's status is updated before the operator observes it
 
     def _lose(self, which: int) -> None:
-        """A ring is proven lost for ever."""
+        """Makes a member report that its log buffer is provably lost."""
         uid = self._claim_uid(which)
         if uid is not None and self._can_be_spared(uid):
             self.world.refusals[uid] = (constants.EXIT_PROVEN_LOST, "raftkv: lost")
 
     def _miss(self, which: int) -> None:
-        """A ring is not where it was."""
+        """Makes a member report that its log buffer is missing."""
         uid = self._claim_uid(which)
         if uid is not None and self._can_be_spared(uid):
             self.world.refusals.setdefault(uid, (constants.EXIT_ABSENT, "raftkv: the log buffer is missing"))
 
     def _can_be_spared(self, uid: str) -> bool:
-        """Whether a quorum of intact voters stays without this disk, or nothing could be done."""
+        """Returns whether a quorum of intact voters remains without this disk. Otherwise no repair is possible."""
         world, disk = self.world, self.world.disks.get(uid)
         if disk is None or disk.identity is None or not world.clusters:
             return False
         raft = world.clusters[disk.identity.cluster_id]
         numbers = {m: identity.number for m, (identity, _) in raft.members.items()}
         lost = {m for m, n in numbers.items() if n == disk.identity.number or world.rules.loss(n, for_good=True)}
-        # A change of voters may be decided but not made: any member may be needed then.
+        # A change of voters may be decided but not yet applied, in which case any member may be needed.
         voters = len(raft_voters(raft) - lost) >= quorum(raft)
         return raft.settings.opened and voters and len(numbers) - len(lost) >= len(numbers) // 2 + 1
 
     def _may_end(self, pod: Object) -> bool:
-        """Fate ends no pod whose disk goes with it, if that disk is needed."""
+        """Returns whether a fault may delete this pod. It may not if that would also delete a terminating claim."""
         claim = self.world.claim_of(pod)
         return claim is None or "deletionTimestamp" not in claim["metadata"]
 
@@ -169,13 +169,13 @@ class Life:
         self.world.cordon(self._host(which), unschedulable=False)
 
     def _leave_host(self, which: int) -> None:
-        """No member is to stay there."""
+        """Requests that all members leave a host."""
         spec = self.world.cluster["spec"]
         wished = {**spec.get("scheduling", {}), "leaveHosts": [self._host(which)]}
         self.world.apply({**spec, "scheduling": wished})
 
     def _name_member(self, which: int) -> None:
-        """One is to be replaced, and the next one to lead."""
+        """Requests the replacement of one member, and a leadership transfer to the next one."""
         spec, status = self.world.cluster["spec"], self.world.cluster.get("status", {})
         ids = [one["id"] for one in status.get("members", ()) if "id" in one]
         if ids:
@@ -193,7 +193,7 @@ class Life:
             self.world.dead_hosts.discard(host)
 
     def _host_goes(self, which: int) -> None:
-        """For ever, with what lies there."""
+        """Removes a host permanently, with the data on it."""
         world, host = self.world, self._host(which)
         uids = [claim["metadata"]["uid"] for claim in world.of(CLAIMS) if world.place_of(claim) == host]
         spared = all(self._may_end(pod) for pod in world.pods_on(host)) and all(map(self._can_be_spared, uids))
@@ -206,7 +206,7 @@ class Life:
             self.world.end_claim(claims[which % len(claims)])
 
     def _wish_disks(self, kind: int) -> None:
-        """Of another storage class: every member needs another one."""
+        """Changes the storage class, so that every member needs a new disk."""
         spec = self.world.cluster["spec"]
         self.world.apply({**spec, "storage": {**spec["storage"], "storageClassName": f"class-{kind}"}})
 
@@ -232,7 +232,7 @@ class Life:
         self.world.fail_next = [KubeError(500, "InternalError", "x")] * times
 
     def _look(self, _: int) -> None:
-        """Another operator looks and decides, and is then stopped (SIGSTOP)."""
+        """A second operator observes and decides, and is then suspended (SIGSTOP)."""
         other = self.world.operator()
 
         async def look() -> None:
@@ -240,7 +240,7 @@ class Life:
             if objects is None:
                 return
             spec, seen = await other._observe(objects, fresh=True)
-            spec, seen = await other._observe(objects, fresh=True)  # with the token that the first look found
+            spec, seen = await other._observe(objects, fresh=True)  # with the token from the first pass
             assert spec is not None
             decision = decide(spec, seen)
             if isinstance(decision, Action):
@@ -249,7 +249,7 @@ class Life:
         asyncio.run(look())
 
     def _act_late(self, _: int) -> None:
-        """It goes on, much later."""
+        """The suspended operator resumes and executes its stale action."""
         if self.late is None:
             return
         executor, action = self.late
@@ -263,7 +263,7 @@ class Life:
             self.world.crash_at = None
 
     def leave_alone(self) -> None:
-        """Nothing more happens to the cluster: it must come to rest as wished."""
+        """Stops injecting faults, and checks that the cluster converges to its spec."""
         self._act_late(0)
         world = self.world
         world.crash_at, world.fail_next = None, []
@@ -276,7 +276,7 @@ class Life:
             node["spec"]["unschedulable"] = False
         for number in range(7 - len(world.of(NODES))):
             world.add_host(f"spare{number}", {})
-        world.tick()  # the pods say that they run again before anybody looks
+        world.tick()  # the pods report that they run again before the operator observes them
         if world.spec.paused:
             self._pause(False)
         if not world.spec.replicas:
@@ -288,7 +288,7 @@ class Life:
         world.check_settled()
 
     def _settle_or_adopt(self) -> ClusterLoop:
-        """Where the claims do not prove enough a person says that it is this cluster (M3)."""
+        """Lets the cluster converge. If the claims do not prove its identity, adopts it as a user would (M3)."""
         world = self.world
         for _ in range(20):
             self._pass(1)

@@ -1,10 +1,11 @@
-"""A whole world for the operator in memory: an API server, StatefulSets that make pods, nodes with disks, and Raft.
+"""An in-memory world for the operator: an API server, StatefulSets that create pods, members with disks, and Raft.
 
-It is as strict as the real things where the operator's safety hangs on them: compare-and-swap on the resourceVersion,
-uid preconditions, immutable fields, a node that refuses another's identity, a leader that refuses what M8 to M10
-forbid. And it watches: whatever must never happen raises ``ViolationError`` at the very call that makes it happen. A
-crash of the operator is planned as "before or after the n-th side effect" and raised as ``OperatorCrash``, which
-nothing catches.
+The world is as strict as the real components wherever the operator's safety depends on them. It enforces
+compare-and-swap on the resourceVersion, UID preconditions and immutable fields. A member rejects another member's
+identity, and the leader rejects what M8 to M10 forbid.
+
+The world also checks invariants, and raises ``ViolationError`` at the call that violates one. An operator crash is
+scheduled before or after the n-th side effect and raised as ``OperatorCrash``, which the operator does not catch.
 """
 
 from __future__ import annotations
@@ -39,18 +40,18 @@ from tests.support.operator.rules import NAME, Rules, ViolationError
 
 NAMESPACE = "default"
 FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0")
-"""The release that brought each feature level."""
+"""The release that introduced each feature level."""
 SIDECAR = "istio-proxy"
 _RUNNER = asyncio.Runner()
 
 
 class OperatorCrash(BaseException):
-    """The operator's process is gone at this point."""
+    """The operator's process crashes at this point."""
 
 
 @dataclass
 class Raft:
-    """One Raft cluster, its consensus taken for granted: what a quorum of it holds."""
+    """The committed state of one Raft cluster. Consensus itself is not simulated."""
 
     cluster_id: int
     index: int
@@ -63,9 +64,9 @@ class Raft:
     """Ticks until the latest change is committed."""
     feature_level: int = 0
     able_since: datetime | None = None
-    """Since when every member could do more."""
+    """Since when every member has supported a higher feature level."""
     revision: int = 1
-    """What clients have come to: they write as long as there is a leader."""
+    """The current revision. Simulated clients write continuously while there is a leader."""
     writes_stopped: bool = False
     quotas: dict[bytes, Quota] = field(default_factory=dict)
 
@@ -81,16 +82,16 @@ class World(Machines):
         self.clusters: dict[int, Raft] = {}
         self.events: list[Object] = []
         self.warnings: dict[str, list[Object]] = {}
-        """What others than the operator say in Events, by the uid of the object that they are about."""
+        """Warning Events from components other than the operator, by the UID of the involved object."""
         self.forbidden = ""
-        """Why no pod may be created: Pod Security, a quota."""
+        """If set, the reason why pod creation is forbidden, for example Pod Security or a quota."""
         self.writes: list[str] = []
         self.requests = 0
         self.side_effects = 0
         self.crash_at: tuple[int, str] | None = None
         self.fail_next: list[Exception] = []
         self.refused: dict[str, Exception] = {}
-        """Side effects that fail for as long as they stand here, by how their words begin."""
+        """Side effects that fail for as long as they are listed here, by the prefix of their description."""
         self.sidecar = False
         """Whether a service mesh injects its proxy into new pods, before the member's container."""
         self.out_of_memory: set[str] = set()
@@ -113,11 +114,11 @@ class World(Machines):
         return copy_of(self)
 
     def next(self) -> int:
-        """A number never given before."""
+        """Returns a new unique number."""
         self._count += 1
         return self._count
 
-    # --- what a person does ---
+    # --- user actions ---
 
     def apply(self, spec: Object) -> None:
         """Creates the custom resource or replaces its spec."""
@@ -151,7 +152,7 @@ class World(Machines):
 
     @property
     def spec(self) -> ClusterSpec:
-        """Its spec."""
+        """The parsed spec of the custom resource, with defaults."""
         cluster_identity = read_cluster_identity(self.status, filter(None, map(ClaimView.read, self.of(CLAIMS))))
         return ClusterSpec.completed(
             self.cluster["spec"], cluster_identity.defaults if cluster_identity is not None else {}
@@ -159,7 +160,7 @@ class World(Machines):
 
     @property
     def status(self) -> Object:
-        """Its status."""
+        """The status of the custom resource."""
         found: Object = self.cluster.get("status") or {}
         return found
 
@@ -171,7 +172,7 @@ class World(Machines):
     # --- the store ---
 
     def store(self, resource: Resource, body: Object) -> Object:
-        """Creates an object with the metadata that a server gives."""
+        """Creates an object with the metadata that an API server assigns."""
         body = copy_of(body)
         meta = body["metadata"]
         number = self.next()
@@ -182,7 +183,7 @@ class World(Machines):
         return body
 
     def touch(self, body: Object) -> None:
-        """A write happened."""
+        """Assigns a new resourceVersion after a write."""
         body["metadata"]["resourceVersion"] = str(self.next())
 
     def of(self, resource: Resource) -> list[Object]:
@@ -193,10 +194,10 @@ class World(Machines):
         """One object."""
         return self.objects.get((resource.plural, name))
 
-    # --- side effects, counted, crashed at and watched ---
+    # --- side effects: counting, crash injection and checks ---
 
     def side_effect(self, words: str, run: Callable[[], Any]) -> Any:
-        """Runs one side effect of the operator; a planned crash or failure strikes here."""
+        """Runs one side effect of the operator, and injects any scheduled crash or failure."""
         self.side_effects += 1
         self.writes.append(words)
         planned = self.crash_at
@@ -213,7 +214,7 @@ class World(Machines):
         return result
 
     def check_deletion(self, resource: Resource, body: Object) -> None:
-        """M10, and never below a quorum: what the operator may take away."""
+        """Checks that a deletion by the operator obeys M10 and does not cost the quorum."""
         if "deletionTimestamp" in self.cluster["metadata"]:
             return
         labels = body["metadata"]["labels"]
@@ -225,7 +226,7 @@ class World(Machines):
             return
         raft = self.clusters[identity.cluster_id]
         if resource is STATEFUL_SETS and f"{raft.cluster_id:016x}" in self.status["identity"].get("superseded", ()):
-            return  # its disk stays, and nobody is to start it again
+            return  # the disk is kept, and the member must not be started again
         if constants.LABEL_BUFFER_OF in labels and identity.member_id not in raft.removed:
             if disk.dirty_on == f"claim {body['metadata']['uid']}":
                 raise ViolationError(f"M10: the undrained log buffer of {identity.name} is deleted")
@@ -240,15 +241,15 @@ class World(Machines):
         elif identity.member_id not in raft.removed:
             raise ViolationError(f"{resource.kind} of {identity.name} deleted before its id was removed")
 
-    # --- nodes and raft ---
+    # --- members and Raft ---
 
     def found(self, identity: NodeIdentity, settings: Settings) -> None:
-        """A cluster of one voter."""
+        """Bootstraps a cluster with one voter."""
         members = {identity.member_id: (identity, Role.VOTER)}
         self.clusters[identity.cluster_id] = Raft(identity.cluster_id, 1, settings, members)
 
     def disk_of(self, pod: Object) -> Disk | None:
-        """The disk on which a pod's node runs; None if it does not run."""
+        """Returns the disk on which a pod's member runs, or None if the member is not running."""
         host = pod["spec"].get("nodeName")
         if "deletionTimestamp" in pod["metadata"] or not host or host in self.dead_hosts or not self._pulled(pod):
             return None
@@ -266,12 +267,12 @@ class World(Machines):
         return buffer_volume(pod).get("hostPath", {}).get("path") not in self.missing_paths
 
     def too_old(self, pod: Object, disk: Disk) -> bool:
-        """Whether a pod's release cannot read what its cluster has written since."""
+        """Returns whether a pod's release is too old for its cluster's feature level."""
         raft = self.clusters.get(disk.identity.cluster_id) if disk.identity is not None else None
         return raft is not None and highest_level(pod) < raft.feature_level
 
     def _prepared(self, pod: Object) -> bool:
-        """Whether its init containers have come to their end."""
+        """Returns whether the pod's init containers have completed."""
         done = [one["state"].get("terminated") for one in pod["status"].get("initContainerStatuses") or ()]
         return all(done) and len(done) == len(pod["spec"].get("initContainers") or ())
 
@@ -281,7 +282,7 @@ class World(Machines):
         return "waiting" not in container["state"] or version_of(pod) not in self.bad_versions
 
     def running(self) -> dict[int, Disk]:
-        """Disks of all running nodes by number."""
+        """Returns the disks of all running members, by member number."""
         found = {}
         for pod in self.of(PODS):
             disk = self.disk_of(pod)
@@ -290,7 +291,7 @@ class World(Machines):
         return found
 
     def live_ids(self, raft: Raft) -> set[int]:
-        """Members of a cluster whose nodes run."""
+        """Returns the IDs of a cluster's running members."""
         return {
             disk.identity.member_id
             for disk in self.running().values()
@@ -298,11 +299,11 @@ class World(Machines):
         }
 
     def live_voters(self, raft: Raft) -> set[int]:
-        """Voters whose nodes run."""
+        """Returns the IDs of a cluster's running voters."""
         return self.live_ids(raft) & raft_voters(raft)
 
     def tick(self, seconds: float = 1.0) -> None:
-        """Time passes: controllers make and remove pods, nodes start, leaders are elected, roles are adjusted."""
+        """Advances time: controllers create and delete pods, members start, leaders are elected, and roles change."""
         self.now += timedelta(seconds=seconds)
         self.run_hosts()
         for workload in self.of(STATEFUL_SETS):
@@ -374,7 +375,7 @@ class World(Machines):
             _report(pod, {"terminated": ended})
 
     def _last_message(self, pod: Object) -> Object | None:
-        """With which code and message a node on a live host ends."""
+        """Returns the exit code and message of a member that fails on a live host, or None if it does not fail."""
         uid = self.claim_uid(pod)
         if uid in self.out_of_memory:
             return {"exitCode": 137, "reason": "OOMKilled", "message": "INFO became follower at term 2"}
@@ -383,7 +384,7 @@ class World(Machines):
             return {"exitCode": code, "message": message}
         disk = self.disks.get(uid)
         if disk is not None and self.too_old(pod, disk):
-            # What release 0.1.0 says of a file that it does not know.
+            # Release 0.1.0 reports an unknown file format as corruption.
             return {"exitCode": constants.EXIT_CORRUPT, "message": "raftkv: /var/lib/raftkv/manifest is damaged"}
         if disk is not None and disk.dirty_on not in ("", self.buffer_of(pod)):
             if DISK_MODE in (disk.dirty_on, self.buffer_of(pod)):
@@ -416,7 +417,7 @@ class World(Machines):
             self._raise_level(raft)
 
     def _raise_level(self, raft: Raft) -> None:
-        """L2, L3: when every member could do more for so long as the settings say, or the cluster is new."""
+        """L2, L3: raises the feature level once all members have supported it long enough, or the cluster is new."""
         pods = {disk.identity.member_id: (self.pod_of(n), disk) for n, disk in self.running().items() if disk.identity}
         found = [pods[member] for member in raft.members if member in pods]
         level = min((highest_level(pod) for pod, _ in found), default=0)
@@ -434,7 +435,7 @@ class World(Machines):
         return self.objects[PODS.plural, f"{NAME}-{number}-0"]
 
     def _adjust_roles(self, raft: Raft) -> None:
-        """The leader's part of M7 to M9: one joint step to the wished voters, if a quorum of the new ones lives."""
+        """The leader's part of M7 to M9: one joint change to the desired voters, if a quorum of them is running."""
         live = self.live_ids(raft)
         settings = raft.settings
         staying = [m for m in raft.members if m not in settings.leaving]
@@ -474,13 +475,13 @@ class World(Machines):
         )
 
     def step(self, loop: ClusterLoop) -> Pass:
-        """One pass, then one second."""
+        """Runs one reconcile pass, then advances time by one second."""
         result = _RUNNER.run(loop.step())
         self.tick()
         return result
 
     def settle(self, loop: ClusterLoop | None = None, passes: int = 400) -> ClusterLoop:
-        """Passes until the operator rests; fails if it never does. A crash starts a new operator."""
+        """Runs passes until the operator is idle, and fails if it never is. A crash starts a new operator."""
         loop = loop or self.operator()
         last: Pass | None = None
         waits = 0
@@ -496,14 +497,14 @@ class World(Machines):
                 return loop
             waits = waits + 1 if isinstance(last.decision, Wait) else 0
             if waits > 15:
-                self.now += timedelta(seconds=20)  # it only needs patience
+                self.now += timedelta(seconds=20)  # the operator is only waiting for a timeout
         unkept = self.rules.unkept()
         if unkept:
             raise ViolationError(unkept)
         raise AssertionError(f"not at rest after {passes} passes: {last}; last writes: {self.writes[-12:]}")
 
     def check_settled(self) -> None:
-        """The wish is fulfilled and nothing is left over."""
+        """Asserts that the cluster matches its spec and that nothing is left over."""
         spec = self.spec
         abandoned = self.status["identity"].get("superseded", ())
         (raft,) = [r for i, r in self.clusters.items() if r.settings.opened and f"{i:016x}" not in abandoned]
@@ -524,7 +525,7 @@ def _settled(replicas: int, local_disks: bool) -> World:
 
 
 def settled(replicas: int, local_disks: bool = False) -> World:
-    """A cluster of so many members, created and at rest."""
+    """Returns a converged cluster with `replicas` members."""
     return _settled(replicas, local_disks).fork()
 
 
@@ -564,7 +565,7 @@ def _report(pod: Object, state: Object) -> None:
 
 
 def highest_level(pod: Object) -> int:
-    """The feature level that its release can do; a pre-release can do what the release does."""
+    """Returns the highest feature level that a pod's release supports. A pre-release counts as its release."""
     release = version_of(pod).partition("-")[0]
     return max(level for level, first in enumerate(FIRST_OF_LEVEL) if not level or not older(release, first))
 
@@ -585,5 +586,5 @@ def quorum(raft: Raft) -> int:
 
 
 def odd(number: int) -> int:
-    """The largest odd number not above it."""
+    """Returns the largest odd number that is at most `number`."""
     return number if number % 2 else number - 1

@@ -1,11 +1,13 @@
-"""Stories about a Raft group: a small text format, and the world that acts them out.
+"""Scripted tests of a Raft group: a small text format and its interpreter.
 
-A script is blocks of commands, a line `----`, and the expected output up to the next blank line; `#` starts a comment.
-`RAFT_REWRITE=1 pytest tests/node/raft` writes the output that was seen into the scripts (then read the diff).
+A script consists of blocks. Each block has commands, a line `----`, and the expected output up to the next blank line.
+`#` starts a comment. `RAFT_REWRITE=1 pytest tests/node/raft` writes the actual output into the scripts. Review the diff
+afterwards.
 
-The world is one thread, one queue of messages in order, and a disk per node. Nothing happens by itself: `run` works off
-all Readys and delivers all messages until nothing is left, `process` and `deliver` do single steps. Randomness is
-fixed: member N waits `election` + 2 (N - 1) ticks before it campaigns, unless `random=` says otherwise.
+The interpreter has one thread, one ordered message queue, and one disk per node. Nothing happens without a command.
+`run` processes all Readys and delivers all messages until none are left, while `process` and `deliver` perform single
+steps. Timeouts are deterministic: member N waits `election` + 2 (N - 1) ticks before it campaigns, unless `random=`
+overrides the offset.
 """
 
 from __future__ import annotations
@@ -107,7 +109,7 @@ def show_message(message: Message) -> str:
 
 
 class Level(IntEnum):
-    """How much is told."""
+    """The verbosity of the output."""
 
     OUTCOMES = 0
     EVENTS = 1
@@ -116,13 +118,13 @@ class Level(IntEnum):
 
 @dataclass
 class Disk:
-    """What a node has durable."""
+    """The durable state of a node."""
 
     hard_state: HardState = field(default_factory=HardState)
     configuration: Configuration = field(default_factory=Configuration)
     entries: list[Entry] = field(default_factory=list)
     snapshot: Snapshot | None = None
-    """What the entries follow, where the log was replaced."""
+    """The snapshot that precedes the entries, if the log was replaced by one."""
 
     @property
     def base_index(self) -> int:
@@ -140,7 +142,7 @@ class Disk:
 
 @dataclass
 class Node:
-    """A member of the story."""
+    """A member of the scripted group."""
 
     raft: Raft
     disk: Disk
@@ -149,11 +151,11 @@ class Node:
     fetches: list[FetchRequest] = field(default_factory=list)
     applied: list[Entry] = field(default_factory=list)
     pieces: dict[tuple[int, int], set[int]] = field(default_factory=dict)
-    """Pieces of snapshots that have come, by sender and transfer."""
+    """The snapshot pieces received so far, by sender and transfer."""
 
 
 class World:
-    """Acts out commands; each returns lines of output."""
+    """Executes commands and collects their output lines."""
 
     def __init__(self) -> None:
         self.nodes: dict[int, Node] = {}
@@ -164,7 +166,7 @@ class World:
         self.held: list[Message] = []
         self.level = Level.ALL
         self.transfers: dict[int, tuple[Snapshot, int]] = {}
-        """Snapshots that were made, and their number of pieces, by transfer."""
+        """Each created snapshot and its number of pieces, by transfer."""
 
     def say(self, line: str, level: Level = Level.OUTCOMES) -> None:
         if level <= self.level:
@@ -191,7 +193,7 @@ class World:
         except InvariantViolation as error:
             self.say(f"INVARIANT {error.name.name}: {error.detail}")
 
-    # -- setting the scene -----------------------------------------------------------------------------------
+    # -- setup -----------------------------------------------------------------------------------------------
 
     def do_cluster(self, words: list[str], options: dict[str, str]) -> None:
         """cluster 1 2 3 [option=value]: members that all vote and have empty logs."""
@@ -238,11 +240,11 @@ class World:
         self.nodes[member] = Node(Raft(config, initial), disk, options)
 
     def do_crash(self, words: list[str], _options: dict[str, str]) -> None:
-        """crash N: lose all that is not on the disk."""
+        """crash N: lose all writes that are not durable."""
         del self.nodes[int(words[0])].waiting[:]
 
     def do_restart(self, words: list[str], options: dict[str, str]) -> None:
-        """restart N [keep=I]: start from the disk, of which only the entries up to I are left if that is given."""
+        """restart N [keep=I]: restart from the disk. With `keep`, entries after index I are lost."""
         node = self.nodes[int(words[0])]
         if "keep" in options:
             del node.disk.entries[int(options.pop("keep")) :]
@@ -264,20 +266,20 @@ class World:
         self.nodes[int(words[0])].raft.campaign()
 
     def do_tick(self, words: list[str], options: dict[str, str]) -> None:
-        """tick N... [times=K]: one after the other, K times."""
+        """tick N... [times=K]: tick each node in order, K times."""
         for _ in range(int(options.get("times", 1))):
             for word in words:
                 self.nodes[int(word)].raft.tick()
 
     def do_elapse(self, words: list[str], _options: dict[str, str]) -> None:
-        """elapse K: K rounds of a tick for every node and everything that follows from it; only changes are told."""
+        """elapse K: tick every node and run until idle, K times. Prints only outcomes and role changes."""
         for _ in range(int(words[0])):
             for member in sorted(self.nodes):
                 self.nodes[member].raft.tick()
             self.run_all(Level.OUTCOMES, tell_roles=True)
 
     def do_propose(self, words: list[str], _options: dict[str, str]) -> None:
-        """propose N data...: each an entry."""
+        """propose N data...: propose one entry per argument."""
         for data in words[1:]:
             ref = self.nodes[int(words[0])].raft.propose(payload_of(data))
             self.say(f"proposed {ref.term}/{ref.index}")
@@ -313,13 +315,13 @@ class World:
         self.say(f"window begins after {self.nodes[int(words[0])].raft.compact(int(words[1]))}")
 
     def do_discard(self, words: list[str], _options: dict[str, str]) -> None:
-        """discard N INDEX: entries of N up to there leave memory and disk."""
+        """discard N INDEX: remove the entries of N up to INDEX from memory and disk."""
         raft, index = self.nodes[int(words[0])].raft, int(words[1])
         raft.compact(index)
         raft.entries_released(index)
 
     def do_snapshot(self, words: list[str], options: dict[str, str]) -> None:
-        """snapshot N PEER [index=I pieces=K send=0,1]: N's caller makes a snapshot and sends its pieces (one)."""
+        """snapshot N PEER [index=I pieces=K send=0,1]: create a snapshot on N and send its K pieces (default 1)."""
         node, peer = self.nodes[int(words[0])], int(words[1])
         raft = node.raft
         index = int(options.get("index", raft.applied_index))
@@ -345,11 +347,11 @@ class World:
             raft.send_snapshot(int(words[1]), snapshot.index, snapshot.term, int(words[2]), context, b"")
 
     def do_snapshot_failed(self, words: list[str], _options: dict[str, str]) -> None:
-        """snapshot-failed N PEER: N's caller gives up."""
+        """snapshot-failed N PEER: report to N that the transfer to PEER failed."""
         self.nodes[int(words[0])].raft.snapshot_failed(int(words[1]))
 
     def do_install(self, words: list[str], _options: dict[str, str]) -> None:
-        """install N TRANSFER: N's caller has all pieces, durable."""
+        """install N TRANSFER: report to N that all pieces are received and durable."""
         self.install(int(words[0]), int(words[1]))
 
     def install(self, member: int, number: int) -> None:
@@ -357,7 +359,7 @@ class World:
         self.say(f"{member} {'takes' if taken else 'does not take'} the snapshot", Level.EVENTS)
 
     def transfer_message(self, member: int, message: Message) -> None:
-        """What a member's caller does with a message of a transfer: a whole snapshot is installed at once."""
+        """Handle a snapshot message as the application does. A complete snapshot is installed immediately."""
         node = self.nodes[member]
         if message.type == MessageType.SNAPSHOT_RESPONSE or not message.context:
             return  # (a forged piece has no context)
@@ -369,11 +371,11 @@ class World:
             self.install(member, message.sequence)
 
     def do_eager(self, words: list[str], _options: dict[str, str]) -> None:
-        """eager N on|off: whether somebody waits at N for what is committed."""
+        """eager N on|off: set whether a client of N is waiting for commits."""
         self.nodes[int(words[0])].raft.eager = words[1] == "on"
 
     def do_tell(self, words: list[str], _options: dict[str, str]) -> None:
-        """tell N: N tells the commit index to all; says whether there was need to."""
+        """tell N: broadcast the commit index of N, and print whether a broadcast was pending."""
         raft = self.nodes[int(words[0])].raft
         self.say(f"{words[0]} has {'a commit' if raft.commit_untold else 'nothing'} to tell")
         raft.tell_commit()
@@ -435,12 +437,12 @@ class World:
         return list(found)
 
     def do_messages(self, words: list[str], _options: dict[str, str]) -> None:
-        """messages [pattern]: what is under way."""
+        """messages [pattern]: print the queued messages."""
         for message in self.matching(words):
             self.say(show_message(message))
 
     def do_deliver(self, words: list[str], options: dict[str, str]) -> None:
-        """deliver [pattern] [copies=K]: deliver what is under way now, in order; answers stay in the queue."""
+        """deliver [pattern] [copies=K]: deliver the queued messages in order. Responses stay in the queue."""
         chosen = self.matching(words)
         self.queue = [m for m in self.queue if not any(m is other for other in chosen)]
         for message in chosen:
@@ -454,12 +456,12 @@ class World:
             self.say(f"dropped {show_message(message)}")
 
     def do_hold(self, words: list[str], _options: dict[str, str]) -> None:
-        """hold pattern: keep a copy of what matches for `release`, and drop it from the queue."""
+        """hold pattern: remove the matching messages from the queue and keep them for `release`."""
         self.held = self.matching(words)
         self.queue = [m for m in self.queue if not any(m is other for other in self.held)]
 
     def do_release(self, _words: list[str], _options: dict[str, str]) -> None:
-        """release: what `hold` kept is in the queue (again)."""
+        """release: queue the messages that `hold` kept. May be repeated."""
         self.queue.extend(self.held)
 
     def hand_over(self, message: Message) -> None:
@@ -473,7 +475,7 @@ class World:
     # -- turns -----------------------------------------------------------------------------------------------
 
     def do_process(self, words: list[str], _options: dict[str, str]) -> None:
-        """process N...: work off the Readys of these nodes; messages go to the queue."""
+        """process N...: process the Readys of these nodes and queue their messages."""
         for word in words:
             self.process(int(word))
 
@@ -550,7 +552,7 @@ class World:
         return f"{member} is {Role(raft.role).name} of term {raft.term}{leader}{moving}"
 
     def do_run(self, words: list[str], _options: dict[str, str]) -> None:
-        """run [quiet|silent]: until nothing is left to do; quiet: no messages, silent: only outcomes of requests."""
+        """run [quiet|silent]: run until idle. `quiet` omits messages, and `silent` prints only request outcomes."""
         level = {(): Level.ALL, ("quiet",): Level.EVENTS, ("silent",): Level.OUTCOMES}[tuple(words)]
         self.run_all(level, tell_roles=False)
 
@@ -572,7 +574,7 @@ class World:
                 if self.describe_role(member) != role:
                     self.lines.append(self.describe_role(member))
 
-    # -- looking ---------------------------------------------------------------------------------------------
+    # -- inspection ------------------------------------------------------------------------------------------
 
     def do_status(self, words: list[str], _options: dict[str, str]) -> None:
         for member in [int(word) for word in words] or sorted(self.nodes):
@@ -587,7 +589,7 @@ class World:
             self.say(f"{member}: {start}{show_entries(disk.entries)}".rstrip())
 
     def do_progress(self, words: list[str], _options: dict[str, str]) -> None:
-        """progress N: how the leader N sees the others."""
+        """progress N: print the progress that leader N tracks for each peer."""
         status = self.nodes[int(words[0])].raft.status()
         for member, seen in status.members.items():
             if member != status.id:
@@ -603,7 +605,7 @@ class World:
 
 
 def run_script(text: str) -> str:
-    """Return the script with the output that was seen in place of the expected one."""
+    """Return the script with the actual output in place of the expected output."""
     world = World()
     result: list[str] = []
     block: list[str] = []

@@ -1,4 +1,4 @@
-"""Members of a real etcd, started as those of this project are: it takes the same flags."""
+"""Members of a real etcd. They start like RaftKV members, because both take the same flags."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from tools.debian import unpacked
 
 
 def etcd_programs() -> Path:
-    """The folder of etcd, etcdctl and etcdutl. `PackageUnavailable`: there is none."""
+    """Returns the directory of etcd, etcdctl and etcdutl. Raises `PackageUnavailable` if they are unavailable."""
     return unpacked(("etcd-server", "etcd-client"))
 
 
 @dataclass
 class EtcdProcess(NodeProcess):
-    """One member, with its tools."""
+    """One etcd member, with access to etcdctl and etcdutl."""
 
     programs: Path = field(default_factory=etcd_programs)
 
@@ -25,7 +25,7 @@ class EtcdProcess(NodeProcess):
         return [str(self.programs / "etcd"), *super().command()[2:]]
 
     def restore(self, snapshot: Path) -> None:
-        """Makes the data folder, of a cluster of one."""
+        """Restores a snapshot into the data directory, as a single-member cluster."""
         where = ("--data-dir", self.data_dir, "--initial-advertise-peer-urls", self.peer_url)
         who = ("--name", self.name, "--initial-cluster", f"{self.name}={self.peer_url}")
         command = [self.programs / "etcdutl", "snapshot", "restore", snapshot, *where, *who]

@@ -26,7 +26,7 @@ VOTERS = frozenset({1, 2, 3})
 
 
 class Leader:
-    """Member 1 leads a cluster whose other members answer, or not, as the test says."""
+    """Member 1 as the leader of a cluster. The test controls which of the other members respond."""
 
     def __init__(self, learners: frozenset[int] = frozenset(), voters: frozenset[int] = VOTERS) -> None:
         wanted = admin_pb2.Settings(
@@ -44,7 +44,7 @@ class Leader:
         self.refusals: list[EtcdError] = []
 
     def deliver(self) -> None:
-        """What leaves is answered at once by those who are not silent."""
+        """Delivers all outgoing messages. Members that are not in `silent` respond immediately."""
         while self.raft.has_ready():
             ready = self.raft.ready()
             self.raft.persisted(ready.number)
@@ -72,7 +72,7 @@ class Leader:
         assert self.raft.is_leader
 
     def tick(self, ticks: int = 1, seconds: float = TICK_SECONDS) -> list[Cause]:
-        """Heartbeat intervals; the causes of the changes that were proposed in them."""
+        """Advances by `ticks` heartbeat intervals, and returns the causes of the changes proposed during them."""
         causes = []
         for _ in range(ticks):
             self.now += seconds

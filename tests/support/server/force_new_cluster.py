@@ -25,7 +25,7 @@ def get(node: NodeProcess, key: bytes) -> bytes:
 
 
 def members(node: NodeProcess) -> tuple[int, list[int]]:
-    """Cluster id and member ids."""
+    """Returns the cluster ID and the member IDs."""
     with channel(node.endpoint) as connection:
         request = rpc_pb2.MemberListRequest()
         answer = rpc_pb2_grpc.ClusterStub(connection).MemberList(request, timeout=20, wait_for_ready=True)
@@ -33,5 +33,5 @@ def members(node: NodeProcess) -> tuple[int, list[int]]:
 
 
 def run(node: NodeProcess, *flags: str) -> subprocess.CompletedProcess[str]:
-    """A start that is expected to end by itself."""
+    """Starts the member with extra flags, and waits for it to exit on its own."""
     return subprocess.run([*node.command(), *flags], capture_output=True, text=True, timeout=60, check=False)

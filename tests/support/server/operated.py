@@ -15,7 +15,7 @@ TOKEN = "secret-of-the-operator"
 
 
 class Operated(NodeProcess):
-    """An operated node and its administration API."""
+    """An operator-managed member and its Admin API."""
 
     number = 0
 
@@ -30,7 +30,7 @@ class Operated(NodeProcess):
         return self.call("Describe", admin_pb2.DescribeRequest())
 
     def identity(self) -> admin_pb2.Identity:
-        """What the operator would give it: ids issued, disk uuid as shown."""
+        """Returns the identity that the operator would assign: new IDs, and the disk UUID that the member reports."""
         return admin_pb2.Identity(
             cluster_id=CLUSTER_ID,
             member_id=0xA0 + self.number,
@@ -43,7 +43,7 @@ class Operated(NodeProcess):
 
 
 class Cluster:
-    """Some operated nodes, and changes through whichever leads."""
+    """A group of operator-managed members. Configuration changes are sent to the current leader."""
 
     def __init__(self, root: Path, size: int) -> None:
         token = root / "token"
@@ -74,7 +74,7 @@ class Cluster:
         return None
 
     def change(self, name: str, **fields: Any) -> int:
-        """A change on the leader, decided on the configuration of this moment; retried while others are in flight."""
+        """Requests a change based on the leader's current configuration. Retries while another one is in flight."""
         result: list[int] = []
 
         def attempt() -> bool:
@@ -93,7 +93,7 @@ class Cluster:
         return result[0]
 
     def settle(self, voters: set[int]) -> None:
-        """Waits until exactly these numbers vote."""
+        """Waits until exactly the members with these numbers are voters."""
 
         def settled() -> bool:
             configuration = self.configuration()
@@ -112,7 +112,7 @@ def settings(replicas: int, *, opened: bool = False, leaving: tuple[int, ...] = 
 
 
 def form(cluster: Cluster) -> None:
-    """Three voters, opened."""
+    """Bootstraps a cluster of three voters and opens it to clients."""
     first, *rest = cluster.nodes
     first.call("Bootstrap", admin_pb2.BootstrapRequest(identity=first.identity(), settings=settings(3)))
     for node in rest:

@@ -31,7 +31,7 @@ def hello(sender: int, to: int = OWN, cluster: int = 0xC1, generation: int = 1) 
 
 
 class Transport:
-    """The engine's part, recorded."""
+    """A fake of the engine's peer transport that records all calls."""
 
     def __init__(self) -> None:
         self.links: dict[int, tuple[str, int]] = {}

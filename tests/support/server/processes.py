@@ -1,4 +1,4 @@
-"""Real node processes for tests: started, killed and stopped alike, in temporary folders and on free ports."""
+"""Real member processes for tests, with temporary directories and free ports."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from tests.support.machine import free_ports
 
 RAFTKV = str(Path(sys.executable).with_name("raftkv"))
 START_SECONDS = 60.0
-"""Bound of every wait; it tells "hangs" from "works" on a small and busy machine."""
+"""Timeout of every wait. It is long enough to distinguish a hang from slow progress on a small, busy machine."""
 
 
 def wait_until(what: str, condition: Callable[[], bool], seconds: float = START_SECONDS) -> None:
-    """Waits for a condition; an AssertionError names it when it does not come."""
+    """Waits for a condition. On timeout, raises an AssertionError that includes `what`."""
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, f"no {what} within {seconds:.0f} s"
@@ -35,7 +35,7 @@ def wait_until(what: str, condition: Callable[[], bool], seconds: float = START_
 
 @dataclass
 class NodeProcess:
-    """One member's process; it can be started again after its end, on the same folders and ports."""
+    """One member's process. After it exits, it can be restarted with the same directories and ports."""
 
     name: str
     folder: Path
@@ -43,7 +43,7 @@ class NodeProcess:
     peer_port: int
     arguments: list[str] = field(default_factory=list)
     open_files: tuple[int, int] | None = None
-    """Limits of open files, soft and hard, when they are not this process's."""
+    """Soft and hard limits on open files. If unset, the limits of this process are inherited."""
     process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -68,7 +68,7 @@ class NodeProcess:
         ]
 
     def start(self) -> None:
-        """Starts the process; its output goes to ``log`` in its folder."""
+        """Starts the process. Its output is appended to ``log`` in its directory."""
         self.folder.mkdir(parents=True, exist_ok=True)
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTKV_"))}
         with (self.folder / "log").open("ab") as log:
@@ -77,7 +77,7 @@ class NodeProcess:
             )
 
     def _limits(self) -> list[str]:
-        """A program that sets the limits and becomes the node."""
+        """Returns a command prefix that sets the limits and then executes the member."""
         if self.open_files is None:
             return []
         soft, hard = self.open_files
@@ -96,22 +96,22 @@ class NodeProcess:
             self.process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL, and waits for the end."""
+        """Sends SIGKILL and waits for the process to exit."""
         self.signal(signal.SIGKILL)
         self.wait()
 
     def stop(self) -> int:
-        """SIGTERM; the exit code."""
+        """Sends SIGTERM and returns the exit code."""
         self.signal(signal.SIGTERM)
         return self.wait()
 
     def wait(self, seconds: float = START_SECONDS) -> int:
-        """Waits for the end; the exit code."""
+        """Waits for the process to exit and returns the exit code."""
         assert self.process is not None
         return self.process.wait(seconds)
 
     def get(self, path: str) -> tuple[int, str]:
-        """An HTTP GET on the client port: status and body; (0, "") when nobody answers."""
+        """Sends an HTTP GET to the client port. Returns the status and body, or (0, "") if there is no response."""
         try:
             with urllib.request.urlopen(f"http://{self.endpoint}{path}", timeout=5) as answer:
                 return int(answer.status), answer.read().decode()
@@ -127,17 +127,17 @@ class NodeProcess:
         return float(found[1])
 
     def healthy(self) -> bool:
-        """Whether a linearizable read works. An end of the process is an error, not a wait."""
+        """Returns whether a linearizable read succeeds. Fails immediately if the process has exited."""
         assert self.running, f"{self.name} has ended:\n{self.log_text()[-3000:]}"
         return self.get("/health")[0] == 200
 
     def leads(self) -> bool:
-        """Whether it says that it leads."""
+        """Returns whether the member reports that it is the leader."""
         return "\netcd_server_is_leader 1" in self.get("/metrics")[1]
 
 
 class Cluster:
-    """Members started by hand."""
+    """A standalone cluster, started without the operator."""
 
     def __init__(
         self,
@@ -169,7 +169,7 @@ class Cluster:
                 wait_until(f"healthy {one.name}", one.healthy)
 
     def leader(self) -> NodeProcess:
-        """The member that says it leads."""
+        """Waits for a member to report that it is the leader, and returns that member."""
         found: list[NodeProcess] = []
 
         def look() -> bool:
@@ -196,7 +196,7 @@ def cluster(
     extra: tuple[str, ...] = (),
     make: Callable[[str, Path, int, int], NodeProcess] = NodeProcess,
 ) -> Iterator[Cluster]:
-    """A running cluster; ``mode`` is adr (ring on tmpfs where there is one) or disk. Nothing is left behind."""
+    """Runs a cluster and cleans up afterwards. ``mode`` is adr (log buffer on tmpfs, if available) or disk."""
     memory = Path("/dev/shm")
     rings = None
     if mode == "adr":
@@ -220,5 +220,5 @@ CHANNEL_OPTIONS = (
 
 
 def channel(endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
-    """A channel that connects again quickly after a failure."""
+    """Returns a channel that reconnects quickly after a failure."""
     return grpc.insecure_channel(endpoint, options=(*CHANNEL_OPTIONS, *options))

@@ -32,7 +32,7 @@ VALUE_BYTES = 8 << 10
 
 
 class Engine:
-    """The part of the engine that answers; everything else is taken and forgotten."""
+    """A fake engine that records responses and ignores all other calls."""
 
     def __init__(self) -> None:
         self.answers: dict[int, bytes] = {}
@@ -62,7 +62,7 @@ class Engine:
 
 
 class Lone:
-    """The only member of a cluster, on a ring of 4 MiB."""
+    """The only member of a cluster, with a 4 MiB log buffer."""
 
     def __init__(self, folder: Path, disk: FaultyDisk, lines: io.StringIO) -> None:
         for name in ("data", "pmem"):

@@ -10,7 +10,7 @@ from tests.support.server.processes import NodeProcess, wait_until
 
 
 def used(node: NodeProcess) -> None:
-    """Lets the member live and die by SIGKILL, with something in its ring."""
+    """Starts the member and kills it with SIGKILL, leaving records in its log buffer."""
     node.start()
     wait_until("healthy member", node.healthy)
     assert node.get("/readyz")[0] == 200
@@ -18,7 +18,7 @@ def used(node: NodeProcess) -> None:
 
 
 def refused(node: NodeProcess, code: int, *words: str) -> None:
-    """The next start ends by itself with this code, and says these words in one sentence."""
+    """Asserts that the next start exits with `code` and prints a single line that contains all of `words`."""
     before = len(node.log_text()) if (node.folder / "log").exists() else 0
     node.start()
     assert node.wait() == code, node.log_text()[before:]
@@ -30,7 +30,7 @@ def refused(node: NodeProcess, code: int, *words: str) -> None:
 
 
 def ring_file(node: NodeProcess) -> Path:
-    """The one ring file that there is."""
+    """Returns the member's only log buffer file."""
     folder = Path(node.arguments[node.arguments.index("--adr-path") + 1])
     files = [path for path in folder.rglob("*") if path.is_file() and path.stat().st_size >= 1 << 20]
     assert len(files) == 1, files
@@ -38,7 +38,7 @@ def ring_file(node: NodeProcess) -> Path:
 
 
 def _read_only_mounts() -> bool:
-    """Whether this user may mount in a name space of its own."""
+    """Returns whether this user may create a private mount namespace."""
     probe = ["unshare", "--user", "--map-root-user", "--mount", "true"]
     return (
         shutil.which("unshare") is not None and subprocess.run(probe, capture_output=True, check=False).returncode == 0

@@ -1,4 +1,4 @@
-"""Users for tests of real members: made by root, and logged in."""
+"""Helpers that create users and log in, for tests with real members."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, au
 
 
 class Client:
-    """One member's services, called with a token or without."""
+    """A client of one member's services, with an optional auth token."""
 
     def __init__(self, member: NodeProcess, token: str = "") -> None:
         self.member = member
@@ -33,21 +33,21 @@ class Client:
         return Service(stub(self.channel), self)
 
     def log_in(self, name: str, password: str = "pw") -> Client:
-        """The same member, as a user."""
+        """Returns a client of the same member that is authenticated as this user."""
         request = rpc_pb2.AuthenticateRequest(name=name, password=password)
         return Client(self.member, self.auth.Authenticate(request).token)
 
     def at(self, member: NodeProcess) -> Client:
-        """Another member, with the same token."""
+        """Returns a client of another member with the same token."""
         return Client(member, self.token)
 
     def watch(self, *creates: rpc_pb2.WatchCreateRequest) -> Any:
-        """One stream with these watches."""
+        """Opens one stream with these watches."""
         requests = [rpc_pb2.WatchRequest(create_request=create) for create in creates]
         return self.stream(iter(requests))
 
     def stream(self, requests: Iterator[Any]) -> Any:
-        """A stream of watches."""
+        """Opens a watch stream that sends these requests."""
         return rpc_pb2_grpc.WatchStub(self.channel).Watch(requests, timeout=10 * SECONDS, metadata=self.metadata)
 
     @property
@@ -68,7 +68,7 @@ class Service:
 
 
 def add_user(root: Client, name: str, *permissions: tuple[int, bytes, bytes], password: str = "pw") -> None:
-    """A user with a role of that name."""
+    """Creates a user, and grants it a new role with the same name and these permissions."""
     root.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=password))
     root.auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name=name))
     root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name))
@@ -77,13 +77,13 @@ def add_user(root: Client, name: str, *permissions: tuple[int, bytes, bytes], pa
 
 
 def grant(root: Client, role: str, kind: int, key: bytes, end: bytes = b"") -> None:
-    """One more permission."""
+    """Grants a permission to a role."""
     permission = auth_pb2.Permission(permType=kind, key=key, range_end=end)  # type: ignore[arg-type]
     root.auth.RoleGrantPermission(rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission))
 
 
 def enable(member: NodeProcess) -> Client:
-    """Users have to log in from now on; the one who may do everything."""
+    """Creates root, enables authentication, and returns a client that is logged in as root."""
     nobody = Client(member)
     add_user(nobody, "root")
     nobody.auth.AuthEnable(rpc_pb2.AuthEnableRequest())
@@ -91,7 +91,7 @@ def enable(member: NodeProcess) -> Client:
 
 
 def refusal(call: Callable[..., Any], *arguments: Any) -> tuple[grpc.StatusCode, str]:
-    """Code and text of the error that a call ends with."""
+    """Makes a call that must fail, and returns its status code and message."""
     try:
         call(*arguments)
     except grpc.RpcError as error:

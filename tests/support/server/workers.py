@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 
 class Workers:
-    """Does jobs when it is told to."""
+    """Queues jobs, and runs them only when the test calls `work`."""
 
     def __init__(self) -> None:
         self.jobs: deque[Callable[[], None]] = deque()

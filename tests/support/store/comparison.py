@@ -21,7 +21,7 @@ SETTINGS = settings(
 
 
 def plain(answer: Any) -> Any:
-    """The answer without what the model does not know: the outer header's cluster, member and term."""
+    """Returns the response without the fields that the model lacks: cluster, member and term in the outer header."""
     if isinstance(answer, PendingCompaction):
         answer = rpc_pb2.CompactionResponse.FromString(answer.response)
     if hasattr(answer, "header"):
@@ -37,7 +37,7 @@ moments = st.sampled_from(["", "", "", "commit", "sweep", "forget", "step", "cra
 
 
 class Pair:
-    """A store and a model, given the same; the store is disturbed now and then."""
+    """A store and a model that receive the same requests. `disturb` commits, evicts, compacts or crashes the store."""
 
     def __init__(self, folder: Path, **options: Any) -> None:
         self.driver = Driver(folder, **options)
@@ -53,7 +53,7 @@ class Pair:
         assert self.driver.store.compact_revision == self.model.compacted
 
     def expected(self, request: Any) -> Any:
-        """The model's answer."""
+        """Applies a request to the model and returns the result."""
         if isinstance(request, Expiry):
             try:
                 return self.model.expire(*request[:2], TERM)
@@ -110,7 +110,7 @@ class Pair:
             self.check(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", revision=revision))
 
     def check_leases(self) -> None:
-        """Which leases there are, and which keys live by each."""
+        """Compares the leases and the keys attached to each."""
         model, leases = self.model, self.driver.store.leases
         assert (leases.ttls, leases.remaining) == (model.leases, model.remaining)
         assert {lease: leases.keys(lease) for lease in model.leases} == {
@@ -125,7 +125,7 @@ class Pair:
         assert self.driver.quota_usage() == {prefix: usage(model.history[-1], prefix) for prefix in model.quotas}
 
     def check_purged(self) -> None:
-        """A compaction of everything leaves one record for each live key, and the last revision's deletions."""
+        """Checks that a full compaction leaves one record for each live key, plus the last revision's deletions."""
         model = self.model
         if model.compacted < model.revision:
             self.write(rpc_pb2.CompactionRequest(revision=model.revision))

@@ -20,7 +20,7 @@ CLUSTER, MEMBER, TERM = 0xC1C2C3C4C5C6C7C8, 0xA1, 3
 
 
 class Expiry(NamedTuple):
-    """A leader has found a lease's time over."""
+    """The command with which a leader expires a lease."""
 
     lease: int
     term: int = TERM
@@ -31,7 +31,7 @@ class Expiry(NamedTuple):
 
 
 class Remaining(NamedTuple):
-    """A leader tells what is left of leases."""
+    """The command with which a leader checkpoints the remaining TTLs of leases."""
 
     seconds: dict[int, int]
     term: int = TERM
@@ -44,7 +44,7 @@ class Remaining(NamedTuple):
 
 
 class As(NamedTuple):
-    """The requests that follow are this user's, whose member knew that revision of users and roles."""
+    """Sets the caller of the following requests, and the auth revision that the caller's member had seen."""
 
     user: str
     revision: int = 1 << 62
@@ -54,7 +54,7 @@ class As(NamedTuple):
 
 
 class Login(NamedTuple):
-    """A member has found a user's password right."""
+    """The command that records a login after a member has verified the user's password."""
 
     token: bytes
     user: auth_pb2.User
@@ -101,20 +101,20 @@ M = TypeVar("M", bound=Message)
 
 
 def fast_folder() -> tempfile.TemporaryDirectory[str]:
-    """A folder for one example of a property: in memory where that can be had, since each store syncs."""
+    """Returns a directory for one Hypothesis example. It is on tmpfs if available, because each store syncs."""
     memory = Path("/dev/shm")
     return tempfile.TemporaryDirectory(dir=memory if memory.is_dir() and os.access(memory, os.W_OK) else None)
 
 
 def batch_of(*requests: Request) -> Batch:
-    """A batch that went through its encoding."""
+    """Returns a batch of the requests after a round trip through its encoding."""
     kinds = bytes(KINDS[type(request)][0] for request in requests)
     payloads = [request.SerializeToString() for request in requests]
     return commands.decode_batch(commands.encode_batch(1, 1, kinds, payloads))
 
 
 class Driver:
-    """Commits only when told to, so that tests choose the moments."""
+    """Drives a store that commits only on request, so that tests control when commits happen."""
 
     def __init__(self, path: Path, **options: Any) -> None:
         self.path = path
@@ -128,7 +128,7 @@ class Driver:
         return self.store.applied_index
 
     def apply(self, *requests: Request, want: bool = True) -> list[Any]:
-        """Applies requests as one entry; parsed responses and errors."""
+        """Applies the requests as one entry, and returns the parsed responses and errors."""
         result = self.store.apply(self.index + 1, TERM, batch_of(*requests), None, want)
         return [] if result.results is None else self.parse(requests, result.results)
 
@@ -222,7 +222,7 @@ class Driver:
             return error
 
     def commit(self, index: int | None = None) -> None:
-        """Commits all (or up to an entry) that may be."""
+        """Commits all applied entries, or those up to `index`."""
         self.store.set_durable_index(self.index if index is None else index)
         while self.store.backend.commit_now():
             pass
@@ -233,7 +233,7 @@ class Driver:
             pass
 
     def crash(self) -> None:
-        """Forgets what is not committed."""
+        """Closes the store and discards all uncommitted changes."""
         if not self.closed:
             self.closed = True
             self.store.close(commit=False)

@@ -1,4 +1,4 @@
-"""etcd's key space, written for obviousness: a dictionary for every revision."""
+"""A deliberately simple model of etcd's key space, with one dictionary per revision."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Model:
         self.changes: list[list[tuple[str, KeyValue, KeyValue | None]]] = [[], []]
         self.compacted = -1
         self.leases: dict[int, int] = {}
-        """Seconds granted."""
+        """The granted TTL of each lease, in seconds."""
         self.remaining: dict[int, int] = {}
         self.quotas: dict[bytes, admin_pb2.Quota] = {}
 
@@ -170,11 +170,11 @@ class Model:
         return admin_pb2.DeleteQuotaResponse(deleted=self.quotas.pop(request.prefix, None) is not None)
 
     def keys_of(self, lease: int) -> list[bytes]:
-        """The keys that live by a lease."""
+        """Returns the keys attached to a lease."""
         return sorted(key for key, kv in self.history[-1].items() if kv.lease == lease)
 
     def apply(self, request: object) -> object:
-        """The expected response, or the error."""
+        """Applies a request, and returns the expected response or error."""
         methods = {
             rpc_pb2.PutRequest: self.put,
             rpc_pb2.DeleteRangeRequest: self.delete,
@@ -191,7 +191,7 @@ class Model:
         except EtcdError as error:
             return error
 
-    # One revision.
+    # Helpers that build one revision.
 
     def _begin(self) -> None:
         self.open: State = dict(self.history[-1])

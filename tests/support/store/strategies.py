@@ -1,4 +1,4 @@
-"""Hypothesis strategies for requests over a few keys, so that they meet."""
+"""Hypothesis strategies for requests. They use only a few keys, so that requests often overlap."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ range_fields: dict[str, st.SearchStrategy[Any]] = {
     "keys_only": rare,
     "count_only": rare,
 }
-"""Of any range, whether it comes at once or in pieces."""
+"""The fields that unary and streamed range requests have in common."""
 ranges = st.builds(
     Range,
     **range_fields,
@@ -93,7 +93,7 @@ leases = st.sampled_from([7, 7, 8, -9])
 grants = st.builds(rpc_pb2.LeaseGrantRequest, ID=leases, TTL=st.sampled_from([2, 3600]))
 terms = st.sampled_from([TERM, TERM, TERM - 1])
 known = st.just(Expiry(7).known)
-"""Named here, since any number would be made up for it otherwise."""
+"""Passed explicitly, because Hypothesis would otherwise generate an arbitrary number for this field."""
 lease_ends = st.one_of(
     st.builds(rpc_pb2.LeaseRevokeRequest, ID=leases),
     st.builds(Expiry, leases, terms, known),

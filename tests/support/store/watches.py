@@ -17,7 +17,7 @@ Response = rpc_pb2.WatchResponse
 
 
 class Watching:
-    """A store with a hub, driven by hand."""
+    """A store with a watch hub that the test drives manually."""
 
     def __init__(self, driver: Driver, **options: Any) -> None:
         self.driver = driver
@@ -47,7 +47,7 @@ class Watching:
         raise AssertionError("never ends")
 
     def take(self, stream: WatchStream) -> list[Response]:
-        """What the stream sends; the client reads all of it at once."""
+        """Returns the stream's pending responses, as a client that reads all of them immediately."""
         found: list[Response] = []
         for speaker, output in self.hub.take_output():
             if speaker is stream:
@@ -73,14 +73,14 @@ def summary(responses: list[Response]) -> list[tuple[int, list[tuple[int, bytes,
 
 
 class Client:
-    """A watch as a client sees it, held against the model."""
+    """The client's view of a watch, checked against the model."""
 
     def __init__(self, request: Create, watch_id: int, revision: int) -> None:
         self.request = request
         self.id = watch_id
         self.start = request.start_revision or revision + 1
         self.promised = 0
-        """Everything up to here was told."""
+        """All events up to this revision have been delivered."""
         self.told: list[tuple[int, Event]] = []
         self.cancelled_at: int | None = None
         self.fragments: list[Event] = []
@@ -108,7 +108,7 @@ class Client:
             self.check(model, self.promised)
 
     def check(self, model: Model, through: int) -> None:
-        """Told is what had to be told; of what compaction took, the record before may be missing."""
+        """Checks that exactly the expected events were delivered. A compacted `prev_kv` may be missing."""
         told, expected = [event for _, event in self.told], self.expected(model, through)
         assert len(told) == len(expected)
         for one, other in zip(told, expected, strict=True):
