@@ -1,10 +1,9 @@
-"""A fourth member is added to three that hold many keys: how long until it has caught up, and what others feel of it.
+"""Measures how long a fourth member takes to catch up with three that hold many keys, and the effect on clients.
 
     python -m benchmarks.add_member [--keys 100000] [--value-bytes 256]
 
-The log is kept short (`--log-retention-entries`), so that only a snapshot helps the newcomer. One client puts all the
-time, one after the other; its latencies while the snapshot is under way are held against those before. The result is
-one JSON line.
+The log is kept short (`--log-retention-entries`), so the new member needs a snapshot. One client sends sequential puts
+throughout. Its latencies during the snapshot transfer are compared with those before it. The result is one JSON line.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ SAMPLE_SECONDS = 0.02
 
 
 def fill(node: NodeProcess, keys: int, value_bytes: int) -> None:
-    """All keys, many to a transaction."""
+    """Writes all keys, many per transaction."""
     value = bytes(value_bytes)
     with channel(node.endpoint) as connection:
         stub = rpc_pb2_grpc.KVStub(connection)
@@ -47,13 +46,13 @@ def metric(node: NodeProcess, name: str) -> float:
 
 
 def resident_bytes(node: NodeProcess) -> int:
-    """Anonymous memory of a process: without mapped files and rings."""
+    """Returns a process's anonymous memory, which excludes mapped files and log buffers."""
     assert node.process is not None
     return memory_bytes(node.process.pid, "RssAnon")
 
 
 class Putter:
-    """One client that puts, one request after the other, and notes when each began and how long it took."""
+    """A client that sends sequential puts and records the start time and duration of each."""
 
     def __init__(self, endpoint: str) -> None:
         self.taken: list[tuple[float, float]] = []
@@ -78,7 +77,7 @@ class Putter:
         self._thread.join()
 
     def between(self, start: float, end: float) -> dict[str, float]:
-        """Of the puts that began within a time: how many, and milliseconds."""
+        """Returns the count and the latencies, in milliseconds, of the puts that started in an interval."""
         found = sorted(seconds for began, seconds in self.taken if start <= began < end)
         if not found:
             return {"puts": 0}
@@ -88,7 +87,7 @@ class Putter:
 
 
 def join(leader: NodeProcess, folder: Path) -> NodeProcess:
-    """A fourth member, a learner, added and started."""
+    """Adds a fourth member as a learner and starts it."""
     joiner = NodeProcess("n4", folder, *free_ports(2))
     with channel(leader.endpoint) as connection:
         stub = rpc_pb2_grpc.ClusterStub(connection)
@@ -105,7 +104,7 @@ def join(leader: NodeProcess, folder: Path) -> NodeProcess:
 
 
 def measure(keys: int, value_bytes: int, root: Path) -> dict[str, object]:
-    """The whole run."""
+    """Runs the benchmark and returns its results."""
     with cluster(root, 3, "adr", SHORT_LOG) as started:
         leader = started.leader()
         fill(leader, keys, value_bytes)

@@ -1,4 +1,4 @@
-"""Clusters of real processes on this machine for the benchmarks: etcd's and RaftKV's, started and stopped alike."""
+"""Local etcd and RaftKV clusters for the benchmarks. Both kinds are started and stopped in the same way."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ _LEVEL = re.compile(r'^adr_durability_level\{[^}]*level="(\w+)"[^}]*\} 1(?:\.0)?
 
 
 def process_resident_bytes(pid: int, *, shared: bool = True) -> int:
-    """Resident memory of a process now; ``shared``: with its pages on tmpfs (a ring)."""
+    """Returns a process's resident memory. ``shared`` includes its pages on tmpfs (a log buffer)."""
     kinds = ("RssAnon", "RssFile", "RssShmem") if shared else ("RssAnon", "RssFile")
     return memory_bytes(pid, *kinds)
 
 
 @dataclass(frozen=True)
 class Certificates:
-    """What members and clients of a cluster with TLS show each other."""
+    """The certificates of the members and clients of a TLS cluster."""
 
     authority: Authority
     member: Pair
@@ -42,12 +42,12 @@ class Certificates:
 
     @staticmethod
     def make(folder: Path) -> Certificates:
-        """Throw-away ones, in a folder."""
+        """Creates temporary certificates in a directory."""
         authority = Authority(folder)
         return Certificates(authority, authority.pair("member"), authority.pair("client"))
 
     def flags(self) -> list[str]:
-        """Of a member: everybody who speaks to it shows a certificate. etcd and RaftKV have the same."""
+        """Returns the member flags, identical for etcd and RaftKV, that require certificates from clients and peers."""
         return [
             *("--client-cert-auth", "--cert-file", self.member.cert, "--key-file", self.member.key),
             *("--trusted-ca-file", self.authority.file, "--peer-client-cert-auth"),
@@ -56,7 +56,7 @@ class Certificates:
         ]
 
     def context(self) -> ssl.SSLContext:
-        """Of a client in Python."""
+        """Returns the TLS context for a Python client."""
         context = ssl.create_default_context(cafile=self.authority.file)
         context.load_cert_chain(self.client.cert, self.client.key)
         return context
@@ -73,7 +73,7 @@ class Member:
     command: list[str] = field(default_factory=list)
     process: subprocess.Popen[bytes] | None = None
     joins: bool = False
-    """Whether its cluster was there before it."""
+    """Whether the member joins an existing cluster."""
 
     @property
     def endpoint(self) -> str:
@@ -85,46 +85,46 @@ class Member:
         return cpu_seconds(self.process.pid)
 
     def thread_seconds(self) -> dict[int, float]:
-        """The same of each thread."""
+        """Returns the user and system time of each thread."""
         assert self.process is not None
         return thread_seconds(self.process.pid)
 
     def written_bytes(self) -> int:
-        """What the process has had written to disks so far."""
+        """Returns the number of bytes that the process has written to disk."""
         assert self.process is not None
         found = re.search(r"^write_bytes: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text(), re.MULTILINE)
         assert found is not None
         return int(found[1])
 
     def resident_bytes(self, *, shared: bool = True) -> int:
-        """Resident memory of the process now; ``shared``: with its pages on tmpfs (a ring)."""
+        """Returns the process's resident memory. ``shared`` includes its pages on tmpfs (a log buffer)."""
         assert self.process is not None
         return process_resident_bytes(self.process.pid, shared=shared)
 
     def forget_peak(self) -> None:
-        """Has the peak of resident memory begin anew."""
+        """Resets the recorded peak of resident memory."""
         assert self.process is not None
         Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
 
     def peak_bytes(self) -> int:
-        """The peak of resident memory since then."""
+        """Returns the peak of resident memory since the last reset."""
         assert self.process is not None
         return memory_bytes(self.process.pid, "VmHWM")
 
 
 def end_as_interrupted() -> None:
-    """Have SIGTERM end this process as Ctrl-C does: otherwise the members that it has started would be left running."""
+    """Makes SIGTERM interrupt this process like Ctrl-C. Otherwise the members that it started would keep running."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 class Cluster:
-    """A cluster of processes in one temporary folder; a context manager that leaves nothing behind."""
+    """A cluster of processes in one temporary directory. As a context manager, it cleans up both on exit."""
 
     kind = "cluster"
     range_stream = False
-    """Whether its members have RangeStream."""
+    """Whether the members support RangeStream."""
     has_ring = False
-    """Whether pages on tmpfs are those of its members' rings; otherwise they are a backend's, as mapped files are."""
+    """Whether the members' pages on tmpfs belong to log buffers. If not, they are a backend's mapped files."""
 
     def __init__(self, size: int, folder: Path | None = None, *, tls: bool = False) -> None:
         self._root = Path(tempfile.mkdtemp(prefix=f"{self.kind}-", dir=folder))
@@ -133,7 +133,7 @@ class Cluster:
             Member(f"n{i + 1}", ports[2 * i], ports[2 * i + 1], self._root / f"n{i + 1}") for i in range(size)
         ]
         self.fresh_processors: float | None = None
-        """What the members use together while nobody has given them anything; None: nobody has looked."""
+        """The number of CPUs that all members use together before any load, or None if not yet measured."""
         self._certificates = Certificates.make(self._root) if tls else None
         self._scheme = "https" if tls else "http"
         self._context = self._certificates.context() if self._certificates else None
@@ -146,7 +146,7 @@ class Cluster:
         return ",".join(f"{m.name}={self._scheme}://127.0.0.1:{m.peer_port}" for m in self.members)
 
     def _urls(self, member: Member) -> list[str]:
-        """The flags that both kinds of members take."""
+        """Returns the flags that etcd and RaftKV have in common."""
         client = f"{self._scheme}://127.0.0.1:{member.client_port}"
         peer = f"{self._scheme}://127.0.0.1:{member.peer_port}"
         return [
@@ -159,7 +159,7 @@ class Cluster:
         ]
 
     def target(self, *, leader_only: bool = False) -> Target:
-        """For the load generator."""
+        """Returns the target for the load generator."""
         endpoints = self.endpoints(leader_only=leader_only)
         if self._certificates is None:
             return Target(parse_endpoints(endpoints)[0])
@@ -201,18 +201,18 @@ class Cluster:
         shutil.rmtree(self._root, ignore_errors=True)
 
     def stop(self, member: Member) -> None:
-        """Ends the member's process as an operator does, by SIGTERM."""
+        """Stops the member's process with SIGTERM."""
         assert member.process is not None
         member.process.send_signal(signal.SIGTERM)
         member.process.wait(_STOP_SECONDS)
 
     def start(self, member: Member) -> None:
-        """Starts the member's process; its output goes to ``log`` in its folder."""
+        """Starts the member's process. Its output goes to ``log`` in its directory."""
         with (member.folder / "log").open("ab") as log:
             member.process = subprocess.Popen(self._command(member), stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def replace(self, member: Member) -> None:
-        """Has a new, empty member stand in the place of one; it is to be started."""
+        """Replaces a member with a new, empty member. The caller must start it."""
         self.stop(member)
         other = next(one for one in self.members if one is not member)
         endpoint = parse_endpoints(other.endpoint)[0][0]
@@ -250,7 +250,7 @@ class Cluster:
         return self.leader().endpoint if leader_only else ",".join(m.endpoint for m in self.members)
 
     def leader(self) -> Member:
-        """The member that says it leads."""
+        """Returns the member that reports itself as the leader."""
         deadline = time.monotonic() + _START_SECONDS
         while time.monotonic() < deadline:
             for member in self.members:
@@ -263,7 +263,7 @@ class Cluster:
         raise RuntimeError(f"no member of the {self.kind} cluster says that it leads")
 
     def _said(self, metric: str) -> list[int]:
-        """What each member says of something."""
+        """Returns each member's value of a metric."""
         said = []
         for member in self.members:
             page = self.get(member, "/metrics").decode()
@@ -274,19 +274,19 @@ class Cluster:
         return said
 
     def leader_changes(self) -> int:
-        """Changes of the leader that the members have seen, added up."""
+        """Returns the sum of the leader changes that the members have seen."""
         return sum(self._said("etcd_server_leader_changes_seen_total"))
 
     def database_bytes(self) -> int:
-        """The size of the largest member's database, which the quota is held against."""
+        """Returns the size of the largest member's database, to which the quota applies."""
         return max(self._said("etcd_mvcc_db_total_size_in_bytes"))
 
     def ring_waits(self) -> int:
-        """How often a log buffer was full, so that appends waited."""
+        """Returns how often appends had to wait for a full log buffer."""
         return sum(self._said("adr_ring_full_total")) if self.has_ring else 0
 
     def durability_levels(self) -> set[str]:
-        """The levels that the members found for their logs; none where members do not look for one."""
+        """Returns the durability levels that the members detected. The set is empty if they detect none."""
         return set()
 
     def cpu_seconds(self) -> float:
@@ -299,7 +299,7 @@ class Cluster:
 
 
 class EtcdCluster(Cluster):
-    """Members of etcd, as its documentation starts them."""
+    """An etcd cluster, started as etcd's documentation describes."""
 
     kind = "etcd"
 
@@ -321,7 +321,7 @@ class EtcdCluster(Cluster):
 
 
 class RaftKVCluster(Cluster):
-    """Members of RaftKV, with the ADR log on a folder (``adr_folder``) or in disk mode (without)."""
+    """A RaftKV cluster with log buffers in ``adr_folder``, or in disk mode if that is unset."""
 
     kind = "raftkv"
     range_stream = True
@@ -351,10 +351,10 @@ class RaftKVCluster(Cluster):
         return [str(self._program), "node", *self._urls(member), *adr, *self._extra]
 
     def durability_levels(self) -> set[str]:
-        """The levels that the members found for their logs.
+        """Returns the durability levels that the members detected.
 
         Raises:
-            RuntimeError: when a member does not say which.
+            RuntimeError: if a member does not report its level.
         """
         levels: set[str] = set()
         for member in self.members:
@@ -376,7 +376,7 @@ class RaftKVCluster(Cluster):
 
 
 class ClusterWithStandbys(RaftKVCluster):
-    """So many members that vote, and others that joined them and do not: they have everything, and serve."""
+    """A cluster with voters and standby members. Standby members hold all data and serve clients, but do not vote."""
 
     def __init__(self, voters: int, standbys: int, folder: Path | None, adr_folder: Path) -> None:
         super().__init__(voters + standbys, folder, adr_folder, ("--max-learners", str(max(1, standbys))))

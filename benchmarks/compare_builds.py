@@ -1,16 +1,16 @@
-"""Puts on clusters that run at the same time: etcd without fsync, RaftKV interpreted, RaftKV compiled.
+"""Compares puts on clusters that run at the same time: etcd without fsync, interpreted RaftKV and compiled RaftKV.
 
     make compiled && python benchmarks/compare_builds.py [--rounds 20]
     python benchmarks/compare_builds.py --kinds 0.1.0,interpreted,0.1.0 [--in-flight 1000]
     python benchmarks/compare_builds.py --kinds /tmp/before,compiled,/tmp/before --renewals --in-flight 1000
 
-An earlier release is built from history, interpreted: it is compared with today's interpreted modules. A folder is a
-copy of `build/compiled`. `--renewals` are what Kubernetes writes: puts of keys that nobody has changed since.
+An earlier release is built from git history without compilation, so compare it with the current interpreted modules. A
+directory must be a copy of `build/compiled`. `--renewals` sends compare-and-put requests, as Kubernetes does.
 
-Where a machine's speed changes from minute to minute, measuring one cluster after the other compares minutes. Here all
-are up, and bursts of puts go to each in turn; a ratio is the median over the rounds' own ratios. Data and rings are on
-tmpfs. All those processes share the caches, so that each figure is worse than that of one cluster alone. The last
-cluster is like the second: how far its ratio is from that one is the noise.
+A machine's speed can change from minute to minute, which distorts consecutive measurements. Here all clusters stay up
+and receive bursts of puts in rotation. A ratio is the median of the per-round ratios. Data and log buffers are on
+tmpfs. All processes share the CPU caches, so each result is worse than for one cluster alone. The last cluster is
+identical to the second, so the difference between their ratios shows the noise.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ KINDS = ("etcd", "interpreted", "compiled", "interpreted")
 
 
 def started(kind: str, stack: ExitStack) -> Cluster:
-    """Five members of a kind, with keys."""
+    """Starts a five-member cluster of the given kind and fills it with keys."""
     os.environ.pop("PYTHONPATH", None)
     made: Cluster
     if kind == "etcd":
@@ -63,7 +63,7 @@ FIGURES = ("us a call", "CPU of all, us", "leader", "its busiest thread", "a fol
 
 
 def burst(cluster: Cluster, seed: int, in_flight: int, renewals: bool) -> list[float]:
-    """Mean time from one call to the next, and processor time for it, in microseconds: `FIGURES`."""
+    """Returns `FIGURES`: the mean interval between calls and the CPU time per call, in microseconds."""
     leader = cluster.leader()
     before, threads = [member.cpu_seconds() for member in cluster.members], leader.thread_seconds()
     calls = BURST if in_flight == 1 else 20 * BURST

@@ -1,15 +1,15 @@
-"""The bars that RaftKV is measured by, side by side with etcd: one machine, one run, one load generator, in turn.
+"""Measures RaftKV against its benchmark targets, alternating with etcd on one machine and with one load generator.
 
-Every kind of cluster is started afresh for each stage of each round, in turn (A B A B), so that what else the machine
-does hits all alike. A figure is the median over rounds, with its spread; a verdict is on the ratio of medians. What an
-acknowledged write survives is named for each column, since only equals may be compared.
+Each kind of cluster is started fresh for each stage of each round, in alternation (A B A B), so that background load
+affects all equally. A result is the median over the rounds, with its spread. A verdict uses the ratio of the medians.
+Each column states which failures an acknowledged write survives, because only equal guarantees are comparable.
 
-    make bench                            all rows that take half an hour together on a quiet machine of two cores
-    make bench ROWS=puts-1000,one-client  some of them; ROWS=all for all; ROUNDS=5 for more rounds
+    make bench                            the default rows, which take half an hour on a quiet two-core machine
+    make bench ROWS=puts-1000,one-client  selected rows; ROWS=all for all rows; ROUNDS=5 for more rounds
     make bench ETCD=/path/to/etcd         compares with that binary instead of Debian's
-    python -m benchmarks.compare_with_etcd --list      their names
+    python -m benchmarks.compare_with_etcd --list      lists the rows' names
 
-The results go to build/bench/, with every sample, the machine and the commit.
+The results are written to build/bench/, with every sample, the machine and the commit.
 """
 
 from __future__ import annotations
@@ -39,34 +39,33 @@ from tools.debian import PackageUnavailable
 _ROOT = Path(__file__).parents[1]
 _ROUNDS = 2
 _FACTORS = {"ms": 1e3, "MiB": 1 / (1 << 20)}
-"""From a stage's figure to the unit of a row."""
+"""Factors that convert a stage's measurement to the unit of a row."""
 
 
 @dataclass
 class Results:
-    """Samples by stage, column and figure, one for each round; the levels of durability that the members of each column
-    found; and what failed."""
+    """The samples by stage, column and figure (one per round), each column's durability levels, and the failures."""
 
     samples: dict[str, dict[str, dict[str, list[float]]]] = field(default_factory=dict)
     levels: dict[str, set[str]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     floor: dict[str, float] = field(default_factory=dict)
-    """What a call costs when the engine answers it alone, in microseconds."""
+    """The cost of a call that the engine answers alone, in microseconds."""
 
     def add(self, stage: str, column: str, figures: dict[str, float]) -> None:
-        """Takes the figures of one round."""
+        """Records the measurements of one round."""
         of = self.samples.setdefault(stage, {}).setdefault(column, {})
         for name, value in figures.items():
             of.setdefault(name, []).append(value)
 
     def take_levels(self, stage: str, column: str, found: set[str]) -> None:
-        """Takes what the members of a column found, and holds it against what the column says."""
+        """Records the durability levels that a column's members detected, and checks them against the declared one."""
         if not found:
-            return  # etcd looks for none
+            return  # etcd does not detect a level
         self.levels.setdefault(column, set()).update(found)
         said = COLUMNS[column].durability
         failure = f"{stage}, {column}: members found level {_and(found)}, the column says {said}"
-        if found != {said} and failure not in self.failures:  # once, not in each round
+        if found != {said} and failure not in self.failures:  # report once, not in every round
             self.failures.append(failure)
 
     def of(self, row: Row, column: str) -> list[float]:
@@ -88,14 +87,14 @@ class Judged:
     subject: list[float]
     base: list[float]
     value: float | None
-    """The ratio, or the absolute figure where there is no base; None: not measured."""
+    """The ratio, or the absolute value if the row has no base. None if it was not measured."""
     verdict: str
     unsynced: list[float] = field(default_factory=list)
-    """Of etcd without fsync, where the row shows it."""
+    """The samples of etcd without fsync, if the row shows them."""
 
     @property
     def unsynced_ratio(self) -> float | None:
-        """RaftKV over etcd without fsync; None: not both were measured, or the bar is no ratio."""
+        """The ratio of RaftKV to etcd without fsync. None if either was not measured or the target is not a ratio."""
         if not self.unsynced or not self.subject or self.row.base is None:
             return None
         return statistics.median(self.subject) / statistics.median(self.unsynced)
@@ -113,7 +112,7 @@ def judge(row: Row, results: Results) -> Judged:
 
 
 def measure(rows: list[Row], setup: Setup, rounds: int, scale: float, results: Results) -> None:
-    """Runs the stages that the rows need. A stage that fails is told of, and the others go on."""
+    """Runs the stages that the rows need. A failed stage is reported, and the other stages still run."""
     for stage_name in dict.fromkeys(row.stage for row in rows):
         stage = STAGES[stage_name]
         of_stage = [row for row in rows if row.stage == stage_name]
@@ -125,7 +124,7 @@ def measure(rows: list[Row], setup: Setup, rounds: int, scale: float, results: R
                 wanted = Wanted(figures, scale)
                 try:
                     results.add(stage_name, column, _one(stage_name, column, setup, wanted, results))
-                except Exception as error:  # whatever it is: the other stages are worth having
+                except Exception as error:  # no error should prevent the other stages
                     results.failures.append(f"{stage_name}, {column}: {error!r}")
                     print(f"  failed: {error!r}", file=sys.stderr, flush=True)
                 results.failures += [f"{stage_name}, {column}: {note}" for note in wanted.notes]
@@ -157,7 +156,7 @@ def _times(ratio: float | None) -> str:
 
 
 def table(judged: list[Judged]) -> str:
-    """The rows for people, in Markdown. Etcd without fsync, and RaftKV over it, are at the end: they are not judged."""
+    """Formats the rows as Markdown. The last columns, etcd without fsync and RaftKV's ratio to it, have no verdict."""
     lines = [
         "| row | figure | baseline | RaftKV | ratio | bar | two thirds | verdict | etcd, no fsync | ratio |",
         "| --- | --- | ---: | ---: | ---: | ---: | ---: | --- | ---: | ---: |",
@@ -179,7 +178,7 @@ def table(judged: list[Judged]) -> str:
 
 
 def _survives(column: str, results: Results) -> str:
-    """What a write survives that a column acknowledged: the level that its members found, where they look for one."""
+    """Describes the failures that a column's acknowledged writes survive, using the detected level if there is one."""
     found, said = results.levels.get(column), COLUMNS[column].durability
     if not found:
         return said
@@ -187,7 +186,7 @@ def _survives(column: str, results: Results) -> str:
 
 
 def legend(rows: list[Row], results: Results) -> str:
-    """What the columns of the rows are, and what a write that they acknowledged survives."""
+    """Describes the rows' columns and the failures that their acknowledged writes survive."""
     used = dict.fromkeys(column for row in rows for column in row.columns if column)
     lines = [
         f"- {name}: {COLUMNS[name].title}; an acknowledged write survives: {_survives(name, results)}" for name in used
@@ -206,7 +205,7 @@ def legend(rows: list[Row], results: Results) -> str:
 
 
 def this_machine() -> dict[str, Any]:
-    """What was measured, when, and on what."""
+    """Describes the measured code, the time of the run and the machine."""
 
     def run(*command: str) -> str:
         done = subprocess.run(command, capture_output=True, text=True, cwd=_ROOT, check=False)
@@ -267,7 +266,7 @@ def _save(
 
 
 def main() -> int:
-    """Prints the table. Exit code 0: all bars met; 1: some are not; 2: some could not be measured."""
+    """Prints the table. Returns 0 if all targets are met, 1 if some are missed, and 2 if some could not be measured."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", default="", help="comma-separated names of rows or groups: all, media, large")
     parser.add_argument("--rounds", type=int, default=_ROUNDS, help=f"at most so many (default {_ROUNDS})")

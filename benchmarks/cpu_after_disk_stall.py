@@ -1,11 +1,11 @@
-"""Who uses the processors when a stall of all disks ends, and who waits for one.
+"""Shows which threads use and wait for the CPUs when a stall of all disks ends.
 
     python -m benchmarks.cpu_after_disk_stall [--rounds 3]
 
-The load of the row `stall-p99` (`targets.py`): everything is on a disk that stalls but the rings, which are on tmpfs.
-The kernel counts for each thread how long it ran and how long it was ready to run and did not (proc(5), `schedstat`).
-Both are read twenty times a second and told as processors: 1.00 is one of them all the time; in wait there can be more
-than the machine has. Below: the slowest put that was answered in each tenth of a second.
+The load is that of the row `stall-p99` (`targets.py`). The log buffers are on tmpfs, and all other data is on a disk
+that stalls. The kernel counts each thread's run time and run-queue wait time (proc(5), `schedstat`). Both are sampled
+twenty times a second and reported in CPUs, where 1.00 is one fully used CPU. The wait time can exceed the machine's
+number of CPUs. The output ends with the slowest put that completed in each tenth of a second.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _SPANS = {
 }
 """The columns: seconds since the end of the stall."""
 _KINDS = {"raftkv": "turn", "engine-io": "engine", "adr-drain": "adr-drain", "store-backend": "store-backend"}
-"""What threads of a member are called here, by the names that the kernel has for them."""
+"""Display names of a member's threads, keyed by their kernel names."""
 _SHOWN_TENTHS = 10
 _TICKS = os.sysconf("SC_CLK_TCK")
 _IDLE, _IOWAIT, _STEAL = 3, 4, 7
@@ -48,23 +48,23 @@ _IDLE, _IOWAIT, _STEAL = 3, 4, 7
 
 @dataclass
 class Look:
-    """What was counted so far, in seconds, by kind of thread."""
+    """A sample of the cumulative times, in seconds, by kind of thread."""
 
     at: float
     ran: dict[str, float] = field(default_factory=lambda: defaultdict(float))
     waited: dict[str, float] = field(default_factory=lambda: defaultdict(float))
 
     def add(self, pid: int, kinds: dict[str, str], other: str) -> None:
-        """The threads of a process."""
+        """Adds the threads of a process."""
         for task in Path(f"/proc/{pid}/task").iterdir():
-            with contextlib.suppress(OSError):  # it has ended meanwhile
+            with contextlib.suppress(OSError):  # the thread may have exited
                 kind = kinds.get((task / "comm").read_text().strip(), other)
                 ran, waited, _ = (task / "schedstat").read_text().split()
                 self.ran[kind] += int(ran) / 1e9
                 self.waited[kind] += int(waited) / 1e9
 
     def add_machine(self) -> None:
-        """What else ran: the kernel's own threads, interrupts, and the disk's process, whose threads come and go."""
+        """Adds the remaining CPU time: kernel threads, interrupts, and the disk's process, with transient threads."""
         fields = [int(ticks) for ticks in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
         busy = sum(fields) - fields[_IDLE] - fields[_IOWAIT] - fields[_STEAL]
         self.ran["disk and kernel"] = busy / _TICKS - sum(self.ran.values())
@@ -72,7 +72,7 @@ class Look:
 
 
 class Watcher:
-    """Looks, in a thread of its own."""
+    """Takes samples on a background thread."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._members, self._leader = cluster.members, cluster.leader()
@@ -106,10 +106,10 @@ class Watcher:
         return {name: f"{kind}, {role}" for name, kind in _KINDS.items()}
 
     def between(self, since: float, until: float) -> tuple[Look, Look]:
-        """The first looks after two moments.
+        """Returns the first sample after each of two times.
 
         Raises:
-            RuntimeError: nobody looked in between.
+            RuntimeError: if no sample was taken between them.
         """
         moments = [look.at for look in self.looks]
         first, last = (min(bisect_left(moments, at), len(moments) - 1) for at in (since, until))
@@ -119,11 +119,11 @@ class Watcher:
 
 
 Table = dict[str, dict[str, tuple[float, float]]]
-"""By kind of thread and span: processors that it used, and that it waited for."""
+"""The CPUs used and the CPUs waited for, by kind of thread and time span."""
 
 
 def table(watcher: Watcher, ended_at: float) -> Table:
-    """Of one run."""
+    """Returns the table of one run."""
     found: Table = defaultdict(dict)
     for span, (since, until) in _SPANS.items():
         before, after = watcher.between(ended_at + since, ended_at + until)
@@ -135,7 +135,7 @@ def table(watcher: Watcher, ended_at: float) -> Table:
 
 
 def show(tables: list[Table]) -> None:
-    """Medians over the runs, and their sums."""
+    """Prints the medians over the runs, and their sums."""
     print("| processors used (waited for) | " + " | ".join(_SPANS) + " |")
     print("| --- |" + " ---: |" * len(_SPANS))
     sums = {span: [0.0, 0.0] for span in _SPANS}
@@ -151,7 +151,7 @@ def show(tables: list[Table]) -> None:
 
 
 def show_latency(seen: Stalled) -> None:
-    """Of one run."""
+    """Prints the latencies of one run."""
     ratio = seen.during.p99_us / seen.before.p99_us
     print(f"{seen.rate:,.0f} puts/s: p99 {seen.before.p99_us / 1e3:.1f} -> {seen.during.p99_us / 1e3:.1f} ms, ", end="")
     print(f"{ratio:.2f}x; slowest {seen.before.max_us / 1e3:.1f} -> {seen.during.max_us / 1e3:.1f} ms")
@@ -161,7 +161,7 @@ def show_latency(seen: Stalled) -> None:
 
 
 def main() -> int:
-    """Print it."""
+    """Runs the benchmark and prints the results."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()

@@ -1,10 +1,10 @@
-"""Pictures of the Grafana dashboards: what their own queries find on clusters that live.
+"""Draws images of the Grafana dashboards from the results of their queries on running clusters.
 
-    make dashboard-pictures                                lives (some ten minutes), asks, and draws into docs/images
-    python -m benchmarks.dashboard_images --draw FILE    draws again what was found before
+    make dashboard-pictures                              runs the clusters (about ten minutes) and draws docs/images
+    python -m benchmarks.dashboard_images --draw FILE    redraws from the saved results of an earlier run
 
-Three clusters of a playground are under load. Of one the leader is killed, then no disk flushes for a while, then it is
-scaled to five members.
+Three clusters on a playground are under load. In one of them, the leader is killed, then all disk flushes stall for a
+while, and then the cluster is scaled to five members.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ _SCRAPE_SECONDS = 5
 _VARIABLES = {
     "namespace": "default",
     "cluster": NAME,
-    # As Grafana takes it: four scrapes.
+    # Four scrape intervals, as in Grafana.
     "__rate_interval": f"{4 * _SCRAPE_SECONDS}s",
 }
 _CALM_SECONDS = 90.0
-"""Before and after each thing that is done."""
+"""The pause before and after each event."""
 _STALL_SECONDS = 50.0
 _QUICK = {"heartbeatInterval": "100ms", "electionTimeout": "1s"}
 
 
 @contextmanager
 def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
-    """Puts and reads of a kilobyte, so many a second, whatever their answers take."""
+    """Sends puts and reads of one kilobyte at a fixed rate, regardless of their response times."""
     address = kubectl.get("service", name)["spec"]["clusterIP"]
     command = [str(Path(sys.executable).with_name("raftkv")), "bench", "mixed", "--no-progress"]
     command += [f"--endpoints={address}:{CLIENT_PORT}", f"--rate={rate}", f"--ratio={ratio}", "--duration=1h"]
@@ -58,7 +58,7 @@ def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
 
 
 def _live(kubectl: Kubectl, begin: float) -> list[Event]:
-    """What is done to the cluster while it is looked at."""
+    """Disrupts and scales the observed cluster, and returns these events."""
     trial = Trial(kubectl, NAME)
     events = []
 
@@ -86,7 +86,7 @@ def _live(kubectl: Kubectl, begin: float) -> list[Event]:
 
 
 def find() -> dict[str, Any]:
-    """Lives with the clusters, and returns what each dashboard's queries found, by panel."""
+    """Runs the clusters and returns the results of each dashboard's queries, by panel."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-dashboards-")))
         kubectl = stack.enter_context(playground(folder))
@@ -100,7 +100,7 @@ def find() -> dict[str, Any]:
             stack.enter_context(_load(kubectl, name, rate, ratio))
         prometheus = stack.enter_context(scraping(kubectl, folder, _SCRAPE_SECONDS))
         wait_until("scraped members", lambda: len(prometheus.series("rate(etcd_mvcc_put_total[20s])")) >= 7, 120)
-        time.sleep(8 * _SCRAPE_SECONDS)  # until a rate is one of the full load
+        time.sleep(8 * _SCRAPE_SECONDS)  # until the rates reflect the full load
         begin = time.time()
         events = _live(kubectl, begin)
         end = time.time()
@@ -125,13 +125,13 @@ def _ask(prometheus: Prometheus, dashboard: Mapping[str, Any], begin: float, end
 
 
 def _variables(dashboard: Mapping[str, Any]) -> dict[str, str]:
-    """Those of the dashboard; where it begins with all there are, all."""
+    """Returns the values of the dashboard's variables. A variable with an "All" option uses that option."""
     every = {one["name"]: one["allValue"] for one in dashboard["templating"]["list"] if one.get("includeAll")}
     return {**_VARIABLES, **every}
 
 
 def draw(document: Mapping[str, Any]) -> dict[str, str]:
-    """The pictures by the names of their files."""
+    """Returns the images by file name."""
     events = [Event(at, what) for at, what in document["events"]]
     drawn = {}
     for path in DASHBOARDS:
@@ -145,7 +145,7 @@ def draw(document: Mapping[str, Any]) -> dict[str, str]:
 
 
 def main() -> int:
-    """Finds, unless it is given what was found, and draws."""
+    """Collects the query results, unless saved results are given, and draws the images."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--draw", type=Path, help="a file of what was found earlier")
     parser.add_argument("--images", type=Path, default=ROOT / "docs" / "images", help="where the pictures go")

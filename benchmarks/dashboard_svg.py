@@ -1,6 +1,6 @@
-"""A Grafana dashboard's JSON and its data as one SVG, laid out and written as Grafana does it by the same JSON.
+"""Renders a Grafana dashboard's JSON and its data as one SVG, with Grafana's layout and formatting.
 
-It knows the panels, units and settings that RaftKV's dashboards use, with Grafana's defaults, and fails at any other.
+It supports the panels, units and settings that RaftKV's dashboards use, with Grafana's defaults, and fails on others.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 from benchmarks.svg import Scale
 
 Point = tuple[float, float]
-"""Seconds since the beginning, and a value."""
+"""The seconds since the start, and a value."""
 
 _COLUMN, _ROW, _GAP, _HEADER = 44, 36, 8, 44
 _BACKGROUND, _PANEL, _BORDER, _TEXT, _WEAK, _GRID = "#111217", "#181b1f", "#2c2f36", "#d0d1dd", "#9496a1", "#2a2d33"
@@ -23,7 +23,7 @@ _LINES = ("#73bf69", "#f2cc0c", "#8ab8ff", "#ff780a", "#f2495c", "#5794f2", "#b8
 _THRESHOLDS = {"green": "#73bf69", "orange": "#ff9830", "red": "#f2495c", "text": _TEXT}
 _DEFAULT_STEPS = [{"color": "green", "value": None}, {"color": "red", "value": 80}]
 _LETTER, _COLUMN_OF_TABLE = 6.1, 62
-"""Widths in legends: of a letter, about, and of a column of figures."""
+"""Widths in legends: the approximate width of a letter, and the width of a numeric column."""
 
 
 def _per_second(what: str) -> list[tuple[float, str]]:
@@ -42,13 +42,13 @@ _REDUCED: dict[str, Callable[[Sequence[float]], float]] = {"mean": lambda some: 
 
 
 def _prefix(value: float, unit: str) -> tuple[float, str]:
-    """What a value is divided by, and what it is then called."""
+    """Returns the divisor for a value, and the unit of the result."""
     sizes = _UNITS[unit]
     return next((one for one in sizes if (abs(value) or 1) >= one[0]), sizes[-1])
 
 
 def shown(value: float, unit: str) -> str:
-    """A value as people read it."""
+    """Formats a value for display."""
     size, name = _prefix(value, unit)
     scaled = value / size
     return f"{scaled:.0f}{name}" if abs(scaled) >= 100 else f"{scaled:.3g}{name}"
@@ -56,20 +56,20 @@ def shown(value: float, unit: str) -> str:
 
 @dataclass(frozen=True)
 class Series:
-    """What a query found, by its legend; a value that is no number stands for none."""
+    """A query's result, named by its legend. NaN represents a missing value."""
 
     name: str
     points: Sequence[Point]
 
     @property
     def values(self) -> list[float]:
-        """Those that are numbers."""
+        """The values that are not missing."""
         return [value for _, value in self.points if math.isfinite(value)]
 
 
 @dataclass(frozen=True)
 class Event:
-    """Something that was done to the clusters while they were looked at."""
+    """An action that was applied to the clusters during the observation."""
 
     at: float
     what: str
@@ -97,14 +97,14 @@ def _text(x: float, y: float, text: str, colour: str = _WEAK, size: int = 11, an
 
 
 def _path(places: Sequence[Point]) -> str:
-    """A line through places, by what each is away from the one before: half the bytes."""
+    """Returns an SVG path through the points. Relative coordinates halve its size."""
     exact = [(round(x, 1), round(y, 1)) for x, y in places]
     steps = [f"{round(x - a, 1):g} {round(y - b, 1):g}" for (a, b), (x, y) in itertools.pairwise(exact)]
     return f"M{exact[0][0]:g} {exact[0][1]:g}" + ("l" + " ".join(steps) if steps else "h1")
 
 
 def _pieces(points: Sequence[Point], step_seconds: float) -> Iterator[list[Point]]:
-    """A series without the times at which there was nothing: a gap is no line."""
+    """Splits a series where samples are missing, so that no line is drawn across a gap."""
     piece: list[Point] = []
     for at, value in points:
         if piece and (not math.isfinite(value) or at - piece[-1][0] > 1.5 * step_seconds):
@@ -117,7 +117,7 @@ def _pieces(points: Sequence[Point], step_seconds: float) -> Iterator[list[Point
 
 
 def _stacked(found: Sequence[Series]) -> list[Series]:
-    """Each upon those before it."""
+    """Stacks each series on the preceding ones."""
     below: dict[float, float] = {}
     result = []
     for one in found:
@@ -128,7 +128,7 @@ def _stacked(found: Sequence[Series]) -> list[Series]:
 
 
 def _upwards(found: Sequence[Series], plot: _Box, logarithmic: bool) -> Scale:
-    """From zero, or from the least value where zero has no place."""
+    """Returns the vertical scale. It includes zero, or starts near the smallest value if it is logarithmic."""
     values = [value for one in found for value in one.values if value > 0 or not logarithmic]
     low, high = min(values, default=1.0), max(values, default=1.0)
     low, high = (low / 1.2, high * 1.2) if logarithmic else (min(0.0, low), high * 1.05 or 1.0)
@@ -136,7 +136,7 @@ def _upwards(found: Sequence[Series], plot: _Box, logarithmic: bool) -> Scale:
 
 
 def _mixed(colour: str, percent: float) -> str:
-    """A colour over that of panels, as one that hides what lies below."""
+    """Returns the opaque colour that results from blending a colour with the panel background."""
     pairs = [(int(colour[i : i + 2], 16), int(_PANEL[i : i + 2], 16)) for i in (1, 3, 5)]
     return "#" + "".join(f"{round(over * percent / 100 + under * (1 - percent / 100)):02x}" for over, under in pairs)
 
@@ -147,7 +147,7 @@ def _clock(seconds: float) -> str:
 
 @dataclass(frozen=True)
 class Picture:
-    """A dashboard over so many seconds, for which there is a value at every step."""
+    """A dashboard over a time range that has a value at every step."""
 
     dashboard: Mapping[str, Any]
     seconds: float
@@ -155,7 +155,7 @@ class Picture:
     events: Sequence[Event] = ()
 
     def draw(self, data: Mapping[int, Sequence[Series]], chosen: str = "") -> str:
-        """The SVG. ``data`` is by the panels' ids, ``chosen`` says which values the dashboard's variables have."""
+        """Returns the SVG. ``data`` is keyed by panel ID, and ``chosen`` describes the dashboard's variable values."""
         panels, title = self.dashboard["panels"], self.dashboard["title"]
         width = 24 * _COLUMN + _GAP
         height = _HEADER + _ROW * max(panel["gridPos"]["y"] + panel["gridPos"]["h"] for panel in panels)
@@ -189,7 +189,7 @@ class Picture:
         return "\n".join([*parts, "</svg>", ""])
 
     def _stat(self, panel: Mapping[str, Any], box: _Box, found: Sequence[Series]) -> list[str]:
-        """The last value of each series in the colour of its threshold, and its name if there are several."""
+        """Draws the last value of each series in its threshold's colour, with its name if there are several series."""
         defaults, options = panel["fieldConfig"]["defaults"], panel["options"]
         assert (options["reduceOptions"]["calcs"], options["colorMode"]) == (["lastNotNull"], "value")
         steps = defaults.get("thresholds", {"steps": _DEFAULT_STEPS})["steps"]
@@ -214,7 +214,7 @@ class Picture:
         return parts
 
     def _timeseries(self, panel: Mapping[str, Any], box: _Box, found: Sequence[Series]) -> list[str]:
-        """Lines with their axes, and the legend beside or below them."""
+        """Draws lines and axes, with the legend beside or below them."""
         defaults, legend = panel["fieldConfig"]["defaults"], panel["options"]["legend"]
         unit, custom = defaults["unit"], defaults["custom"]
         coloured = [(one, _LINES[number % len(_LINES)]) for number, one in enumerate(found)]
@@ -231,7 +231,7 @@ class Picture:
         up = _upwards(drawn, plot, custom.get("scaleDistribution", {}).get("type") == "log")
         parts += self._axes(plot, up, unit)
         fill = custom.get("fillOpacity", 0)
-        # From the top of a stack: each then hides what is not its own of the one above.
+        # Draw a stack from the top, so that each series covers the part of the one above that belongs to it.
         for one, (_, colour) in reversed([*zip(drawn, coloured, strict=True)]):
             filled = f'fill="{_mixed(colour, fill)}"' if stacked else f'fill="{colour}" opacity="{fill / 100:g}"'
             parts += self._line(one, colour, plot, up, filled if fill else "")
@@ -250,7 +250,7 @@ class Picture:
     def _axes(self, plot: _Box, up: Scale, unit: str) -> list[str]:
         across = Scale(0, self.seconds, plot.x, plot.right, False)
         parts = []
-        # Round numbers of what they are shown in: of mebibytes, not of bytes.
+        # Choose ticks that are round in the displayed unit, for example in MiB rather than in bytes.
         size = 1 if up.logarithmic else _prefix(up.high, unit)[0]
         for tick in replace(up, low=up.low / size, high=up.high / size).ticks():
             at = up.at(tick * size)
@@ -273,7 +273,7 @@ def _key(x: float, y: float, name: str, colour: str) -> list[str]:
 
 
 def _table(box: _Box, found: Sequence[tuple[Series, str]], calcs: Sequence[str], unit: str) -> list[str]:
-    """The legend with its figures; as much of it as there is room for, where Grafana lets people scroll."""
+    """Draws the legend with its values. Rows that do not fit are omitted, whereas Grafana would scroll."""
     columns = [(calc, box.right - _COLUMN_OF_TABLE * after) for after, calc in enumerate(reversed(calcs))]
     parts = [_text(x, box.y + 12, calc.capitalize(), _LINES[2], anchor="end") for calc, x in columns]
     letters = int((box.width - 18 - _COLUMN_OF_TABLE * len(calcs)) / _LETTER)

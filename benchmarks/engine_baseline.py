@@ -1,7 +1,7 @@
-"""The floor beneath every figure: what a put and a renewal cost when the engine answers them alone, at once.
+"""Measures the baseline cost of a put and a renewal that the engine answers immediately and alone.
 
-There is no Raft, store or log behind it, and one process instead of five. How far above it a member's cost stands says
-where to look next. ``make bench`` tells it beneath its table.
+There is no Raft, store or log, and one process instead of five. The gap between this baseline and a member's cost shows
+where to optimize next. ``make bench`` prints the baseline below its table.
 
     python benchmarks/engine_baseline.py
 """
@@ -39,7 +39,7 @@ def serve() -> None:
 
 
 def floor(calls: int = _CALLS) -> dict[str, float]:
-    """Microseconds of processor time for each kind of call, 1,000 in flight."""
+    """Returns the CPU time of each kind of call in microseconds, with 1,000 calls in flight."""
     command = [sys.executable, __file__, "--serve"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -56,7 +56,7 @@ def floor(calls: int = _CALLS) -> dict[str, float]:
 
 
 def told(figures: dict[str, float]) -> str:
-    """One sentence."""
+    """Formats the measurements as one sentence."""
     each = ", ".join(f"a {name} {cost:.1f} us" for name, cost in figures.items())
     return f"The floor, processor time when the engine answers alone: {each}."
 

@@ -1,14 +1,15 @@
-"""The engine alone against a grpcio asyncio server: an empty unary call, one load generator, one run, in turn.
+"""Compares the engine with a grpcio asyncio server on an empty unary call, alternating with one load generator.
 
-Both servers are Python processes whose handler does nothing but return the same twenty bytes for each request (a gRPC
-body of a put with a 256-byte value). What differs is only how a call reaches Python and leaves it. The load comes from
-h2load, so neither side's client library has a part in it.
+Both servers are Python processes whose handler only returns the same twenty bytes for each request (the gRPC body of a
+put with a 256-byte value). They differ only in how a call enters and leaves Python. The load comes from h2load, so no
+client library affects the result.
 
     python -m benchmarks.engine_throughput                 the table of docs/internals/performance.md
     python -m benchmarks.engine_throughput --minimum 20    fails when the ratio at 1,000 in flight is below that
 
-Needs h2load (Debian: nghttp2-client). Rounds alternate between the servers, so that what else the machine does hits
-both; figures are medians, and the ratio is of medians. Absolute figures are for orientation: h2load takes a core.
+Requires h2load (Debian: nghttp2-client). Rounds alternate between the servers, so that background load affects both.
+Results are medians, and the ratio is a ratio of medians. Absolute values are only indicative, because h2load uses a
+core.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ METHOD = "/bench.Service/Put"
 REPLY = b"\x0a\x12" + b"\x08\x01" * 9
 REQUEST = b"\x0a\x08key00000\x12\x80\x02" + b"v" * 256
 
-# In flight: connections, streams per connection.
+# Maps calls in flight to (connections, streams per connection).
 LOADS = {1: (1, 1), 100: (50, 2), 1000: (50, 20)}
 # Requests per round: enough for about a second.
 REQUESTS = {"engine": {1: 10_000, 100: 150_000, 1000: 400_000}, "grpcio": {1: 3_000, 100: 8_000, 1000: 8_000}}
@@ -53,7 +54,7 @@ def serve_engine() -> None:
 
 
 def serve_grpcio() -> None:
-    """The same by grpcio's asyncio server, as grpcio's own examples do it (no protobuf: bytes in, bytes out)."""
+    """Serves the same call with grpcio's asyncio server, as in grpcio's examples but without protobuf encoding."""
     import grpc
 
     class Handler(grpc.GenericRpcHandler):
@@ -126,7 +127,7 @@ def median(samples: list[Sample]) -> Sample:
 
 
 def compare(rounds: int) -> dict[int, dict[str, Sample]]:
-    """Medians by in-flight and server."""
+    """Returns the medians by number of calls in flight and by server."""
     samples: dict[int, dict[str, list[Sample]]] = {n: {kind: [] for kind in REQUESTS} for n in LOADS}
     with contextlib.ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
@@ -134,7 +135,7 @@ def compare(rounds: int) -> dict[int, dict[str, Sample]]:
         body.write_bytes(struct.pack(">BI", 0, len(REQUEST)) + REQUEST)
         servers = {kind: stack.enter_context(running(kind)) for kind in REQUESTS}
         for kind, server in servers.items():
-            measure(server, str(body), 100, REQUESTS[kind][100] // 4)  # warm
+            measure(server, str(body), 100, REQUESTS[kind][100] // 4)  # warm-up
         for _ in range(rounds):
             for in_flight, by_kind in samples.items():
                 for kind, server in servers.items():

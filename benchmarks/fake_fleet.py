@@ -1,12 +1,12 @@
-"""Stand-ins for what costs most of a large fleet: nodes that run no process, and members that are only an admin API.
+"""Fakes for the expensive parts of a large fleet: nodes without processes, and members with only an admin API.
 
 Theory of operation
 -------------------
-``Fleet`` takes the part of the playground's kubelet: it registers Nodes, and reports each pod that is bound to one of
-them as running and ready, under a loopback address of its own, where a gRPC server answers the operator. The members of
-one cluster share a ``Group``, which keeps what a quorum would hold: configuration, roles, settings. A change is
-committed at once, a learner votes at once, the founder leads. So the operator meets each step of a cluster's life, in
-the right order, and none of the time or work that Raft, disks and processes would take.
+``Fleet`` replaces the playground's kubelet. It registers Nodes and reports each pod that is bound to one of them as
+running and ready. Each pod has its own loopback address, where a gRPC server answers the operator. The members of a
+cluster share a ``Group``, which holds the replicated state: configuration, roles and settings. Changes commit
+immediately, learners become voters immediately, and the first member is the leader. The operator therefore sees every
+step of a cluster's lifecycle in the right order, without the time and work of Raft, disks and processes.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _REGISTER: Final[Any] = admin_pb2_grpc.add_AdminServicer_to_server
 
 @dataclass
 class Group:
-    """What the quorum of one cluster holds."""
+    """The replicated state of one cluster."""
 
     leader_id: int
     index: int
@@ -48,14 +48,14 @@ class Group:
     removed: set[int] = field(default_factory=set)
 
     def role(self, member_id: int) -> pb.Role:
-        """Members vote in the order of their ids, the leader first, as many as the settings allow."""
+        """Returns a member's role. Voters are chosen by ID, the leader first, up to the limit in the settings."""
         order = sorted(self.members, key=lambda one: (one != self.leader_id, one))
         voters = order[: max(1, self.settings.max_voters)]
         voters = voters[: len(voters) - 1 + len(voters) % 2]
         return pb.ROLE_VOTER if member_id in voters else pb.ROLE_STANDBY
 
     def answer(self) -> pb.GetConfigurationResponse:
-        """The committed configuration; everyone is alive and has everything."""
+        """Returns the committed configuration, in which every member is alive and up to date."""
         members = [
             pb.MemberState(identity=one, role=self.role(i), match_index=self.index, recent_active=True, caught_up=True)
             for i, one in sorted(self.members.items())
@@ -161,13 +161,13 @@ class Fleet:
         self._nodes = {f"stand-in-{i}": self._addresses.host(i) for i in range(1, nodes + 1)}
         self._groups: dict[int, Group] = {}
         self._members: dict[str, StandInMember] = {}
-        """By the name of the pod, which keeps its disk when it comes back."""
+        """Keyed by pod name, because a re-created pod keeps its disk."""
         self._servers: dict[str, grpc.aio.Server] = {}
-        """By the pod's uid."""
+        """Keyed by pod UID."""
         self._pods = Informer(client, api.PODS, self._changed)
         self._tasks: set[asyncio.Task[None]] = set()
         self.failures: list[str] = []
-        """What went wrong with pods; a run that has any measured something else than it says."""
+        """Errors in handling pods. Any error invalidates the run's measurements."""
 
     async def __aenter__(self) -> Fleet:
         agents = [
@@ -239,7 +239,7 @@ class Fleet:
 
 
 class _RoomyAgent(NodeAgent):
-    """A node with room for any number of pods: a playground has few nodes, and the fleet is large."""
+    """A node with capacity for any number of pods, because a playground has few nodes and the fleet is large."""
 
     async def _report(self) -> None:
         await super()._report()

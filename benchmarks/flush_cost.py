@@ -1,11 +1,13 @@
-"""What segments in disk mode win by zeros that are written ahead of the records, on this machine's disk.
+"""Measures how much disk mode gains on this machine's disk by zero-filling segments ahead of the records.
 
     python -m benchmarks.flush_cost [--folder DIR]
 
-Five processes at a time (as many as a cluster of the benches has members) write batches to a segment each, by the log's
-own code, and make each durable. The times are of both together, over all processes.
-Then one process alone, and what the device beneath the folder counts meanwhile (``/proc/diskstats``): a flush of a file
-that grows takes a commit of the file system's journal besides the data. The device counts what others write, too.
+Five processes (the size of a benchmark cluster) each write batches to their own segment with the log's code, and sync
+each batch. The times cover the write and the sync, over all processes.
+
+Then one process runs alone while the counters of the directory's device are read (``/proc/diskstats``). Flushing a
+growing file requires a commit of the file system's journal in addition to the data. The counters include the writes of
+other processes.
 """
 
 from __future__ import annotations
@@ -27,27 +29,27 @@ PROCESSES = 5
 CALLS = 1_500
 CALLS_ALONE = 300
 BATCH_BYTES = (450, 20_000)
-"""What a lone put appends, and what a turn with many does."""
+"""The bytes appended by a single put, and by a turn (one iteration of a member's event loop) with many puts."""
 AHEAD_BYTES = (0, 64 << 10, 256 << 10, 1 << 20, 4 << 20)
 _DISKSTATS = Path("/proc/diskstats")
 _WRITES_FIELD, _FLUSHES_FIELD = 7, 18
-"""Of a line: writes completed, flushes completed (Linux 5.5 on)."""
+"""Positions in a line of /proc/diskstats: completed writes and completed flushes (since Linux 5.5)."""
 
 _FORK = multiprocessing.get_context("fork")
 _READY = _FORK.Barrier(PROCESSES)
-"""Where the processes, which inherit it, wait for each other."""
+"""The forked processes inherit this barrier and wait at it for each other."""
 
 
 @dataclass(frozen=True)
 class Counted:
-    """What a device has completed since the system started."""
+    """The operations that a device has completed since boot."""
 
     writes: int
     flushes: int
 
 
 def device_counts(folder: Path) -> Counted | None:
-    """Of the device beneath a folder; None where it is not found, or does not count flushes."""
+    """Returns the counters of a directory's device, or None if the device is not found or does not count flushes."""
     device = folder.stat().st_dev
     wanted = [str(os.major(device)), str(os.minor(device))]
     for line in _DISKSTATS.read_text().splitlines():
@@ -58,7 +60,7 @@ def device_counts(folder: Path) -> Counted | None:
 
 
 def append(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
-    """Batches at the end of a new segment, each made durable. Microseconds that each took."""
+    """Appends batches to a new segment and syncs each. Returns the duration of each in microseconds."""
     batch = b"r" * batch_bytes
     taken = []
     with tempfile.TemporaryDirectory(dir=folder) as made:
@@ -80,14 +82,14 @@ def _append_together(folder: Path, batch_bytes: int, ahead_bytes: int, calls: in
 
 
 def together(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
-    """The same in five processes that begin at the same moment; what all of them saw."""
+    """Runs `append` in five processes that start simultaneously. Returns the durations of all of them."""
     with _FORK.Pool(PROCESSES) as pool:
         each = pool.starmap(_append_together, [(folder, batch_bytes, ahead_bytes, calls)] * PROCESSES, chunksize=1)
     return [one for taken in each for one in taken]
 
 
 def alone(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> tuple[str, str]:
-    """Writes and flushes of the device for each fdatasync of one process; "-" where nobody counts them."""
+    """Returns the device's writes and flushes per fdatasync of one process, or "-" if it has no such counters."""
     before = device_counts(folder)
     append(folder, batch_bytes, ahead_bytes, calls)
     after = device_counts(folder)

@@ -1,7 +1,8 @@
-"""The stages about what many Kubernetes nodes make: millions of objects, renewals without end, watches and lists.
+"""Stages with the workload of a large Kubernetes cluster: millions of objects, constant renewals, watches and lists.
 
-Each of them measures while leases are renewed, by compare-and-swap on the revision last seen, as API servers do it.
-What goes on beside is an open loop at the same rate for every kind of cluster; the full rate is as much as each takes.
+Each stage measures while leases are renewed with a compare-and-put on the last seen revision, as API servers do.
+Background renewals are an open loop at the same rate for every kind of cluster. The full rate is the highest rate that
+a cluster sustains.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ from benchmarks.stages import Figures, Session, Wanted, busiest_seconds, look_at
 _DIGITS = 8
 _MILLION = 1_000_000
 _PACE = 2_000.0
-"""Renewals a second that go on beside what is measured: 20,000 nodes'."""
+"""Background renewals per second, which corresponds to 20,000 nodes."""
 _LOOK_SECONDS = 20.0
 _PATIENCE_SECONDS = 900.0
-"""At most until a member serves that has millions of objects to catch up with, or a compaction is done."""
+"""The timeout for a member to catch up with millions of objects and serve, and for a compaction."""
 _FULL = 1_000
-"""In flight at the full rate."""
+"""Calls in flight at the full rate."""
 _FULL_SECONDS = 900.0
 _MEASURED_CALLS = 200_000
 _LEASES = 100_000
@@ -54,7 +55,7 @@ OBJECTS = _shape(b"/bench/registry/pods/default/pod-", 1024)
 
 @dataclass
 class Nodes:
-    """A cluster that holds so many leases, and who renews them."""
+    """A cluster that holds a number of node leases, and the load that renews them."""
 
     cluster: Cluster
     wanted: Wanted
@@ -66,8 +67,10 @@ class Nodes:
         self.have(LEASES)
 
     def have(self, shape: Shape) -> None:
-        """Writes as many objects of a kind, anew where they are there. In transactions: one by one etcd takes minutes
-        for each million."""
+        """Writes one object of this shape per lease, overwriting existing objects.
+
+        Uses transactions, because etcd takes minutes for a million single puts.
+        """
         value = random.Random(1).randbytes(shape.value_bytes)
         with self.target.channel(self.target.endpoints[0]) as channel:
             stub, under_way = rpc_pb2_grpc.KVStub(channel), deque[grpc.Future]()
@@ -82,7 +85,7 @@ class Nodes:
                 one.result()
 
     def seconds(self, full: float) -> float:
-        """A time, scaled."""
+        """Returns a duration adjusted to the run's scale."""
         return max(_FEW_SECONDS, full * self.wanted.scale)
 
     def renew(
@@ -93,13 +96,13 @@ class Nodes:
         watchers: int = 0,
         may_miss_events: bool = False,
     ) -> Outcome:
-        """Renewals for so long; without a rate as fast as they go."""
+        """Renews leases for a duration, at the full rate if ``rate`` is None."""
         size = replace(self._size, duration_seconds=seconds, rate=rate)
         plan = LoadPlan([workloads.cas_operation(stamped=True)], Watchers(watchers, watchers), knows_revisions=True)
         return _whole(run(self.target, plan, size, LEASES), may_miss_events=may_miss_events)
 
     def renew_so_many(self, calls: int) -> Outcome:
-        """As fast as they go, lease after lease."""
+        """Renews leases in key order at the full rate."""
         return _whole(run(self.target, workloads.cas(), replace(self._size, total=calls, sequential=True), LEASES))
 
     @property
@@ -107,14 +110,14 @@ class Nodes:
         return Size(_FULL, _FULL // 20, total=None, key_space=self.leases, call_timeout_seconds=60.0)
 
     def beside(self, what: Callable[[], object]) -> tuple[float, float]:
-        """Does something while leases are renewed: how long it took, and the renewals' p99 meanwhile."""
+        """Runs an action during background renewals. Returns its duration and the renewals' p99 latency."""
         load = build(
             self.target, workloads.cas(), replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE), LEASES
         )
         load.start()
         try:
             while not any(one.latency.count for one in load.snapshot().operations) and not load.wait(0.01):
-                pass  # it connects
+                pass  # the load generator is still connecting
             began = time.monotonic()
             what()
             took = time.monotonic() - began
@@ -124,14 +127,16 @@ class Nodes:
         snapshot = load.snapshot()
         if snapshot.failure:
             raise RuntimeError(f"renewals failed: {snapshot.failure}")
-        if snapshot.errors:  # the time is worth having all the same, and so is what a stage measures next
+        if snapshot.errors:  # the duration and the stage's later measurements are still useful
             self.wanted.notes.append(f"renewals failed beside what was measured: {snapshot.errors[0]}")
             return took, math.inf
         return took, snapshot.operations[0].latency.percentile(99) / 1e9
 
     def p99_alone(self) -> float:
-        """Of renewals while nothing else is done. What is left to do of the objects that were just written must not
-        count as usual, so it is that of a second look."""
+        """Returns the p99 latency of renewals without other activity.
+
+        It is measured twice and the first result is discarded, to exclude background work from the preceding writes.
+        """
         for _ in range(2):
             _, p99 = self.beside(lambda: time.sleep(self.seconds(_LOOK_SECONDS)))
         if math.isinf(p99):
@@ -139,7 +144,7 @@ class Nodes:
         return p99
 
     def compact(self, revision: int) -> float:
-        """Until what was before it is off the leader's disk; how long that took."""
+        """Compacts and waits until the older revisions are removed from the leader's disk. Returns the duration."""
         began = time.monotonic()
         with self.target.channel(self.target.endpoints[0]) as channel:
             request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
@@ -148,7 +153,7 @@ class Nodes:
 
 
 def _whole(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
-    """Raises when a call failed, or an event did not come."""
+    """Returns the outcome. Raises if a call failed or an event is missing."""
     snapshot = outcome.snapshot
     if outcome.interrupted:
         raise KeyboardInterrupt
@@ -160,9 +165,10 @@ def _whole(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
 
 
 def million(cluster: Cluster, wanted: Wanted) -> Figures:
-    """A million leases of 300 bytes, each written twice, and as many objects of 1 KB, while renewals go on: what a
-    member's memory is; how long a compaction takes, or a member that is started again, or is new; and what each of the
-    three does to the renewals."""
+    """Measures a member's memory, a compaction, a restart and a join, and the effect of the last three on renewals.
+
+    The cluster holds a million leases of 300 bytes, each written twice, and a million objects of 1 KB.
+    """
     nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
     nodes.have(OBJECTS)
     nodes.have(LEASES)
@@ -181,15 +187,18 @@ def million(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def _until_it_serves(cluster: Cluster, member: Member) -> None:
-    """From its start to its first linearizable read."""
+    """Starts a member and waits for its first linearizable read."""
     cluster.start(member)
     cluster.wait_healthy(_PATIENCE_SECONDS)
 
 
 def full_rate(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Renewals of 100,000 leases as fast as they go, three times five minutes. Each five minutes API servers compact
-    what was there five minutes before, so the third round is the first that is like all later ones: the first one's
-    history goes in it. What is written to disk for a renewal then, and what the database comes to."""
+    """Renews 100,000 leases at the full rate for three rounds of five minutes.
+
+    Every five minutes, API servers compact the history that is older than five minutes. The third round compacts the
+    first round's history, so it is the first round in the steady state. The stage reports that round's disk writes per
+    renewal and the resulting database size.
+    """
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES))
     share, filled = nodes.seconds(_FULL_SECONDS) / 3, nodes.target.revision()
     nodes.renew(share, rate=None)
@@ -217,17 +226,19 @@ def _written(cluster: Cluster) -> int:
 
 
 def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Ten and a hundred watchers of all leases: what an event costs their member for each of them, beyond the renewal;
-    and how long the last event is behind the last renewal at the full rate."""
+    """Measures the cost of an event per watcher, with 10 and 100 watchers of all leases.
+
+    The cost excludes the renewal itself. Also measures how far the last event lags the last renewal at the full rate.
+    """
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 5))
     seconds, found, leader = nodes.seconds(_LOOK_SECONDS / 2), Figures(), cluster.leader()
 
     def cost(watchers: int) -> float:
-        # Far from saturation: there, members that have more to do only make larger batches, at the same cost.
+        # Stay far below saturation, where more work only makes the members' batches larger at the same cost.
         return _cpu(leader, lambda: nodes.renew(seconds, rate=_PACE / 4, watchers=watchers))
 
     if wanted.any(["watcher", "watcher-growth"]):
-        cost(0)  # what is still to be done for the leases that were just written must count on neither side
+        cost(0)  # warm-up: exclude background work from the preceding writes
         before, few, between, many, after = (cost(watchers) for watchers in (0, _WATCHERS, 0, 10 * _WATCHERS, 0))
         for name, watchers, more in (
             ("watcher", _WATCHERS, few - (before + between) / 2),
@@ -254,8 +265,10 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def _watcher_at_full_rate(nodes: Nodes, seconds: float) -> Figures:
-    """Where one message carries many events. Counted for those that came: a member that lets its watchers fall behind
-    has not had the work."""
+    """Measures the cost of an event at the full rate, where one message carries many events.
+
+    Only delivered events count, because a member whose watchers fall behind has not done the remaining work.
+    """
     leader = nodes.cluster.leader()
 
     def alone() -> float:
@@ -272,15 +285,14 @@ def _watcher_at_full_rate(nodes: Nodes, seconds: float) -> Figures:
 
 
 def _cpu(who: Cluster | Member, load: Callable[[], Outcome]) -> float:
-    """What all members, or one, use for each call, in microseconds."""
+    """Returns the CPU time per call of a cluster or a member, in microseconds."""
     before = who.cpu_seconds()
     outcome = load()
     return (who.cpu_seconds() - before) / outcome.all_latencies().count * 1e6
 
 
 def pages(cluster: Cluster, wanted: Wanted) -> Figures:
-    """One client that lists a million leases in pages while they are renewed: keys a second, and what the renewals' p99
-    comes to."""
+    """Lists a million leases in pages from one client during renewals. Measures keys per second and the renewal p99."""
     nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
     alone = nodes.p99_alone()
     found, slowest = Figures(), 0.0
@@ -293,7 +305,7 @@ def pages(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def _renewal_cost(nodes: Nodes) -> float:
-    """Of all members, for leases at random. Listing them first, as the load does, is no part of it."""
+    """Returns all members' CPU time per renewal of a random lease, excluding the load generator's initial list."""
     size = Size(_FULL, _FULL // 20, total=nodes.wanted.calls(_MEASURED_CALLS), key_space=nodes.leases)
     load = build(nodes.target, workloads.cas(), size, LEASES)
     before = nodes.cluster.cpu_seconds()
@@ -306,8 +318,10 @@ def _renewal_cost(nodes: Nodes) -> float:
 
 
 def history(cluster: Cluster, wanted: Wanted) -> Figures:
-    """CPU for a renewal with ten times the history, nothing of it compacted: 400,000 revisions and four million, each
-    in the middle of its measurement."""
+    """Measures how the CPU time per renewal grows with ten times as much uncompacted history.
+
+    The history has 400,000 and four million revisions at the midpoints of the two measurements.
+    """
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES))
     costs = []
     for revisions in 400_000, 4 * _MILLION:
@@ -317,7 +331,7 @@ def history(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def keys(cluster: Cluster, wanted: Wanted) -> Figures:
-    """CPU for a renewal with a million leases over that with 100,000."""
+    """Measures the ratio of the CPU time per renewal with a million leases to that with 100,000."""
     look_at_fresh(cluster)
     costs = []
     for leases in _LEASES, _MILLION:
@@ -329,8 +343,10 @@ def keys(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def members(cluster: Cluster, wanted: Wanted) -> Figures:
-    """CPU for a renewal: of each member, on the average and beyond what it uses at rest; and of the leader's busiest
-    thread, whose job grows with those that it sends to."""
+    """Measures the CPU time per renewal of the average member and of the leader's busiest thread.
+
+    The members' idle usage is subtracted from the average. The thread's work grows with the number of followers.
+    """
     look_at_fresh(cluster)
     assert cluster.fresh_processors is not None
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 10))

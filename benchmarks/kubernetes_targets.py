@@ -1,4 +1,4 @@
-"""The bars about what many Kubernetes nodes make. All of them are measured by name only: each takes minutes.
+"""The targets for the workload of a large Kubernetes cluster. Each takes minutes, so it runs only when named.
 
 make bench ROWS=million-memory,million-compacts,million-compaction
 make bench ROWS=million-restart,million-restart-p99,million-joins,million-joins-p99
@@ -26,7 +26,7 @@ NODE_COLUMNS: dict[str, Column] = {
     "adr-room": Column(
         "RaftKV, ring on tmpfs, quota of 32 GiB", "process", lambda s: RaftKVCluster(5, s.disk, _TMPFS, _ROOM)
     ),
-    # Ten minutes of history at the full rate are some 15 GB on the disk of each member.
+    # Ten minutes of history at the full rate occupy about 15 GB on each member's disk.
     "etcd-3": Column("etcd, three members, quota of 32 GiB", "power", lambda s: EtcdCluster(3, s.etcd, s.disk, _ROOM)),
     "adr-3": Column(
         "RaftKV, three members, ring on tmpfs, quota of 32 GiB",
@@ -106,6 +106,6 @@ NODE_ROWS: list[Row] = [
     _ten_times("keys", "key-growth", "the leases"),
     _ten_times("history", "history-growth", "the history"),
     _with_standbys("member-growth", "a member", "member-cost", 1.2),
-    # It sends to fourteen in the place of four.
+    # The leader sends to fourteen members instead of four.
     _with_standbys("leader-growth", "the leader's busiest thread", "leader-cost", 14 / 4),
 ]

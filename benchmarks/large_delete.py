@@ -1,10 +1,10 @@
-"""How long others wait while one client deletes very many keys: etcd and RaftKV in one run, one after the other.
+"""Measures how long other clients wait while one client deletes many keys, on etcd and then on RaftKV.
 
     python -m benchmarks.large_delete [--keys 100000] [--size 1] [--rounds 3] [--folder /dev/shm]
 
-Three clients, each with a connection of its own, repeat one request: a put, a linearizable read, a serializable read.
-Told is the longest answer of each from the moment of the deletion until a second after its answer, the shortest and the
-median of the rounds, and how long the deletion took.
+Three clients, each with its own connection, repeat one request: a put, a linearizable read or a serializable read. Each
+client's longest response time is recorded from the start of the deletion until one second after it returns. The output
+shows the minimum and the median over the rounds, and the duration of the deletion.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ TIMEOUT_SECONDS = 60.0
 
 
 def connect(cluster: Cluster) -> tuple[grpc.Channel, rpc_pb2_grpc.KVStub]:
-    """A connection of its own to the leader."""
+    """Opens a separate connection to the leader."""
     options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
     channel = grpc.insecure_channel(cluster.endpoints(leader_only=True), options=options)
     return channel, rpc_pb2_grpc.KVStub(channel)
 
 
 def fill(kv: rpc_pb2_grpc.KVStub, keys: int) -> None:
-    """Keys below `d/`, as a Kubernetes API server names them."""
+    """Writes keys under `d/`, named like those of a Kubernetes API server."""
     for first in range(0, keys, PUTS_IN_TXN):
         names = [b"d/pods/namespace-%d/pod-%08d" % (at % 97, at) for at in range(first, min(first + PUTS_IN_TXN, keys))]
         puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=name, value=VALUE)) for name in names]
@@ -44,7 +44,7 @@ def fill(kv: rpc_pb2_grpc.KVStub, keys: int) -> None:
 
 
 class Other:
-    """A client that repeats one request and remembers its longest answer."""
+    """A client that repeats one request and records its longest response time."""
 
     def __init__(self, cluster: Cluster, request: Callable[[rpc_pb2_grpc.KVStub], object]) -> None:
         self._channel, self._kv = connect(cluster)
@@ -61,7 +61,7 @@ class Other:
             self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
 
     def end(self) -> float:
-        """Its longest answer since `longest_seconds` was set to 0."""
+        """Stops the client. Returns its longest response time since `longest_seconds` was reset."""
         self._ended.set()
         self._thread.join()
         self._channel.close()
@@ -78,7 +78,7 @@ REQUESTS: dict[str, Callable[[rpc_pb2_grpc.KVStub], object]] = {
 
 
 def measure(cluster: Cluster, keys: int) -> dict[str, float]:
-    """One deletion: seconds by what was waited for."""
+    """Runs one deletion. Returns the waiting times in seconds, by kind of request."""
     channel, kv = connect(cluster)
     fill(kv, keys)
     time.sleep(AFTER_SECONDS)
@@ -98,7 +98,7 @@ def measure(cluster: Cluster, keys: int) -> dict[str, float]:
 
 
 def main() -> None:
-    """The command line."""
+    """Runs the benchmark and prints the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--size", type=int, default=1, help="members")

@@ -19,7 +19,7 @@ _CALLS_PER_CONNECTION = 20
 
 @dataclass(frozen=True)
 class Result:
-    """What one run of the load generator measured; latencies in microseconds."""
+    """The measurements of one run of the load generator. Latencies are in microseconds."""
 
     ok: int
     seconds: float
@@ -36,7 +36,7 @@ class Result:
 
 
 def target_of(endpoints: str) -> Target:
-    """Plain HTTP to ``HOST:PORT[,...]``."""
+    """Returns a target without TLS for ``HOST:PORT[,...]``."""
     return Target(parse_endpoints(endpoints)[0])
 
 
@@ -55,9 +55,9 @@ def run_plan(
     connections: int | None = None,
     key_bytes: int = KEY_BYTES,
 ) -> Result:
-    """One run with up to ``in_flight`` calls under way; raises when a call fails.
+    """Runs a plan with up to ``in_flight`` concurrent calls. Raises if a call fails.
 
-    Up to 20 calls share a connection, as with a client library that multiplexes, unless it is told how many there are.
+    Unless the number of connections is given, up to 20 calls share one, as in a multiplexing client library.
     """
     size = Size(
         clients=in_flight,

@@ -1,7 +1,10 @@
-"""Microseconds per batch append: ring and disk mode. Run: .venv/bin/python -m benchmarks.log_append [--folder DIR]
+"""Measures the microseconds per batch append, with a log buffer and in disk mode.
 
-A batch is what one turn appends: records of 300 bytes and a hard state. Ring mode: until `append` returns (one fence);
-disk mode: until the covering fdatasync is done. Draining goes on beside it, to the folder given.
+    .venv/bin/python -m benchmarks.log_append [--folder DIR]
+
+A batch holds the 300-byte records and the hard state of one turn. With a log buffer, the time runs until `append`
+returns (one fence). In disk mode, it runs until the covering fdatasync completes. The buffer drains to the given
+directory in the background.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ SECONDS = 2.0
 
 
 def measure(folder: Path, adr_path: Path | None, size: int) -> str:
-    """Appends batches of `size` for a while; a line of figures."""
+    """Appends batches of `size` for a while, and returns one line of results."""
     with tempfile.TemporaryDirectory(dir=folder) as data:
         log, _ = Log.open(
             LogOptions(

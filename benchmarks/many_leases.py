@@ -1,9 +1,9 @@
-"""What a million leases cost: memory, the restart of a member, a change of the leader; and keep-alives, which cost no
-entry of the log.
+"""Measures the cost of a million leases: memory, a member restart, a leader change, and keep-alives.
 
     python benchmarks/many_leases.py [--leases 1000000] [--keep-alives 1000000] [--members 3]
 
-Three members of RaftKV on this machine, rings on tmpfs. The load generator shares the processors with them.
+Keep-alives add no log entries. Three RaftKV members run on this machine with log buffers on tmpfs. They share the CPUs
+with the load generator.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def entries(member: Member) -> int:
 
 
 def is_kept_alive(member: Member, lease: int) -> bool:
-    """Whether somebody leads who keeps a lease alive."""
+    """Whether a keep-alive for the lease succeeds, which requires a leader."""
     request = rpc_pb2.LeaseKeepAliveRequest(ID=lease - (1 << 64))
     with grpc.insecure_channel(member.endpoint) as channel:
         try:
@@ -46,7 +46,7 @@ def is_kept_alive(member: Member, lease: int) -> bool:
 
 
 def serves(cluster: Cluster, member: Member) -> bool:
-    """Whether clients are answered."""
+    """Whether the member serves clients."""
     try:
         return b'"true"' in cluster.get(member, "/health")
     except OSError:
@@ -54,7 +54,7 @@ def serves(cluster: Cluster, member: Member) -> bool:
 
 
 def seconds_until(condition: Callable[[], bool]) -> float:
-    """How long something takes."""
+    """Returns the time until the condition is true."""
     began = time.monotonic()
     while not condition():
         if time.monotonic() - began > _SECONDS:
@@ -64,7 +64,7 @@ def seconds_until(condition: Callable[[], bool]) -> float:
 
 
 def keep_alives(cluster: Cluster, plan: LoadPlan, leases: int, calls: int) -> None:
-    """Their rate with so many in flight, and what the log has grown by."""
+    """Measures the rate of keep-alives and the resulting growth of the log."""
     for in_flight in (100, 1000, 10_000):
         before, leader = entries(cluster.leader()), cluster.target(leader_only=True)
         result = run_plan(leader, plan, in_flight=in_flight, requests=calls, existing_keys=leases)

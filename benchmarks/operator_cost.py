@@ -1,15 +1,15 @@
-"""What the operator costs with 1, 50 and 200 clusters, at rest, for an edit, beside broken ones; and a first start.
+"""Measures the operator's cost with 1, 50 and 200 clusters: when idle, per edit, and with broken clusters present.
 
-The playground's API server and controllers and the operator's own process are real. Nodes and members are stand-ins
-(``fake_fleet.py``): pods are reported ready without a process, and the administration API is answered without a member
-behind it. Requests are counted by the API server, by who sends them: kopf's own are among them. Full reads, every ten
-minutes, are rarer than a measurement is long, and computed. After that, real nodes: from ``kubectl apply`` to Available
-for five members (``time_to_available.py``).
+The playground's API server and controllers and the operator's process are real. Nodes and members are fakes
+(``fake_fleet.py``): pods are reported ready without a process, and the administration API is served without a member.
+The API server counts requests by sender, so kopf's own requests are included. Full reads happen every ten minutes,
+which is longer than a measurement, so their requests are calculated. Finally, real nodes are used to measure the time
+from ``kubectl apply`` to Available for five members (``time_to_available.py``).
 
     make bench-operator                                  CLUSTERS=200, REST=125 (seconds), MEMBERS=3, STARTS=5
     python -m benchmarks.operator_cost --clusters 20 --rest 30 --starts 0
 
-The results go to build/bench/operator.json, too.
+The results are also written to build/bench/operator.json.
 """
 
 from __future__ import annotations
@@ -48,20 +48,23 @@ FLEET_NODES: Final = 6
 READY_SECONDS: Final = 600.0
 EDIT_SECONDS: Final = 60.0
 SETTLE_SECONDS: Final = 15.0
-"""After the last cluster is ready: kopf ends what it keeps for an object 5 s after the object's last event."""
+"""The wait after the last cluster is ready. kopf releases an object's state 5 s after the object's last event."""
 EDITS: Final = 30
 AT_ONCE: Final = 16
-"""Clusters that are created at a time."""
+"""The number of clusters that are created concurrently."""
 BROKEN: Final = 5
-"""Clusters that are made in the end and never come up: the storage class that they name is not there."""
+"""The number of clusters, created last, that never start because their storage class does not exist."""
 POLL_SECONDS: Final = 0.25
 FLAT: Final = 1.25
-"""A cluster may cost so much more among many than among few."""
+"""The maximum ratio of a cluster's cost among many clusters to its cost among few."""
 HOUR: Final = 3600.0
 FULL_READ_REQUESTS: Final = 8
 FULL_READ_SECONDS: Final = REPAIR_SECONDS * 0.875
-"""A cluster at rest is read anew in 0.75 to 1.0 of that time, longer than a measurement can be: those requests are
-computed, and held by `test_an_hour_of_rest_costs_a_cluster_few_requests`."""
+"""The mean interval between full reads of an idle cluster, which is 0.75 to 1.0 times `REPAIR_SECONDS`.
+
+A measurement is shorter, so these requests are calculated. `test_an_hour_of_rest_costs_a_cluster_few_requests` checks
+their number.
+"""
 _LINE: Final = re.compile(r'^\w+\{user="([^"]*)",verb="([^"]*)",resource="([^"]*)"\} (\d+)$')
 
 Requests = Counter[tuple[str, str]]
@@ -70,7 +73,7 @@ Requests = Counter[tuple[str, str]]
 
 @dataclass
 class Size:
-    """The figures with so many clusters."""
+    """The measurements for one number of clusters."""
 
     clusters: int
     edit_seen_seconds: list[float]
@@ -79,25 +82,25 @@ class Size:
     """From an edit to ``Ready`` for its generation."""
     requests_per_edit: float
     requests_per_hour: dict[str, float]
-    """At rest, by verb and resource."""
+    """Requests while idle, by verb and resource."""
     cpu_seconds_per_hour: float
     memory_bytes: int
 
     @property
     def all_requests_per_hour(self) -> float:
-        """At rest, of all kinds."""
+        """The total of all requests while idle."""
         return sum(self.requests_per_hour.values())
 
 
 class Operator:
-    """The operator's process, from outside."""
+    """The operator's process, observed from outside."""
 
     def __init__(self, client: ApiClient, state: Path) -> None:
         self._client = client
         self.pid = int((state / "pids" / "operator").read_text())
 
     async def requests(self) -> Requests:
-        """What the API server has counted so far."""
+        """Returns the requests that the API server has counted so far."""
         text = await self._client.request("GET", "/metrics")
         found: Requests = Counter()
         for line in text.splitlines():
@@ -107,7 +110,7 @@ class Operator:
         return found
 
     def cpu_seconds(self) -> float:
-        """Processor time so far, in user and system mode."""
+        """Returns the user and system CPU time so far."""
         return cpu_seconds(self.pid)
 
     def memory_bytes(self) -> int:
@@ -116,7 +119,7 @@ class Operator:
 
 
 class Bench:
-    """A playground, its operator, and the clusters so far. Made by ``bench``."""
+    """A playground, its operator, and the clusters created so far. ``bench`` creates it."""
 
     def __init__(self, client: ApiClient, operator: Operator, members: int) -> None:
         self.client = client
@@ -132,14 +135,14 @@ class Bench:
         await self._informer.stop()
 
     async def grow(self, count: int) -> None:
-        """Creates clusters up to so many, some at a time, and waits until all are ready (or for a TimeoutError)."""
+        """Creates clusters in batches up to ``count``, and waits until all are ready or raises TimeoutError."""
         async with asyncio.timeout(READY_SECONDS):
             window = asyncio.Semaphore(AT_ONCE)
             await asyncio.gather(*(self._create(number, window) for number in range(self.clusters, count)))
         self.clusters = count
 
     async def edit(self, number: int, seconds: int) -> tuple[float, float]:
-        """Changes a setting of one cluster; seconds until the status speaks of it, and until it is carried out."""
+        """Changes a setting of one cluster. Returns the seconds until it is observed and until it is applied."""
         name, began = f"c{number}", time.monotonic()
         patch = {"spec": {"consensus": {"promoteAfter": f"{seconds}s"}}}
         generation = (await self.client.patch(CLUSTERS, name, NAMESPACE, patch))["metadata"]["generation"]
@@ -177,7 +180,7 @@ class Bench:
 
 @asynccontextmanager
 async def bench(folder: Path, members: int) -> AsyncIterator[Bench]:
-    """Everything that runs; RuntimeError at the end if the stand-ins had failures."""
+    """Runs the playground, the operator and the fakes. Raises RuntimeError on exit if the fakes had failures."""
     with playground(folder, "--no-kubelet", "--ready-file", str(folder / "ready")) as kubectl:
         while not (folder / "ready").exists():
             await asyncio.sleep(0.1)
@@ -192,14 +195,14 @@ async def bench(folder: Path, members: int) -> AsyncIterator[Bench]:
 
 
 async def at_rest(found: Bench, seconds: float) -> tuple[Requests, float]:
-    """What the operator asks and how much processor time it takes, within so many seconds in which nothing happens."""
+    """Returns the operator's requests and CPU time during an idle period."""
     requests, cpu = await found.operator.requests(), found.operator.cpu_seconds()
     await asyncio.sleep(seconds)
     return await found.operator.requests() - requests, found.operator.cpu_seconds() - cpu
 
 
 async def edits(found: Bench, count: int) -> tuple[list[tuple[float, float]], Requests, float]:
-    """One edit after the other, spread over the clusters: seconds of each, requests of all, and seconds of all."""
+    """Edits different clusters in sequence. Returns the times of each edit, all requests, and the total seconds."""
     requests, began, taken = await found.operator.requests(), time.monotonic(), []
     for i in range(count):
         taken.append(await found.edit(i * max(1, found.clusters // count) % found.clusters, 31 + i))
@@ -207,7 +210,7 @@ async def edits(found: Bench, count: int) -> tuple[list[tuple[float, float]], Re
 
 
 async def measure(found: Bench, clusters: int, rest_seconds: float) -> Size:
-    """The figures with so many clusters."""
+    """Takes the measurements for one number of clusters."""
     began = time.monotonic()
     await found.grow(clusters)
     print(f"{clusters} clusters are ready ({time.monotonic() - began:.0f} s); at rest ...", file=sys.stderr, flush=True)
@@ -228,7 +231,7 @@ async def measure(found: Bench, clusters: int, rest_seconds: float) -> Size:
 
 
 async def beside_broken_ones(found: Bench, rest_seconds: float) -> str:
-    """What clusters that cannot come up cost, and what an edit of the others takes beside them."""
+    """Reports the cost of clusters that cannot start, and the duration of edits to the other clusters meanwhile."""
     _, before = await at_rest(found, rest_seconds)
     for number in range(BROKEN):
         spec = {"replicas": 3, "storage": {"storageClassName": "no-such-class"}}
@@ -250,13 +253,13 @@ def share(values: Sequence[float], part: float) -> float:
 
 
 def marginal(sizes: Sequence[Size], figure: str) -> list[float]:
-    """What each further cluster adds to a figure, between one size and the next."""
+    """Returns the cost of each additional cluster between consecutive fleet sizes."""
     steps = itertools.pairwise(sizes)
     return [(getattr(b, figure) - getattr(a, figure)) / (b.clusters - a.clusters) for a, b in steps]
 
 
 def verdict(sizes: Sequence[Size], figure: str, noise: float) -> str:
-    """Whether a cluster costs the same among many as among few; ``noise`` is what cannot be told from nothing."""
+    """Reports whether a cluster costs the same among many as among few. Costs below ``noise`` count as ``noise``."""
     if len(sizes) < 3:
         return "-"
     few, many = marginal(sizes, figure)[-2:]
@@ -265,7 +268,7 @@ def verdict(sizes: Sequence[Size], figure: str, noise: float) -> str:
 
 
 def table(sizes: Sequence[Size]) -> str:
-    """All figures, a column for each size."""
+    """Formats all measurements, with one column for each fleet size."""
     rows: list[tuple[str, list[str], str]] = []
     for name, figure in (("status speaks of it", "edit_seen_seconds"), ("carried out", "edit_done_seconds")):
         for label, part in (("p50", 0.5), ("p99", 0.99)):
@@ -291,12 +294,12 @@ def table(sizes: Sequence[Size]) -> str:
 
 
 def sizes_of(most: int) -> list[int]:
-    """1, a quarter, all."""
+    """Returns the fleet sizes to measure: one cluster, a quarter of ``most``, and ``most``."""
     return sorted({1, max(1, most // 4), most})
 
 
 async def run(options: argparse.Namespace, folder: Path) -> tuple[list[Size], str]:
-    """All sizes, the smallest first, on one operator; then what is said of broken clusters."""
+    """Measures all sizes in ascending order on one operator. Also returns the report on broken clusters."""
     async with bench(folder, options.members) as found:
         sizes = []
         for count in sizes_of(options.clusters):
@@ -306,7 +309,7 @@ async def run(options: argparse.Namespace, folder: Path) -> tuple[list[Size], st
 
 
 def main() -> int:
-    """0 if all is flat."""
+    """Returns 0 if no cost per cluster grows with the fleet."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--clusters", type=int, default=200, help="the most of them; 0 leaves this part out")
     parser.add_argument("--members", type=int, default=3, help="of each cluster")

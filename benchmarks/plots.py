@@ -1,11 +1,13 @@
-"""The curves of docs/internals/performance.md: puts per second and latency over the number of clients, latency
-percentiles, also over what a flush of the disk costs, and a time line through a stall of all disks.
+"""Measures and draws the charts of docs/internals/performance.md.
+
+The charts show puts per second and latency by number of clients, latency percentiles, latency by the cost of a disk
+flush, and a timeline of a stall of all disks.
 
     make bench-plots                          measures (about eight minutes) and draws into docs/images
-    python -m benchmarks.plots --draw FILE    draws again what was measured before
+    python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
-Every kind of cluster is started afresh in each round, in turn; a point is the median over rounds, its bar the spread.
-Slow and stalled disks are seen once.
+The kinds of cluster alternate, and each is started fresh in each round. A point is the median over the rounds, and its
+error bar is the spread. Slow and stalled disks are measured once.
 """
 
 from __future__ import annotations
@@ -36,22 +38,22 @@ _FLUSH_PERCENTILES = (50.0, 99.0)
 _FLUSH_CALLS = 6_000
 _STALL_COLUMNS = ("etcd-slow", "disk-slow", "adr-slow", "etcd-nofsync")
 _CLIENTS = {1: 800, 10: 5_000, 100: 20_000, 1000: 40_000}
-"""Calls in flight, and how many calls."""
+"""Maps the number of calls in flight to the total number of calls."""
 _PERCENTILES = (50.0, 75.0, 90.0, 95.0, 99.0, 99.9)
 _OF_PERCENTILES = 100
-"""Calls in flight of the chart of percentiles."""
+"""The number of calls in flight for the percentile chart."""
 
 Samples = dict[str, dict[str, list[dict[str, float]]]]
-"""By column and calls in flight, one for each round: puts per second, and latencies in milliseconds by percentile."""
+"""Puts per second and latency percentiles in milliseconds, by column and calls in flight, for each round."""
 
 
 def _short(column: str) -> str:
-    """The title of a kind of cluster where all have the same disk."""
+    """Returns a cluster's title for charts in which all clusters use the same disk."""
     return COLUMNS[column].title.removesuffix(", slow disk")
 
 
 def measure(setup: Setup, rounds: int, scale: float) -> Samples:
-    """Puts with every number of clients, on every kind of cluster."""
+    """Measures puts with every number of clients, on every kind of cluster."""
     samples: Samples = {column: {str(clients): [] for clients in _CLIENTS} for column in _COLUMNS}
     for number in range(rounds):
         for column in _COLUMNS:
@@ -62,7 +64,7 @@ def measure(setup: Setup, rounds: int, scale: float) -> Samples:
                 session.fill(50_000)
                 for clients, calls in _CLIENTS.items():
                     if clients == 1:
-                        session.settle()  # alone is alone: without what is left to do of the puts before
+                        session.settle()  # exclude background work from the preceding puts
                     result = session.puts(clients, calls, seed=43 + clients)
                     latencies = result.outcome.all_latencies()
                     found = {f"{p:g}": latencies.percentile(p) / 1e6 for p in _PERCENTILES}
@@ -71,11 +73,11 @@ def measure(setup: Setup, rounds: int, scale: float) -> Samples:
 
 
 FlushCosts = dict[str, dict[str, dict[str, float]]]
-"""By column and what a flush takes longer, in milliseconds: latencies in milliseconds by percentile."""
+"""Latency percentiles in milliseconds, by column and by the delay added to each flush in milliseconds."""
 
 
 def measure_flushes(setup: Setup) -> FlushCosts:
-    """Puts while each flush of the disk takes so much longer, on every kind of cluster."""
+    """Measures puts with each added flush delay, on every kind of cluster."""
     costs: FlushCosts = {}
     for column in _SLOW_COLUMNS:
         print(f"flushes: {column}", file=sys.stderr, flush=True)
@@ -107,7 +109,7 @@ def draw_flushes(costs: FlushCosts) -> str:
 
 
 TimeLines = dict[str, list[tuple[float, float]]]
-"""By column: seconds, and the slowest put that was answered in the tenth of a second before, in milliseconds."""
+"""Points by column: the time in seconds, and the slowest put of the preceding tenth of a second in milliseconds."""
 
 
 def measure_stall(setup: Setup) -> TimeLines:
@@ -123,7 +125,7 @@ def measure_stall(setup: Setup) -> TimeLines:
 
 
 def draw_stall(lines: TimeLines) -> str:
-    """The chart of the time lines."""
+    """Returns the chart of the timelines."""
     begin, end = STALL_AFTER_SECONDS, STALL_AFTER_SECONDS + STALL_SECONDS
     return chart(
         f"Five members at half load, all disks stalled from {begin:g} s to {end:g} s",
@@ -139,7 +141,7 @@ def _line(title: str, at: list[float], samples: list[list[float]]) -> Line:
 
 
 def draw(samples: Samples) -> dict[str, str]:
-    """The charts by name of their files."""
+    """Returns the charts by file name."""
     clients = [float(n) for n in _CLIENTS]
 
     def over_clients(figure: str) -> list[Line]:
@@ -175,7 +177,7 @@ def draw(samples: Samples) -> dict[str, str]:
 
 
 def main() -> int:
-    """Measures, unless it is given what was measured, and draws."""
+    """Measures, unless saved measurements are given, and draws the charts."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--draw", type=Path, help="a file of earlier samples")
     parser.add_argument("--rounds", type=int, default=3)

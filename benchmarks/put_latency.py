@@ -1,10 +1,10 @@
-"""Where a put's time goes: the stages that the leader itself measures, and the processor time of leader and followers.
+"""Breaks down a put's latency into the stages that the leader measures, and reports the members' CPU time.
 
     python benchmarks/put_latency.py [--size 5] [--folder /dev/shm]
 
-Five members with their rings on tmpfs; one client, then 100 and 1,000 puts in flight, on the same machine. What the
-stages add up to and what the client sees differ by the way between the two: sockets, wake-ups, and waiting for a
-processor.
+Five members run with log buffers on tmpfs. The load is one client, then 100 and 1,000 puts in flight, from the same
+machine. The client's latency exceeds the sum of the stages by the time spent in sockets, wake-ups and waiting for a
+CPU.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _TURNS = re.compile(r"^raftkv_turns_total (\S+)$", flags=re.MULTILINE)
 
 @dataclass(frozen=True)
 class Look:
-    """What the members have counted so far."""
+    """A sample of the members' cumulative counters."""
 
     stages: dict[str, float]
     cpu: dict[str, float]
@@ -36,7 +36,7 @@ class Look:
 
 
 def look(cluster: RaftKVCluster, leader: Member) -> Look:
-    """Now. Reading the pages costs the members some processor time, which is not in it."""
+    """Takes a sample. CPU time is read first, to exclude the cost of serving this sample's metrics pages."""
     cpu = {member.name: member.cpu_seconds() for member in cluster.members}
     pages = {member.name: cluster.get(member, "/metrics").decode() for member in cluster.members}
     sums = {stage: float(value) for stage, value in _SAMPLE.findall(pages[leader.name])}
@@ -45,7 +45,7 @@ def look(cluster: RaftKVCluster, leader: Member) -> Look:
 
 
 def measure(cluster: RaftKVCluster, in_flight: int, calls: int) -> None:
-    """One load, and its rows."""
+    """Runs one load and prints its rows."""
     leader = cluster.leader()
     before = look(cluster, leader)
     result = run_plan(
@@ -72,7 +72,7 @@ def measure(cluster: RaftKVCluster, in_flight: int, calls: int) -> None:
 
 
 def main() -> None:
-    """Print it."""
+    """Runs the benchmark and prints the results."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--size", type=int, default=5, help="members")
     parser.add_argument("--folder", type=Path, default=Path("/dev/shm"), help="where the rings are")
@@ -83,7 +83,7 @@ def main() -> None:
         target = cluster.target(leader_only=True)
         run_plan(target, workloads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
         run_plan(target, workloads.put(), in_flight=1, requests=1000, existing_keys=KEYS)
-        wait_for_rest(cluster)  # one client alone: without what is left to do of the puts before
+        wait_for_rest(cluster)  # exclude background work from the preceding puts
         for in_flight, calls in ((1, 5_000), (100, 60_000), (1000, 120_000)):
             measure(cluster, in_flight, calls)
 

@@ -1,9 +1,9 @@
-"""From a cluster of RaftKV to an etcd: for how long nobody can write.
+"""Measures the write downtime of a migration from RaftKV to etcd.
 
     python benchmarks/return_to_etcd.py [--keys 1000000] [--size 256] [--folder /var/tmp]
 
-Told are the seconds from before the last snapshot until etcd serves on it, all on one host. Copying the
-file comes on top.
+The result is the time from just before the last snapshot until etcd serves its data, all on one host. It excludes
+copying the file between hosts.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 
 
 def main() -> None:
-    """Print it."""
+    """Runs the benchmark and prints the result."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--size", type=int, default=256, help="bytes of a value")

@@ -1,4 +1,4 @@
-"""A disk whose flushes take as long as one likes, for the comparison: the chaos tests' disk over a temporary folder."""
+"""A disk with a configurable flush delay: the chaos tests' file system, mounted over a temporary directory."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from pathlib import Path
 from tests.chaos.disks import Disk, Trouble, usable
 
 _NOTICE_SECONDS = 0.05
-"""By then the disk has seen its orders."""
+"""The time within which the file system picks up a change of its settings."""
 
 
 class NoSlowDisk(Exception):
-    """This machine cannot mount one; the text says why."""
+    """This machine cannot mount a slow disk. The message gives the reason."""
 
 
 class SlowDisk:
-    """The mount; a context manager that leaves nothing behind.
+    """A context manager that mounts the slow disk and cleans up on exit.
 
     Raises:
-        NoSlowDisk: when this machine cannot mount one.
+        NoSlowDisk: if this machine cannot mount it.
     """
 
     def __init__(self, beneath: Path | None) -> None:
@@ -54,12 +54,12 @@ class SlowDisk:
 
     @contextmanager
     def flushes_take(self, milliseconds: int) -> Iterator[None]:
-        """Each flush takes so much longer."""
+        """Adds a delay to each flush within the block."""
         with self._while(Trouble(flush_ms=milliseconds)):
             yield
 
     @contextmanager
     def stalled(self) -> Iterator[None]:
-        """No flush returns."""
+        """Blocks all flushes until the block exits."""
         with self._while(Trouble(stalled=True)):
             yield

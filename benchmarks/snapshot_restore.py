@@ -1,10 +1,10 @@
-"""A member's data folder from a snapshot: etcdutl and RaftKV in one run, in turns, from the same file.
+"""Measures restoring a data directory from the same snapshot file, alternating between etcdutl and RaftKV.
 
     python -m benchmarks.snapshot_restore [--keys 1000000] [--size 256] [--rounds 3] [--folder /var/tmp]
 
-Told are medians: seconds, processor seconds, and the most memory that a process had of its own (what it has mapped of
-files is the system's to take back). etcdutl's folder is a copy of the file; RaftKV's a database made of its records.
-For RaftKV `verify` is told, too, which reads everything and builds the index.
+The results are medians of the elapsed time, the CPU time and the peak private memory. Mapped files are excluded,
+because the kernel can reclaim them. etcdutl copies the file, whereas RaftKV builds a database from its records. For
+RaftKV, the output also shows `verify`, which reads everything and builds the index.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ RAFTKV = Path(sys.executable).with_name("raftkv")
 
 
 def records(keys: int, size: int) -> Iterator[tuple[bytes, bytes]]:
-    """One version of each key, as a Kubernetes API server names them."""
+    """Yields one version of each key, named like those of a Kubernetes API server."""
     value = os.urandom(size)
     for at in range(2, keys + 2):
         key = b"/registry/pods/namespace-%d/pod-%08d" % (at % 97, at)
@@ -40,7 +40,7 @@ def records(keys: int, size: int) -> Iterator[tuple[bytes, bytes]]:
 
 
 def make(file: Path, keys: int, size: int) -> None:
-    """The snapshot."""
+    """Writes the snapshot file."""
     builder = BackendBuilder(file.parent / "backend")
     builder.add(records(keys, size))
     builder.finish(revision=keys + 1, compact_revision=-1, leases=(), accounts={}, index=1, term=1)
@@ -49,7 +49,7 @@ def make(file: Path, keys: int, size: int) -> None:
 
 
 def run(*command: object) -> tuple[float, float, float]:
-    """Seconds, processor seconds, and MiB at the most."""
+    """Runs a command. Returns its elapsed seconds, CPU seconds and peak memory in MiB."""
     os.sync()
     began = time.monotonic()
     process = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)

@@ -1,10 +1,10 @@
-"""What `etcdctl snapshot save` takes, and what writers notice of it: etcd and RaftKV in one run, in turns.
+"""Measures `etcdctl snapshot save` and its effect on writers, alternating between etcd and RaftKV.
 
     make compiled && python benchmarks/snapshot_save.py [--keys 1000000] [--rounds 3] [--folder /var/tmp]
 
-Three members of each, both in disk mode, begin with the same million keys of 256 bytes. A hundred writers write, first
-alone, then while the leader is saved again and again. Told are medians: seconds of a snapshot, puts in a second, p99,
-and for RaftKV the memory of the process that makes the file.
+Both clusters have three members, keep their logs on disk, and start with the same million keys of 256 bytes. A hundred
+writers run first alone, and then during repeated snapshots of the leader. The results are medians of a snapshot's
+duration, puts per second, p99 latency and, for RaftKV, the memory of the process that creates the file.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from tests.support.machine import memory_bytes
 COMPILED = Path(__file__).parents[1] / "build" / "compiled"
 RAFTKV = Path(sys.executable).with_name("raftkv")
 KEYS = 50_000
-"""That are written to."""
+"""The number of keys that the writers update."""
 SECONDS = 10
-"""For about so long each time."""
+"""The approximate duration of each measurement."""
 TMPFS = Path("/dev/shm")
-"""Where the client puts what it saves, so that its disk does not count."""
+"""The client saves snapshots here, so that its disk does not affect the result."""
 
 
 class Saving:
-    """Snapshots one after the other, until the block ends."""
+    """Saves snapshots in a loop until the block exits."""
 
     def __init__(self, cluster: Cluster, etcdctl: Path) -> None:
         self._leader = cluster.leader()
@@ -79,12 +79,12 @@ class Saving:
                 try:
                     found = [memory_bytes(int(pid), "RssAnon") for pid in task.read_text().split()]
                 except (OSError, LookupError, ValueError):
-                    continue  # it has ended
+                    continue  # the process has exited
                 self.child_bytes = max([self.child_bytes, *found])
 
 
 def restore(cluster: Cluster, file: Path, program: Path) -> None:
-    """Have all members begin with what a snapshot holds."""
+    """Restores the data directories of all members from a snapshot."""
     for member in cluster.members:
         peer = f"http://127.0.0.1:{member.peer_port}"
         command = [
@@ -96,7 +96,7 @@ def restore(cluster: Cluster, file: Path, program: Path) -> None:
 
 
 def write(cluster: Cluster, puts: int, seed: int) -> Result:
-    """A hundred writers, over other keys."""
+    """Runs a hundred concurrent writers on keys outside the restored data."""
     target = cluster.target(leader_only=True)
     return run_plan(target, workloads.put(), in_flight=100, requests=puts, existing_keys=KEYS, seed=seed)
 

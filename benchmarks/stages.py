@@ -1,7 +1,7 @@
-"""The stages of the comparison: what is measured on a running cluster, and how. Rows pick their figures from here.
+"""The stages of the comparison, which take measurements on a running cluster. Rows select from their results.
 
-A stage is a function that takes a cluster and the names of the figures that somebody wants, and returns those. Each
-kind of member goes through the same stage with the same calls, keys and seeds. Times are seconds, sizes bytes, CPU
+A stage is a function that takes a cluster and the names of the requested figures, and returns those figures. etcd and
+RaftKV run the same stage with the same calls, keys and seeds. Times are in seconds, sizes in bytes, and CPU time in
 microseconds.
 """
 
@@ -34,10 +34,12 @@ Figures = dict[str, float]
 REST_DEADLINE_SECONDS = 240.0
 _LOOK_SECONDS = 1.0
 _IDLE_LOOKS = 7
-"""So many looks in a row must find the members idle: what they do now and then is done, too."""
+"""The number of consecutive samples in which the members must be idle, so that periodic work has also finished."""
 _IDLE_PROCESSORS = 0.04
-"""Members are idle if together they use less than this beyond what they did before they were given anything: one that
-collapses memory uses 0.05."""
+"""Members are idle if their total CPU usage exceeds that of the fresh cluster by less than this.
+
+A member that is collapsing memory uses 0.05 CPUs.
+"""
 _FRESH_LOOKS = 5
 STALL_AFTER_SECONDS = 1.5
 STALL_SECONDS = 2.0
@@ -48,30 +50,30 @@ _PACED_SECONDS = 60.0
 _PACED_KEY_BYTES = 276
 _MEBIBYTE = 1 << 20
 _TICK_SECONDS = 0.01
-"""The least processor time that the kernel tells."""
+"""The resolution of the CPU time that the kernel reports."""
 
 
 @dataclass(frozen=True)
 class Wanted:
-    """The figures that are wanted of a stage, and how much of everything (1: the full run)."""
+    """The figures that are requested from a stage, and the scale of the run (1 is a full run)."""
 
     figures: frozenset[str]
     scale: float = 1.0
     notes: list[str] = field(default_factory=list)
-    """What is to be told of the run, beside its figures."""
+    """Notes to report with the run's figures."""
 
     def any(self, names: Iterable[str]) -> bool:
-        """Whether one of them is wanted."""
+        """Whether any of these figures is requested."""
         return bool(self.figures.intersection(names))
 
     def calls(self, full: int) -> int:
-        """A number of calls, scaled."""
+        """Returns a number of calls adjusted to the run's scale."""
         return max(50, int(full * self.scale))
 
 
 @dataclass
 class Session:
-    """A cluster in a stage: its leader, and the keys that it has."""
+    """A cluster during a stage, with its leader and its number of keys."""
 
     cluster: Cluster
     wanted: Wanted
@@ -82,7 +84,7 @@ class Session:
         self.target = self.cluster.target(leader_only=True)
 
     def load(self, plan: LoadPlan, in_flight: int, calls: int, *, seed: int, **more: int | float) -> Result:
-        """A load over the keys that are there."""
+        """Runs a load on the existing keys."""
         return run_plan(
             self.target,
             plan,
@@ -94,11 +96,11 @@ class Session:
         )
 
     def puts(self, in_flight: int, calls: int, *, seed: int) -> Result:
-        """Puts, half of them to new keys, all others uniform over what is there."""
+        """Runs puts, half of them to new keys and the rest spread uniformly over the existing keys."""
         return self.load(workloads.put(), in_flight, calls, seed=seed, new_per_mille=500)
 
     def fill(self, keys: int, *, value_bytes: int = VALUE_BYTES) -> None:
-        """New keys only."""
+        """Writes new keys."""
         keys = self.wanted.calls(keys)
         run_plan(
             self.target,
@@ -112,29 +114,30 @@ class Session:
         self.keys += keys
 
     def settle(self) -> None:
-        """Wait until the members have nothing left to do of what they were given; they were looked at when fresh."""
+        """Waits until the members have finished their background work. Requires an earlier `look_at_fresh`."""
         if not wait_for_rest(self.cluster, REST_DEADLINE_SECONDS * self.wanted.scale):
             self.wanted.notes.append("not at rest when it was to be measured")
 
 
 def look_at_fresh(cluster: Cluster) -> None:
-    """See what members use that were given nothing yet: heartbeats and timers, which cost more on a slower host."""
+    """Records the CPU usage of members before any load. Heartbeats and timers cost more on a slower host."""
     cluster.fresh_processors = statistics.median(_processors(cluster) for _ in range(_FRESH_LOOKS))
 
 
 def _processors(cluster: Cluster) -> float:
-    """What the members use together while one looks."""
+    """Returns the number of CPUs that all members use during one sampling interval."""
     before = cluster.cpu_seconds()
     time.sleep(_LOOK_SECONDS)
     return (cluster.cpu_seconds() - before) / _LOOK_SECONDS
 
 
 def wait_for_rest(cluster: Cluster, deadline_seconds: float = REST_DEADLINE_SECONDS) -> bool:
-    """Wait until the members have nothing left to do of what they were given: drains, commits, memory. False, with a
-    line on stderr: they still have after so many seconds.
+    """Waits until the members have finished their background work: drains, commits and memory management.
+
+    Returns False and prints a line to stderr if they are still busy at the deadline.
 
     Raises:
-        RuntimeError: nobody has looked at them while they were fresh.
+        RuntimeError: if `look_at_fresh` has not been called.
     """
     if cluster.fresh_processors is None:
         raise RuntimeError(f"what {cluster.kind} uses at rest is not known: look_at_fresh comes first")
@@ -148,7 +151,7 @@ def wait_for_rest(cluster: Cluster, deadline_seconds: float = REST_DEADLINE_SECO
 
 
 def writes(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Puts over 50,000 keys and growing, with 1,000, 100 and one in flight; reads and a mix over the same keys."""
+    """Measures puts on a growing set of 50,000 keys with 1,000, 100 and 1 in flight, then reads and a mixed load."""
     if wanted.any(["one-client"]):
         look_at_fresh(cluster)
     session = Session(cluster, wanted)
@@ -162,7 +165,7 @@ def writes(cluster: Cluster, wanted: Wanted) -> Figures:
     if wanted.any(["puts-100"]):
         found["puts-100"] = session.puts(100, 30_000, seed=13).per_second
     if wanted.any(["one-client"]):
-        session.settle()  # alone is alone: without what is left to do of the puts before
+        session.settle()  # exclude background work from the preceding puts
         found["one-client"] = session.puts(1, 1_500, seed=17).mean_us / 1e6
     for name, serializable in (("reads-l", False), ("reads-s", True)):
         if wanted.any([name]):
@@ -174,9 +177,11 @@ def writes(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def renewals(cluster: Cluster, wanted: Wanted) -> Figures:
-    """What Kubernetes writes most, with 1,000 and 100 in flight: puts of 50,000 keys, each only if nobody has changed
-    the key since. Also what one costs the leader's busiest thread, and a follower; and all members if the key has
-    changed, over that if it has not."""
+    """Measures compare-and-put, Kubernetes' most frequent write, on 50,000 keys with 1,000 and 100 in flight.
+
+    Also measures its CPU cost on the leader's busiest thread and on a follower, and the ratio of the cluster's cost for
+    a failed comparison to that for a successful one.
+    """
     session = Session(cluster, wanted)
     session.fill(50_000)
     found: Figures = {}
@@ -199,17 +204,17 @@ def renewals(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def busiest_seconds(member: Member, before: dict[int, float]) -> float:
-    """What the thread has used since then that has used most."""
+    """Returns the CPU time that the member's busiest thread has used since the sample ``before``."""
     return max(now - before.get(thread, 0.0) for thread, now in member.thread_seconds().items())
 
 
 def _renewed_per_second(result: Result) -> float:
-    """Two clients may renew the same key at once: the later one has renewed nothing."""
+    """Returns the rate of successful renewals. If two clients renew the same key at once, the later one fails."""
     return (result.ok - result.outcome.snapshot.operations[0].missed) / result.seconds
 
 
 def _refused_seconds(session: Session) -> float:
-    """What all members use for as many renewals by clients who never learn a key's revision."""
+    """Returns all members' CPU time for the same number of renewals when every revision comparison fails."""
     before = session.cluster.cpu_seconds()
     result = session.load(LoadPlan([replace(workloads.cas_operation(), captures=())]), 1000, 60_000, seed=73)
     if result.outcome.snapshot.operations[0].missed != result.ok:
@@ -221,7 +226,7 @@ _LEASES = 10_000
 
 
 def leases(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Leases that are granted, and 10,000 that are kept alive on streams, with 1,000 and 100 in flight."""
+    """Measures lease grants, and keep-alives of 10,000 leases on streams, with 1,000 and 100 in flight."""
     session = Session(cluster, wanted)
     found: Figures = {}
     for in_flight, calls in (1000, 60_000), (100, 30_000):
@@ -237,8 +242,10 @@ def leases(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def slow_flushes(disk: SlowDisk, milliseconds: int) -> Callable[[Cluster, Wanted], Figures]:
-    """The writes of `writes`, with 100 and one in flight, while each flush of the disk takes so much longer. In between
-    the members come to rest, which slow flushes would only draw out."""
+    """Returns a stage that measures the puts of `writes`, with 100 and 1 in flight, while each flush is delayed.
+
+    The delay is off while the members settle between the measurements, because it would only prolong the wait.
+    """
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         look_at_fresh(cluster)
@@ -256,25 +263,27 @@ def slow_flushes(disk: SlowDisk, milliseconds: int) -> Callable[[Cluster, Wanted
 
 @dataclass(frozen=True)
 class Stalled:
-    """An open loop before all disks stalled, and one in which they did; changes of the leader in the second."""
+    """The results of an open loop before and during a stall of all disks, and the leader changes during the latter."""
 
     rate: float
     before: Result
     during: Result
     elections: int
     ended_at: float
-    """When the stall did, of the clock that never goes back."""
+    """The time at which the stall ended, on the monotonic clock."""
 
 
 def run_through_stall(cluster: Cluster, wanted: Wanted, disk: SlowDisk) -> Stalled:
-    """An open loop at half of what the cluster takes with 100 in flight, for five seconds; then the same while no flush
-    returns for two of them. Latencies count from when a put was due."""
+    """Runs an open loop for five seconds, and then again while all flushes block for two of those seconds.
+
+    The rate is half of the cluster's throughput with 100 in flight. Latencies count from a put's scheduled time.
+    """
     look_at_fresh(cluster)
     session = Session(cluster, wanted)
     session.fill(20_000)
     rate = session.puts(100, 20_000, seed=13).per_second / 2
     calls = int(rate * _LOOP_SECONDS / wanted.scale)
-    session.settle()  # or what is left of the puts before would be part of what the stall is held against
+    session.settle()  # exclude background work from the preceding puts from the baseline
     before = session.load(workloads.put(), 1000, calls, seed=47, rate=rate, interval_seconds=0.1)
     elections = cluster.leader_changes()
     ends: list[float] = []
@@ -293,7 +302,7 @@ def run_through_stall(cluster: Cluster, wanted: Wanted, disk: SlowDisk) -> Stall
 
 
 def stall(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
-    """What a stall of all disks costs."""
+    """Returns a stage that measures the effect of a stall of all disks."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         seen = run_through_stall(cluster, wanted, disk)
@@ -324,9 +333,11 @@ def large_range(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def range_stream(cluster: Cluster, wanted: Wanted) -> Figures:
-    """One client that reads 100,000 keys of 1 KiB: by RangeStream where there is one (etcd has it from 3.7 on), else by
-    Range; and what the member's memory grew by meanwhile, at most. Both from the second time on: the first one fills
-    the cache."""
+    """Measures one client that reads 100,000 keys of 1 KiB, and the peak growth of the member's memory meanwhile.
+
+    Uses RangeStream if it is supported (etcd 3.7 and later), and otherwise Range. The first read warms the cache and is
+    not measured.
+    """
     look_at_fresh(cluster)
     session = Session(cluster, wanted)
     session.fill(100_000, value_bytes=1024)
@@ -369,7 +380,7 @@ def _all_events(result: Result) -> Histogram:
 
 
 def memory(keys: int) -> Callable[[Cluster, Wanted], Figures]:
-    """Resident memory of all members at rest with so many keys, without the pages of rings and with them."""
+    """Returns a stage that measures the resident memory of all idle members, with and without their log buffers."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         look_at_fresh(cluster)
@@ -385,7 +396,7 @@ def memory(keys: int) -> Callable[[Cluster, Wanted], Figures]:
 
 
 def restart(cluster: Cluster, wanted: Wanted) -> Figures:
-    """From the start of a stopped member with 1,000,000 keys to its first linearizable read."""
+    """Measures the time from starting a stopped member with 1,000,000 keys to its first linearizable read."""
     Session(cluster, wanted).fill(1_000_000)
     (member,) = cluster.members
     cluster.stop(member)
@@ -396,7 +407,7 @@ def restart(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def cpu_growth(*sizes: int) -> Callable[[Cluster, Wanted], Figures]:
-    """CPU per put with so many keys, each over that with the fewest."""
+    """Returns a stage that measures the CPU time per put for each number of keys, relative to the smallest number."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         look_at_fresh(cluster)
@@ -415,8 +426,11 @@ def cpu_growth(*sizes: int) -> Callable[[Cluster, Wanted], Figures]:
 
 
 def check_perf(etcdctl: Path, load: str) -> Callable[[Cluster, Wanted], Figures]:
-    """``etcdctl check perf``: puts for a minute at a given rate. 1: PASS; the puts per second that it saw, the slowest
-    and the standard deviation; and the processors that all members and etcdctl used."""
+    """Returns a stage that runs ``etcdctl check perf``, which sends puts at a given rate for a minute.
+
+    The figures are the verdict (1 for PASS), puts per second, the maximum and standard deviation of the latency, and
+    the CPUs used by the members and by etcdctl.
+    """
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         command = [str(etcdctl), "check", "perf", f"--load={load}", f"--endpoints={cluster.endpoints()}"]
@@ -446,9 +460,12 @@ def _said(pattern: str, text: str) -> float:
 
 
 def paced(cluster: Cluster, wanted: Wanted) -> Figures:
-    """The puts of ``etcdctl check perf --load=l`` from a generator that keeps its pace: new keys of 276 bytes with
-    values of 1 KiB, for a minute, to all members, on 500 connections. A put's latency counts from when it was due.
-    (etcdctl's waits for a token before each put, and can save up one at most: it cannot make up for being late.)"""
+    """Sends the puts of ``etcdctl check perf --load=l`` from a generator that keeps to its schedule.
+
+    For one minute, 500 connections to all members write new keys of 276 bytes with values of 1 KiB. Latency counts from
+    a put's scheduled time. In contrast, etcdctl waits for a token before each put and can save at most one token, so it
+    cannot catch up after a delay.
+    """
     session = Session(cluster, wanted)
     session.target = cluster.target()
     result = session.load(
@@ -495,7 +512,7 @@ os._exit(0)
 
 
 def ring_recovery(disk: Path | None, ring: Path) -> Figures:
-    """Opening a log whose 64 MiB ring is full of records that are nowhere else, after a crash."""
+    """Measures opening a log after a crash, when its 64 MiB log buffer is full of records that were not drained."""
     with tempfile.TemporaryDirectory(dir=disk) as data, tempfile.TemporaryDirectory(dir=ring) as place:
 
         def run(what: str) -> list[float]:

@@ -1,7 +1,7 @@
-"""Microseconds of Python that the store spends, measured alone: `python -m benchmarks.store_cost [keys ...]`.
+"""Measures the store's Python time in isolation, in microseconds: `python -m benchmarks.store_cost [keys ...]`.
 
-Prints one line per measurement: processor time of the thread that applies, so that what else runs on the machine counts
-little.  Nothing is asserted.
+Prints one line per measurement and asserts nothing. It uses the CPU time of the applying thread, so that other load on
+the machine has little effect.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def key(n: int) -> bytes:
 
 
 def batches(numbers: list[int], make: Callable[[int], bytes], kind: int) -> list[Batch]:
-    """The requests as they come out of the log."""
+    """Returns the requests as batches in the form in which the log delivers them."""
     payloads = [make(n) for n in numbers]
     return [
         commands.decode_batch(commands.encode_batch(1, at, bytes([kind]) * len(part), part))
@@ -43,7 +43,7 @@ def put(n: int) -> bytes:
 
 
 def update(n: int) -> bytes:
-    """What kube-apiserver sends for an update."""
+    """Returns the request that kube-apiserver sends for an update."""
     compare = rpc_pb2.Compare(key=key(n), target=rpc_pb2.Compare.MOD, result=rpc_pb2.Compare.GREATER, mod_revision=0)
     write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key(n), value=VALUE))
     read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key(n)))

@@ -1,4 +1,4 @@
-"""Line charts as SVG: a few shapes, no library, and the same bytes for the same figures."""
+"""Draws line charts as SVG without a library. The same data always produces the same bytes."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from html import escape
 
 _WIDTH, _HEIGHT = 760, 400
 _LEFT, _RIGHT, _TOP, _BOTTOM = 76, 230, 44, 52
-# Told apart by people who see no red and green, too; each line has a mark of its own besides.
+# Readers with red-green colour blindness can distinguish these colours. Each line also has its own marker.
 _COLOURS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000", "#888888")
 _DASHES = ("", "7 3", "2 3", "9 3 2 3", "12 4", "4 2", "1 2", "6 2 1 2 1 2")
 
 
 @dataclass(frozen=True)
 class Line:
-    """A line, and for each of its points the least and the most that was measured."""
+    """A line, with the minimum and maximum measurement for each point."""
 
     title: str
     points: Sequence[tuple[float, float]]
@@ -25,7 +25,7 @@ class Line:
 
 @dataclass(frozen=True)
 class Axis:
-    """An axis and its bounds; ``names`` stand for positions where numbers would say nothing."""
+    """An axis and its bounds. ``names`` label the positions if numbers would be meaningless."""
 
     title: str
     logarithmic: bool = False
@@ -34,7 +34,7 @@ class Axis:
 
 @dataclass(frozen=True)
 class Scale:
-    """Where values lie between two places."""
+    """Maps a range of values to a range of pixel positions."""
 
     low: float
     high: float
@@ -43,7 +43,7 @@ class Scale:
     logarithmic: bool
 
     def at(self, value: float) -> float:
-        """Where a value lies, in pixels."""
+        """Returns a value's position in pixels."""
         low, high, value = (math.log10(v) if self.logarithmic else v for v in (self.low, self.high, value))
         return self.start + (value - low) / (high - low) * (self.end - self.start)
 

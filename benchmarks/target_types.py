@@ -1,4 +1,4 @@
-"""What the bars are made of: kinds of clusters, stages on them, and rows that hold a figure against a bar."""
+"""The types that define benchmark targets: kinds of clusters, stages, and rows that compare a figure with a target."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ WITHOUT_RING = "without the pages of the rings: with persistent memory they are 
 
 @dataclass(frozen=True)
 class Setup:
-    """What this machine offers."""
+    """The programs and disks that are available on this machine."""
 
     etcd: Path
-    """The folder of etcd's programs."""
+    """The directory of etcd's binaries."""
     disk: Path | None
-    """A folder on the plain disk; None: the temporary one."""
+    """A directory on the regular disk. If None, the temporary directory is used."""
     slow: SlowDisk | None = None
-    """A disk with flushes as slow as one likes."""
+    """A disk with a configurable flush delay."""
 
     def slow_disk(self) -> SlowDisk:
-        """The slow disk.
+        """Returns the slow disk.
 
         Raises:
-            NoSlowDisk: when there is none.
+            NoSlowDisk: if there is none.
         """
         if self.slow is None:
             raise NoSlowDisk("there is no slow disk")
@@ -37,34 +37,34 @@ class Setup:
 
 @dataclass(frozen=True)
 class Column:
-    """A kind of cluster, and what a write that it acknowledged survives."""
+    """A kind of cluster, and the durability of its acknowledged writes."""
 
     title: str
     durability: str
-    """A level, as RaftKV's members are to find it themselves; "nothing" where nothing is promised."""
+    """The level that RaftKV's members are expected to detect, or "nothing" if there is no guarantee."""
     make: Callable[[Setup], Cluster]
 
 
 @dataclass(frozen=True)
 class Stage:
-    """Figures that are measured on one start of a cluster. Without a cluster: on this machine alone."""
+    """The figures that are measured during one run of a cluster, or without a cluster if ``alone`` is set."""
 
     measure: Callable[[Setup], Callable[[Cluster, Wanted], Figures]] | None = None
     alone: Callable[[Setup], Figures] | None = None
     rounds: int | None = None
-    """So many at most; None: as the caller says."""
+    """The maximum number of rounds. If None, the caller decides."""
     slow: bool = False
     """Whether it needs the slow disk."""
 
 
 def plain(measure: Callable[[Cluster, Wanted], Figures], rounds: int | None = None) -> Stage:
-    """A stage that needs nothing of the machine."""
+    """Returns a stage that does not depend on the `Setup`."""
     return Stage(lambda setup: measure, rounds=rounds)
 
 
 @dataclass(frozen=True)
 class Row:
-    """One bar. ``bar`` is a ratio to ``base``, or an absolute figure where there is no base."""
+    """One benchmark target. ``bar`` is a ratio to ``base``, or an absolute value if there is no base."""
 
     name: str
     title: str
@@ -78,27 +78,29 @@ class Row:
     by_default: bool = True
     note: str = ""
     beside: str | None = None
-    """A column that is shown beside an absolute figure, and not judged."""
+    """A column that is shown next to an absolute value, without a verdict."""
     unsynced: str | None = None
-    """A column of etcd without fsync, measured in the same stage and shown, not judged: like a ring on tmpfs, it loses
-    what it acknowledged when the power goes."""
+    """A column for etcd without fsync, measured in the same stage and shown without a verdict.
+
+    Like a log buffer on tmpfs, it loses acknowledged writes in a power failure.
+    """
     has_target: bool = True
     """False for a ratio that is published for reference. Its ``bar`` is not used."""
 
     @property
     def columns(self) -> list[str]:
-        """All that are to be measured."""
+        """All columns that must be measured."""
         every = (self.base, self.beside, self.unsynced, self.subject)
         return [column for column in every if column is not None]
 
     @property
     def floor(self) -> float:
-        """Two thirds of the way from 1.0x to the bar; absolute bars, and those that allow worse, have no way."""
+        """Two thirds of the way from 1.0x to the target, or the target itself if it is absolute or worse than 1.0x."""
         worse = self.bar < 1 if self.more_is_better else self.bar > 1
         return self.bar if self.base is None or worse else 1 + (self.bar - 1) * 2 / 3
 
     def verdict(self, value: float) -> str:
-        """What a ratio (or an absolute figure) means: met, two thirds, missed, no target."""
+        """Classifies a ratio or an absolute value as "met", "two thirds", "missed" or "no target"."""
 
         def reaches(bar: float) -> bool:
             return value >= bar if self.more_is_better else value <= bar

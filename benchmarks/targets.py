@@ -1,7 +1,7 @@
-"""The bars: which figures of which kinds of clusters are compared, and what is wanted of them.
+"""The benchmark targets: the figures and kinds of clusters that are compared, and the required results.
 
-A row that needs another stage or another kind of cluster (a disk with a chosen flush cost, say) is added here, and its
-stage in ``stages.py``: the runner knows neither.
+Add new rows and kinds of clusters (for example, with a given flush delay) here, and their stages in ``stages.py``. The
+runner needs no change.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def _stall(name: str, title: str, figure: str, unit: str, bar: float) -> Row:
 def _paced(
     name: str, title: str, figure: str, unit: str, bar: float, subject: str = "adr", *, more_is_better: bool = False
 ) -> Row:
-    """What ``etcdctl check perf`` asks for: nine tenths of the rate, the slowest and the deviation below a limit."""
+    """Returns a row for a criterion of ``etcdctl check perf``: 90% of the rate, or a limit on latency or deviation."""
     return Row(name, title, "paced", figure, unit, subject, None, bar, more_is_better, beside="etcd")
 
 
@@ -276,11 +276,11 @@ _UNSYNCED = {
     "etcd-tls": "etcd-tls-nofsync",
     "etcd-1": "etcd-1-nofsync",
 }
-"""etcd with fsync, and the column of the same without."""
+"""Maps each column of etcd with fsync to the same column without fsync."""
 
 
 def _with_unsynced(row: Row) -> Row:
-    """A row that shows a ring on tmpfs over or beside etcd that syncs, with etcd that does not beside it, too."""
+    """Adds a column for etcd without fsync to a row that compares a log buffer on tmpfs with etcd with fsync."""
     of_etcd = row.base or row.beside or ""
     return replace(row, unsynced=_UNSYNCED.get(of_etcd)) if row.subject.startswith("adr") else row
 
@@ -293,7 +293,7 @@ def chosen(names: str) -> list[Row]:
     """Returns the rows for comma-separated names of rows or groups. An empty string selects the default rows.
 
     Raises:
-        ValueError: names one that is not there.
+        ValueError: if a name is unknown.
     """
     if not names:
         return [row for row in ROWS if row.by_default]

@@ -1,4 +1,4 @@
-"""From ``kubectl apply`` to Available: five members as real processes on a playground that runs already."""
+"""Measures the time from ``kubectl apply`` to Available for five real members on a running playground."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _WARM_SECONDS: Final = 3.0
 
 
 def reached(item: Mapping[str, Any], before: Mapping[str, float]) -> set[str]:
-    """The milestones that a cluster's status has come to, as far as it tells them by itself."""
+    """Returns the milestones that a cluster has reached, as far as its status shows them."""
     status = item.get("status") or {}
     doing = (status.get("currentOperation") or {}).get("type", "")
     found = set()
@@ -58,7 +58,7 @@ async def follow(kubeconfig: Path, name: str, began: float) -> dict[str, float]:
 
 
 def start(kubectl: Kubectl, name: str, folder: Path) -> dict[str, float]:
-    """Applies one cluster, follows it, and takes it away again."""
+    """Applies one cluster, records its milestones, and deletes it."""
     body = yaml.safe_load(SAMPLE.read_text())
     body["metadata"]["name"], body["spec"]["replicas"] = name, NODES
     manifest = folder / f"{name}.yaml"
@@ -72,7 +72,7 @@ def start(kubectl: Kubectl, name: str, folder: Path) -> dict[str, float]:
 
 
 def starts(count: int) -> list[dict[str, float]]:
-    """So many clusters, one after the other; the first one meets an operator that has not done anything yet."""
+    """Starts clusters in sequence. The first one is handled by an operator that has done no work yet."""
     with tempfile.TemporaryDirectory() as found:
         folder = Path(found)
         with playground(folder, "--nodes", str(NODES), "--ready-file", str(folder / "ready")) as kubectl:
@@ -84,7 +84,7 @@ def starts(count: int) -> list[dict[str, float]]:
 
 
 def report(found: Sequence[Mapping[str, float]]) -> str:
-    """A row for each milestone: when it is reached, the median and the spread."""
+    """Formats one row for each milestone, with the median and the spread of the time to reach it."""
     lines = [f"| {NODES} real members, seconds from kubectl apply | median | spread |", "| --- | --- | --- |"]
     for name in MILESTONES:
         times = [one[name] for one in found if name in one]

@@ -1,8 +1,8 @@
-"""Five production nodes in one process and one thread, on a transport that hands lists over: what a put costs Python.
+"""Measures a put's Python cost with five production members on one thread, connected by an in-memory transport.
 
-No sockets, no wake-ups and no other process are in it, so its processor time is the turns' own and repeats well; that
-is what the regression test and the profile look at. Rings are files on tmpfs; stores commit on their own threads, as
-they do in production.
+No sockets, wake-ups or other processes are involved. The CPU time is therefore that of the turns (iterations of a
+member's event loop) alone, and is repeatable enough for the regression test and for profiling. Log buffers are files on
+tmpfs. Stores commit on their own threads, as in production.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from raftkv_node.server.runtime.log import Logger
 
 START_SECONDS = 30.0
 KEYS = 20_000
-"""Different keys that are put."""
+"""The number of distinct keys that are written."""
 BASE_PORT = 20_000
-"""Of peer URLs: names of the nodes, never bound."""
+"""The first port in the peer URLs. The URLs only identify the members, and the ports are never bound."""
 
 
 class Arrived:
-    """A batch, as the engine's."""
+    """A batch with the same interface as the engine's."""
 
     def __init__(self) -> None:
         self.unary: list[tuple[int, list[int], list[bytes], None]] = []
@@ -44,7 +44,7 @@ class Arrived:
 
 
 class LoopTransport:
-    """Stands in for the engine of one node; everything sent is in the receiver's next batch."""
+    """Replaces the engine of one member. Everything that is sent arrives in the receiver's next batch."""
 
     def __init__(self, ports: dict[int, LoopTransport]) -> None:
         self._ports = ports
@@ -55,7 +55,7 @@ class LoopTransport:
         self._next_inbound = 1 << 32
         self.answered = 0
 
-    # what the node calls
+    # Methods that the member calls.
 
     def pause_metadata(self, _names: list[str]) -> None:
         """The calls of this transport have no metadata."""
@@ -66,17 +66,17 @@ class LoopTransport:
         return arrived
 
     def flush(self) -> None:
-        """All is handed over at once."""
+        """Does nothing, because messages are delivered immediately."""
 
     def wake(self) -> None:
-        """The driver asks everybody in turn."""
+        """Does nothing, because the driver polls every member."""
 
     def stats(self) -> dict[str, int]:
-        """Nobody is turned away."""
+        """Returns the statistics of a transport that rejects nothing."""
         return {"connections_rejected": 0}
 
     def streams_queued_bytes(self) -> int:
-        """Nobody streams."""
+        """Nothing is queued, because this transport has no streams."""
         return 0
 
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
@@ -84,7 +84,7 @@ class LoopTransport:
         return [(1, len(call_ids))]
 
     def answers_queued_bytes(self) -> int:
-        """All is taken at once."""
+        """Nothing is queued, because responses are consumed immediately."""
         return 0
 
     def reply(self, call_ids: Sequence[int], _messages: Sequence[bytes]) -> None:
@@ -123,20 +123,20 @@ class LoopTransport:
             sizes.append(0)
         return sizes
 
-    # what the driver of the nodes calls
+    # Methods that the driver calls.
 
     def call(self, method: int, call_ids: list[int], messages: list[bytes]) -> None:
-        """Calls of clients."""
+        """Delivers client calls."""
         self._next.unary.append((method, call_ids, messages, None))
 
     @property
     def waits(self) -> bool:
-        """Whether something has arrived."""
+        """Whether any input is pending."""
         return bool(self._frames or self._next)
 
 
 class Group:
-    """The nodes; a context manager that leaves nothing behind."""
+    """The members. As a context manager, it cleans up on exit."""
 
     def __init__(self, size: int = 5) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="turns-"))
@@ -190,11 +190,11 @@ class Group:
 
     @property
     def leader(self) -> int:
-        """Position of the node that leads."""
+        """Returns the position of the leader."""
         return next(at for at, node in enumerate(self.nodes) if node.member and node.member.raft.is_leader)
 
     def run(self, until: Callable[[], bool], rounds: int = 1_000_000) -> None:
-        """Let every node that has something take a turn, one after the other, until then."""
+        """Runs one turn of each member that has work, in rotation, until the condition is true."""
         for _ in range(rounds):
             for node, transport in zip(self.nodes, self._transports, strict=True):
                 if transport.waits or rounds == 1:
@@ -203,7 +203,7 @@ class Group:
                 return
 
     def put(self, leader: int, messages: list[bytes]) -> None:
-        """Puts that arrive together at the leader; returns when they are answered and everybody is at rest."""
+        """Delivers puts to the leader in one batch. Returns when they are answered and all members are idle."""
         transport = self._transports[leader]
         wanted = transport.answered + len(messages)
         transport.call(Method.PUT, list(range(self._next_call, self._next_call + len(messages))), messages)
@@ -221,7 +221,7 @@ def requests(number: int) -> list[bytes]:
 
 
 def puts(group: Group, number: int, together: int) -> float:
-    """Processor seconds of the calling thread for a put."""
+    """Returns the calling thread's CPU seconds per put."""
     messages = deque(requests(number))
     leader = group.leader
     began = time.thread_time()
@@ -231,7 +231,7 @@ def puts(group: Group, number: int, together: int) -> float:
 
 
 def main() -> None:
-    """Print it for one put at a time, and for many."""
+    """Prints the cost of single and batched puts."""
     with Group() as group:
         puts(group, 2000, 1)
         for together, number in ((1, 3000), (100, 30_000), (1000, 60_000)):

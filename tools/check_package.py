@@ -1,11 +1,12 @@
-"""The package as others get it: ``make package-test``; with ``--wheel FILE`` a wheel (``make wheel``).
+"""Tests the package as users install it: ``make package-test``. ``--wheel FILE`` tests a wheel from ``make wheel``.
 
-From an archive of the sources, and from a git URL, it is installed into a fresh environment; from a folder far from the
-checkout the main job is done: a playground with a cluster of three that keeps a key. Exit code 0 says that both did.
-With SHORT=1 only the archive is installed: it is looked whether it has all that git has.
+The package is installed into a fresh environment from a source archive and from a git URL. Each installation then runs
+the main use case from a directory outside the checkout: a playground with a three-member cluster that stores a key.
+Exit code 0 means that both succeeded. With SHORT=1, only the archive is installed, and its files are checked against
+those in git.
 
-``make compiled`` builds the same sources with the turn's modules compiled, which takes minutes. Here that is left out,
-unless RAFTKV_INTERPRETED=0 asks for it.
+``make compiled`` builds the same sources with the event loop's modules compiled, which takes minutes. This script skips
+that compilation unless RAFTKV_INTERPRETED=0 is set.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ with grpc.insecure_channel(sys.argv[1]) as channel:
 
 
 def run(*command: str | Path, folder: Path, **environment: str) -> str:
-    """A command's output; its errors end up on the terminal."""
+    """Runs a command and returns its output. Its errors go to the terminal."""
     done = subprocess.run(
         list(map(str, command)),
         cwd=folder,
@@ -48,7 +49,7 @@ def run(*command: str | Path, folder: Path, **environment: str) -> str:
 
 
 def archive(folder: Path) -> Path:
-    """The source distribution of what is committed."""
+    """Builds the source distribution of the committed files."""
     clone = folder / "clone"
     run("git", "clone", "--quiet", ROOT, clone, folder=folder)
     call = "from setuptools import build_meta; print(build_meta.build_sdist('..'))"
@@ -56,7 +57,7 @@ def archive(folder: Path) -> Path:
 
 
 def check_whole(archive: Path, clone: Path) -> None:
-    """What is installed from the archive is what would be installed from git."""
+    """Checks that the archive contains every packaged file that git tracks."""
     with tarfile.open(archive) as file:
         packed = {name.partition("/")[2] for name in file.getnames()}
     tracked = run("git", "ls-files", *PACKAGED, folder=clone).splitlines()
@@ -66,7 +67,7 @@ def check_whole(archive: Path, clone: Path) -> None:
 
 
 def main_job(environment: Path, folder: Path) -> float:
-    """A playground with a cluster; seconds until it had kept a key."""
+    """Starts a playground with a cluster. Returns the seconds until the cluster has stored a key."""
     begin, ready = time.monotonic(), folder / "ready"
     command = [environment / "bin" / "raftkv", "playground", "up", "--sample", "three-nodes", "--ready-file", ready]
     playground = subprocess.Popen(list(map(str, command)), cwd=folder)
@@ -89,7 +90,7 @@ def main(wheel: str = "") -> int:
     with tempfile.TemporaryDirectory(prefix="raftkv-package-") as scratch:
         folder = Path(scratch)
         interpreted = os.environ.get("RAFTKV_INTERPRETED", "1")
-        # What cargo has built for the checkout serves here, too.
+        # Reuse cargo's build results from the checkout.
         target = str(ROOT / "node" / "native" / "target")
         sources = {"wheel": str(Path(wheel).resolve())} if wheel else {"sdist": str(archive(folder))}
         if not wheel and "SHORT" in os.environ:

@@ -11,7 +11,7 @@ TARGET = Path(__file__).parents[1] / "client" / "raftkv_client" / "etcd.binpb"
 
 
 def protocol() -> bytes:
-    """What the file holds: each `.proto` after those that it imports."""
+    """Returns the file's content, in which each `.proto` follows those that it imports."""
     files = FileDescriptorSet()
     for module in (kv_pb2, auth_pb2, rpc_pb2):
         module.DESCRIPTOR.CopyToProto(files.file.add())

@@ -1,8 +1,8 @@
-"""Programs from Debian's later suites, unpacked beside the system.
+"""Programs from Debian's newer suites, unpacked without installing them.
 
-A stable Debian carries an etcd 3.4 and a Prometheus without Kubernetes service discovery; the tests want newer ones. So
-packages of a later suite are downloaded with an apt configuration of their own (the system's stays as it is, nothing is
-installed) and unpacked into a cache folder. The mirror is the one that this machine's own apt sources name.
+Debian stable has etcd 3.4 and a Prometheus without Kubernetes service discovery, but the tests need newer versions.
+Packages from a newer suite are therefore downloaded with a separate apt configuration and unpacked into a cache
+directory. The system's configuration is not changed. The mirror is taken from this machine's apt sources.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ CACHE = Path(__file__).parents[1] / ".cache" / "debian"
 _KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 _APT_SECONDS = 300
 _LISTS_SECONDS = 3600
-"""For so long lists of packages are taken for new: to read them takes longer than most downloads."""
+"""How long package lists are reused. Updating them takes longer than most downloads."""
 
 
 class PackageUnavailable(Exception):
-    """A package could not be had from Debian's later suites; the text says why."""
+    """A package could not be downloaded from Debian's newer suites. The message gives the reason."""
 
 
 def debian_mirror() -> str:
@@ -53,7 +53,7 @@ def _apt_options(root: Path) -> list[str]:
 
 
 def unpacked(packages: tuple[str, ...], cache: Path = CACHE, *, dependencies: str = "") -> Path:
-    """The folder of the packages' programs (their ``/usr/bin``), downloaded at the first call.
+    """Returns the directory of the packages' binaries (their ``/usr/bin``), and downloads them on first use.
 
     Direct and indirect dependencies are unpacked with them if their names start with the prefix ``dependencies``.
 
@@ -67,7 +67,7 @@ def unpacked(packages: tuple[str, ...], cache: Path = CACHE, *, dependencies: st
         return binaries
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # tests run side by side
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Tests run in parallel.
         if not done.exists():
             _unpack(packages, target, cache, dependencies)
             done.touch()

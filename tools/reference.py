@@ -1,4 +1,4 @@
-"""The tables of docs/reference that follow from code and manifests; tests/test_documentation.py compares them.
+"""Generates the tables of docs/reference from code and manifests. tests/test_documentation.py checks them.
 
 python -m tools.reference          writes them into the pages, between `<!-- table NAME -->` and `<!-- end -->`
 """
@@ -35,7 +35,7 @@ def _schema(part: str, kind: str = "RaftKVCluster") -> dict[str, Any]:
 
 
 def _fields(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """Each field that is set by itself, with its path."""
+    """Yields the path and schema of each leaf field."""
     for name, field in schema.get("properties", {}).items():
         if "properties" in field:
             yield from _fields(field, f"{path}{name}.")
@@ -51,7 +51,7 @@ def _default(field: dict[str, Any]) -> str:
 
 
 def spec(kind: str = "RaftKVCluster") -> str:
-    """The wish: path, default, description."""
+    """Returns the table of spec fields, with path, default and description."""
     rows = ["| field | default | meaning |", "| --- | --- | --- |"]
     for path, field in _fields(_schema("spec", kind)):
         rows.append(f"| `{path}` | {_default(field)} | {field['description']} |")
@@ -59,7 +59,7 @@ def spec(kind: str = "RaftKVCluster") -> str:
 
 
 def status() -> str:
-    """What is; of its groups only the members' fields are told."""
+    """Returns the table of status fields. Nested fields are listed only for ``members``."""
     rows = ["| field | meaning |", "| --- | --- |"]
     for name, field in _schema("status")["properties"].items():
         rows.append(f"| `{name}` | {field['description']} |")
@@ -70,7 +70,7 @@ def status() -> str:
 
 
 def calls() -> str:
-    """Each service of etcd's protocol, with what is served of it and what is not."""
+    """Returns the table of etcd's services, with their supported and unsupported RPCs."""
     rows = ["| service | reads | changes | answers UNIMPLEMENTED |", "| --- | --- | --- | --- |"]
     served = {method.path: method for method in Method}
     files = rpc_pb2.DESCRIPTOR, lock_pb2.DESCRIPTOR, election_pb2.DESCRIPTOR
@@ -141,7 +141,7 @@ TABLES: dict[str, Callable[[], str]] = {
 
 
 def written(text: str) -> str:
-    """A page with its tables as they should be."""
+    """Returns a page with its tables regenerated."""
     return _TABLE.sub(lambda found: f"{found[1]}\n{TABLES[found[2]]()}\n\n{found[3]}", text)
 
 

@@ -1,9 +1,10 @@
-"""Released versions, built from the repository's own history into ``build/releases/COMMIT``.
+"""Builds released versions from the repository's history into ``build/releases/COMMIT``.
 
-    releases.py [--previous | VERSION ...]
+    python -m tools.releases [--previous | VERSION ...]
 
-Each has an environment of its own with the requirements that were locked then. What is there is used again. Each has
-a cargo folder of its own, too: in the checkout's, its engine would replace today's and go into the next build.
+Each release has its own environment with the requirements that were locked at the time. Existing builds are reused.
+Each also has its own cargo directory. In the checkout's directory, its engine would replace the current one and end up
+in the next build.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ ROOT = Path(__file__).parents[1]
 BUILD_SECONDS = 1800
 _QUICK_PROFILE = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false"}
 RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3"}
-"""Version to commit, oldest first. A release is added here when it is out."""
+"""Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
 
 
 @dataclass(frozen=True)
 class Release:
-    """One version that others run."""
+    """A released version."""
 
     version: str
     commit: str
@@ -42,11 +43,11 @@ class Release:
 
     @property
     def raftkv(self) -> Path:
-        """Its program."""
+        """The path of the release's `raftkv` executable."""
         return self.folder / "environment" / "bin" / "raftkv"
 
     def build(self) -> None:
-        """Builds it if it is not there. Several may ask at once."""
+        """Builds the release unless it is already built. Concurrent calls are safe."""
         self.folder.parent.mkdir(parents=True, exist_ok=True)
         with (self.folder.parent / f"{self.commit}.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -77,7 +78,7 @@ class Release:
 
 
 def _run(*command: str | Path) -> None:
-    """Interpreted: compiling the turn's modules takes minutes, and changes neither files nor frames."""
+    """Runs a build command without mypyc, which takes minutes and affects neither file formats nor peer frames."""
     environment = {**os.environ, "RAFTKV_INTERPRETED": "1"}
     environment.pop("CARGO_TARGET_DIR", None)
     if os.environ.get("CI"):  # Elsewhere the benchmarks reuse these builds, so the engine must be optimized.
@@ -86,21 +87,23 @@ def _run(*command: str | Path) -> None:
 
 
 def release(version: str) -> Release:
-    """A released version, built."""
+    """Returns a released version, and builds it if necessary."""
     found = Release(version, RELEASES[version])
     found.build()
     return found
 
 
 def is_known(version: str) -> bool:
-    """Whether this clone's history goes back to it."""
+    """Whether this clone's history contains the release."""
     found = subprocess.run(["git", "cat-file", "-e", f"{RELEASES[version]}^{{commit}}"], cwd=ROOT, check=False)
     return found.returncode == 0
 
 
 def program(version: str) -> list[str]:
-    """What runs a release. Any other version is this checkout, which alone takes modules from where the tests were told
-    to."""
+    """Returns the command that runs a release. Any other version runs this checkout.
+
+    Only this checkout inherits the tests' PYTHONPATH.
+    """
     if version not in RELEASES:
         return [str(Path(sys.executable).with_name("raftkv"))]
     return ["env", "--unset=PYTHONPATH", str(release(version).raftkv)]

@@ -1,4 +1,4 @@
-"""Renders the chart with Helm: the one on the path, else conda-forge's."""
+"""Renders the chart with the Helm on the PATH, or else with conda-forge's."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _PACKAGE = "kubernetes-helm=4.2"
 
 @cache
 def program() -> str:
-    """Helm; raises `PackageUnavailable`."""
+    """Returns the Helm binary. Raises `PackageUnavailable`."""
     return shutil.which("helm") or str(installed(_PACKAGE) / "helm")
 
 
@@ -36,12 +36,12 @@ def why_not() -> str | None:
 
 
 class RenderError(Exception):
-    """Helm refused chart or values; the text is its own."""
+    """Helm rejected the chart or its values. The message is Helm's."""
 
 
 @dataclass(frozen=True)
 class Release:
-    """What a chart renders to. ``hooks`` are applied at their time only, such as by ``helm test``."""
+    """The objects that a chart renders. ``hooks`` are applied only at specific times, for example by ``helm test``."""
 
     objects: list[dict[str, Any]]
     hooks: list[dict[str, Any]]
@@ -53,7 +53,7 @@ class Release:
 
 
 class _UniqueKeys(yaml.SafeLoader):
-    """A key that is written twice is an error, as YAML has it."""
+    """A loader that rejects duplicate keys, as the YAML specification requires."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         keys = [self.construct_object(key, deep=True) for key, _ in node.value]  # type: ignore[no-untyped-call]
@@ -64,7 +64,7 @@ class _UniqueKeys(yaml.SafeLoader):
 
 
 def helm(*arguments: str, kubeconfig: Path | None = None) -> str:
-    """Runs Helm; its output. Raises RenderError."""
+    """Runs Helm and returns its output. Raises RenderError."""
     environment = {**os.environ, "KUBECONFIG": str(kubeconfig or os.devnull)}
     done = subprocess.run([program(), *arguments], capture_output=True, text=True, check=False, env=environment)
     if done.returncode != 0:
@@ -73,7 +73,7 @@ def helm(*arguments: str, kubeconfig: Path | None = None) -> str:
 
 
 def render(name: str, namespace: str, values: dict[str, Any] | None = None, *, apis: tuple[str, ...] = ()) -> Release:
-    """What ``helm install`` would send. ``apis``: what the server has beside Kubernetes' own. Raises RenderError."""
+    """Returns the objects that ``helm install`` would send. ``apis`` lists extra server APIs. Raises RenderError."""
     with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
         yaml.safe_dump(values or {}, file)
         file.flush()

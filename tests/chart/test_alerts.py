@@ -1,4 +1,4 @@
-"""Each alert fires for what it is about, by Prometheus' own tool, and not for a cluster that is well."""
+"""Checks with Prometheus' own tool that each alert fires on its condition, and not on a healthy cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the chart's values do, rendered by Helm itself."""
+"""The effect of the chart's values, as rendered by Helm."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Keeps what a release leaves behind and what it shows, for the tests of all later ones: `make freeze-release`.
+"""Saves a release's data files and public interface for the tests of later releases: `make freeze-release`.
 
-It runs with the interpreter of the release's own installation, once: when the release is made.
+Run it once per release, at release time, with the interpreter of that release's installation.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""The data that a release leaves behind, made by its own code: what `make freeze-release` keeps of it.
+"""Creates the data files that `make freeze-release` saves, using the release's own code.
 
-One archive for each state in which a member may be found: data folder, ring and, in `expected.json`, what it holds. All
-are of one member of a cluster of its own, but for the last, which had two others. Keys and values are the same each
-time; ids, secrets and times are not. It runs with the interpreter of the release that is frozen, so it uses only what
-0.1.0 has, too.
+There is one archive for each state in which a member can be found. It holds the data directory, the log buffer and, in
+`expected.json`, the expected contents. All archives come from single-member clusters except the last, which comes from
+a cluster of three. Keys and values are the same in every run, but IDs, secrets and times are not. This module runs with
+the interpreter of the release that is being frozen, so it uses only APIs that also exist in 0.1.0.
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from tests.support.server.processes import Cluster, NodeProcess, channel, free_ports, wait_until
 
 HOST = "frozen"
-"""Which host the members believe to be on."""
+"""The host name that the members are given."""
 NEVER = ("--adr-drain-interval", "60s", "--adr-drain-size", "100Mi")
-"""What is written stays in the ring."""
+"""Flags that keep all written records in the log buffer."""
 RING_DATA_OFFSET_BYTES, SEGMENT_HEADER_BYTES, RECORD_HEADER_BYTES = 8192, 256, 64
 KEYS = 40
 
 
-# -- what is in it ----------------------------------------------------------------------------------------------------
+# -- contents ----------------------------------------------------------------------------------------------------------
 
 
 def fill(endpoint: str, part: int) -> None:
-    """Every kind of command, with history, deletions and a compaction."""
+    """Runs every kind of command, which creates history, deletions and a compaction."""
     with channel(endpoint) as connection:
         kv = rpc_pb2_grpc.KVStub(connection)
         for number in range(KEYS):
@@ -65,7 +65,7 @@ def fill(endpoint: str, part: int) -> None:
 
 
 def contents(endpoint: str) -> dict[str, object]:
-    """All that a member holds, history included: the hash covers it."""
+    """Returns a member's contents. The hash also covers the history."""
     with channel(endpoint) as connection:
         keys = rpc_pb2_grpc.KVStub(connection).Range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"), timeout=20)
         digest = rpc_pb2_grpc.MaintenanceStub(connection).HashKV(rpc_pb2.HashKVRequest(), timeout=20)
@@ -81,7 +81,7 @@ def contents(endpoint: str) -> dict[str, object]:
 
 
 class Freezer:
-    """Makes the archives in `into`, with members that live in `folder`."""
+    """Creates the archives in `into`, using members that run in `folder`."""
 
     def __init__(self, into: Path, folder: Path) -> None:
         self.into, self.folder = into, folder
@@ -93,7 +93,7 @@ class Freezer:
         self.one_of_three()
 
     def keep(self, name: str, member: Path, expected: dict[str, object]) -> None:
-        """One archive: `expected.json`, `data`, and `ring` if there is one."""
+        """Writes one archive with `expected.json`, `data`, and `ring` if it exists."""
         with tarfile.open(self.into / f"{name}.tar.xz", "w:xz", preset=9) as archive:
             text = json.dumps(expected).encode()
             told = tarfile.TarInfo("expected.json")
@@ -104,7 +104,10 @@ class Freezer:
                     archive.add(member / part, part, filter=_anonymous)
 
     def one_member(self, mode: str) -> None:
-        """Closed clean, killed, and with a torn tail; with a ring also while a snapshot is received, and installed."""
+        """Saves a member after a clean shutdown, after a kill, and with a torn log tail.
+
+        With a log buffer, also saves it while it receives a snapshot and while it installs one.
+        """
         node = NodeProcess("m1", self.folder / mode, *free_ports(2))
         node.arguments = ["--initial-cluster", f"m1={node.peer_url}", "--minimum-durability", "process"]
         if mode == "ring":
@@ -133,7 +136,7 @@ class Freezer:
         self.keep("ring-installing", node.folder, late)
 
     def one_of_three(self) -> None:
-        """A member that knows others: their openings, their disks, and a log that a leader sent."""
+        """Saves a member that knows its peers' log generations and disks, and whose log came from a leader."""
         cluster = Cluster(self.folder / "three", 3, None, ("--minimum-durability", "process"))
         try:
             cluster.start()
@@ -151,14 +154,14 @@ class Freezer:
 
 
 def _anonymous(item: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Without what says who made it, and when. LMDB makes its lock file anew."""
+    """Removes the owner and the timestamp. Omits LMDB's lock file, which LMDB re-creates."""
     item.mtime = item.uid = item.gid = 0
     item.uname = item.gname = ""
     return None if item.name.endswith("/lock.mdb") else item
 
 
 def _lived(node: NodeProcess, part: int) -> dict[str, object]:
-    """Starts a member, writes a part (0: nothing), and tells what it holds then."""
+    """Starts a member, writes one part of the data (nothing for part 0), and returns the member's contents."""
     node.start()
     wait_until("healthy member", node.healthy)
     if part:
@@ -168,7 +171,7 @@ def _lived(node: NodeProcess, part: int) -> dict[str, object]:
 
 @contextmanager
 def _put_back(member: Path) -> Iterator[None]:
-    """What is done to a member's folders inside is undone."""
+    """Restores a member's directories when the block exits."""
     aside = Path(tempfile.mkdtemp(dir=member.parent)) / member.name
     shutil.copytree(member, aside)
     yield
@@ -195,7 +198,7 @@ def _open_log(member: Path) -> tuple[Log, Recovered]:
 
 
 def _tear(member: Path) -> None:
-    """The log ends with a batch of which the first record is damaged and the second is whole: a power cut's picture."""
+    """Simulates a power failure: in the log's last batch, the first record is damaged and the second is intact."""
     log, recovered = _open_log(member)
     put = rpc_pb2.PutRequest(key=b"torn", value=b"never acknowledged").SerializeToString()
     batch = commands.encode_batch(1, 1, bytes((commands.PUT,)), [put])
@@ -219,13 +222,13 @@ def _place(member: Path, lsn: int) -> tuple[Path, int]:
 
 
 def _identity(member: Path) -> dict[str, str]:
-    """The identity file's fields: one line, then JSON."""
+    """Returns the fields of the identity file, which consists of one header line and JSON."""
     found: dict[str, str] = json.loads((member / "data" / "identity").read_bytes().partition(b"\n")[2])
     return found
 
 
 def _stream(member: Path) -> bytes:
-    """A snapshot of all that a member holds that was closed clean."""
+    """Returns a snapshot of a member that was shut down cleanly."""
     identity = _identity(member)
     store = Store.open(member / "data" / install.BACKEND, start_thread=False)
     source = SnapshotSource(store.backend, int(identity["cluster_id"], 16), bytes.fromhex(identity["founding"]))
@@ -245,7 +248,7 @@ def _receive(member: Path, data: bytes) -> SnapshotSink:
 
 
 def _install(member: Path, data: bytes) -> None:
-    """Killed when the log had the snapshot's mark, and the store was still the old one."""
+    """Simulates a kill after the snapshot marker is logged but before the store is replaced."""
     found = _receive(member, data).finish()
     install.complete(Files(), member / "data")
     log, recovered = _open_log(member)
@@ -262,7 +265,7 @@ def _install(member: Path, data: bytes) -> None:
 
 
 def freeze(into: Path) -> None:
-    """All of it, by the release that is installed."""
+    """Creates all archives with the installed release."""
     os.environ["NODE_NAME"] = HOST
     folder = Path(tempfile.gettempdir()) / "raftkv-frozen"
     folder.mkdir()

@@ -1,7 +1,8 @@
-"""What users hold on to, read from code and manifests: `make freeze-release` keeps it, and no later release breaks it.
+"""Extracts the public interface from code and manifests. `make freeze-release` saves it, and later releases keep it.
 
-`surface` tells it as nested dictionaries; `broken` says what of an older one has gone or means something else.
-Additions are free, unless they must be given. It runs with the interpreter of the release that is frozen.
+`surface` returns the interface as nested dictionaries. `broken` reports the parts of an older interface that were
+removed or changed in meaning. Additions are allowed unless they are required. This module runs with the interpreter of
+the release that is being frozen.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from raftkv_node.server import lifecycle
 from tests.support.server.processes import cluster
 
 ROOT = Path(raftkv_node.__file__).parents[2]
-"""Of the sources that are installed."""
+"""The root of the installed sources."""
 COMMANDS = (
     *("adr", "archive", "bench", "contents", "follow", "operator", "playground"),
     *("snapshot save", "snapshot status", "snapshot restore", "snapshot verify", "snapshot delete"),
@@ -42,13 +43,13 @@ OPERATOR = ROOT / "operator" / "raftkv_operator"
 REASON_SOURCES = ("status/*.py", "decide/**/*.py", "backups/*.py", "api/constants.py", "loop.py")
 """The modules of the operator that name condition types, condition reasons, Event reasons and phases."""
 BOUNDS = {"minimum": 1, "minLength": 1, "minItems": 1, "maximum": -1, "maxLength": -1, "maxItems": -1}
-"""Bounds of a field, and into which direction they get narrower."""
+"""The bounds of a field, and the direction in which each becomes stricter."""
 
 Surface = dict[str, Any]
 
 
 def surface() -> Surface:
-    """All of it, of the code that is installed."""
+    """Returns the whole public interface of the installed code."""
     return {
         "flag": {
             f"--{one.name}": {"default": str(one.default), "variables": list(one.variables)} for one in config.FLAGS
@@ -93,7 +94,7 @@ def exports() -> Surface:
 
 
 def in_the_manual(name: str) -> bool:
-    """Whether a Python name is promised: it stands in docs/reference/log-library.md."""
+    """Whether a Python name is public, which means that docs/reference/log-library.md mentions it."""
     return re.search(rf"\b{name}\b", (ROOT / "docs" / "reference" / "log-library.md").read_text()) is not None
 
 
@@ -101,14 +102,14 @@ def in_the_manual(name: str) -> bool:
 
 
 class _Taken(Exception):
-    """The parser of a command, before it has parsed anything."""
+    """Carries a command's parser, captured before it parses anything."""
 
     def __init__(self, parser: argparse.ArgumentParser) -> None:
         self.parser = parser
 
 
 def command(name: str) -> Surface:
-    """Its options with their defaults, and its subcommands."""
+    """Returns a command's options with their defaults, and its subcommands."""
 
     def take(parser: argparse.ArgumentParser, *_: object) -> None:
         raise _Taken(parser)
@@ -153,12 +154,12 @@ def resource(kind: str) -> Surface:
 
 
 def fields(schema: Surface) -> Surface:
-    """A field's type, default, bounds, and the fields in it."""
+    """Returns a field's type, default, bounds and nested fields."""
     found: Surface = {name: schema[name] for name in ("type", "default", "enum", *BOUNDS) if name in schema}
     if schema.get("x-kubernetes-int-or-string"):
         found["type"] = "integer or string"
     if found.get("default") == raftkv_node.__version__:
-        found["default"] = "this release"  # of new objects: those that are there keep what they were stored with
+        found["default"] = "this release"  # applies to new objects; existing objects keep their stored value
     inner = schema.get("items", schema)
     for name, field in inner.get("properties", {}).items():
         found[f".{name}"] = fields(field)
@@ -168,7 +169,7 @@ def fields(schema: Surface) -> Surface:
 
 
 def node_metrics() -> Surface:
-    """What two members tell, one of which leads: kinds, and labels where there is a sample."""
+    """Returns the metrics of a leader and a follower, with their types and, if they have samples, their labels."""
     with tempfile.TemporaryDirectory() as folder, cluster(Path(folder), 2, "adr") as two:
         families = [family for one in two.members for family in text_string_to_metric_families(one.get("/metrics")[1])]
     return merged(families)
@@ -194,7 +195,7 @@ def exit_codes() -> Surface:
 
 
 def protocol() -> Surface:
-    """Messages with their fields' numbers, calls with their messages."""
+    """Returns the messages with their field numbers, and the RPCs with their message types."""
     file = admin_pb2.DESCRIPTOR
     return {
         "message": {
@@ -217,7 +218,7 @@ def protocol() -> Surface:
 
 
 def python_name(value: object) -> Surface:
-    """A class with its own public attributes and what it is a kind of; a function with its parameters."""
+    """Describes a class by its own public attributes and its base classes, or a function by its parameters."""
     if not inspect.isclass(value):
         return parameters(value) if inspect.isfunction(value) else {}
     found: Surface = {"is a": [base.__name__ for base in value.__mro__]}
@@ -230,7 +231,7 @@ def python_name(value: object) -> Surface:
 
 
 def parameters(function: Any) -> Surface:
-    """Each with its place, if it can be given by place, and its default."""
+    """Returns each parameter's default and, unless it is keyword-only, its position."""
     found: Surface = {}
     for place, one in enumerate(inspect.signature(function).parameters.values()):
         if one.name != "self":
@@ -240,7 +241,7 @@ def parameters(function: Any) -> Surface:
 
 
 def written(found: Surface) -> str:
-    """As JSON, a line for each name."""
+    """Formats the interface as JSON, with one line for each name."""
     parts = []
     for part, names in found.items():
         lines = (f"  {json.dumps(name)}: {json.dumps(what, sort_keys=True)}" for name, what in sorted(names.items()))
@@ -252,7 +253,7 @@ def written(found: Surface) -> str:
 
 
 def broken(what: str, old: Any, new: Any) -> Iterator[str]:
-    """One sentence for each thing of `old` that has gone, or means something else."""
+    """Yields one sentence for each part of `old` that was removed or changed in meaning."""
     if isinstance(old, dict):
         for name, value in old.items():
             if name not in new:
@@ -264,12 +265,12 @@ def broken(what: str, old: Any, new: Any) -> Iterator[str]:
             else:
                 yield from broken(f"{what} {name}", value, new[name])
         for name in new.keys() - old.keys():
-            if name == "default" and new[name]:  # what was left out meant something else
+            if name == "default" and new[name]:  # omitting the value used to mean something else
                 yield f"{what} had no default and has {new[name]!r}"
             elif isinstance(new[name], dict) and new[name].get("required"):
                 yield f"{what} {name} is new, and must be given"
     elif None in (old, new):
-        pass  # a metric has had no sample there: its labels are not known
+        pass  # a metric without samples has unknown labels
     elif isinstance(old, list):
         for gone in [one for one in old if one not in new]:
             yield f"{what} has no {gone!r} any more"

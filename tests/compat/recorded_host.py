@@ -1,4 +1,4 @@
-"""Frozen folders, and the machine that they remember: a log buffer is taken on no other."""
+"""Frozen data directories and the host that they record. A log buffer is rejected on any other host."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DATA = Path(__file__).parent / "data"
 
 
 class Recorded(Environment):
-    """The host, its boot and the ring's file system as in the manifest; all else as it is here."""
+    """An environment whose host, boot and log buffer file system come from the manifest. Everything else is real."""
 
     def __init__(self, manifest: Manifest) -> None:
         self.manifest = manifest
@@ -38,9 +38,9 @@ class Recorded(Environment):
 
 
 def unpack(archive: Path, folder: Path) -> None:
-    """A copy to work on."""
+    """Unpacks a working copy of an archive."""
     with tarfile.open(archive) as kept:
-        kept.extraction_filter = getattr(tarfile, "data_filter", None)  # the oldest Pythons have none
+        kept.extraction_filter = getattr(tarfile, "data_filter", None)  # older Python versions have no filters
         kept.extractall(folder)
 
 

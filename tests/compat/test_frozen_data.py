@@ -1,4 +1,4 @@
-"""What each release left behind, in whatever state, is opened whole by today's code (`frozen_data.py` made it)."""
+"""The current code opens each release's data, in every saved state, without loss. `frozen_data.py` made the data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What users of earlier releases hold on to is there, and means the same (`public_surface.py`)."""
+"""The public interface of earlier releases still exists and has the same meaning (`public_surface.py`)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A stand-in for cert-manager: Certificates become Secrets, signed by an authority, as its documentation describes.
+"""A fake cert-manager that turns Certificates into CA-signed Secrets, as cert-manager's documentation describes.
 
-It knows Issuers that are authorities (``spec.ca``), whose keys it has itself. While a try fails, the condition
-``Issuing`` is false and says why; ``Ready`` only tells what is wrong with the Secret. ``renew`` is ``cmctl renew``.
+It supports CA Issuers (``spec.ca``) and holds their keys itself. While an attempt fails, the condition ``Issuing`` is
+false and gives the reason. ``Ready`` only reports problems with the Secret. ``renew`` acts like ``cmctl renew``.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.e2e.kube import Kubectl, ScenarioError, wait_until
 
 GROUP = "cert-manager.io"
 _LIFE = timedelta(days=90)
-"""What a Certificate has that names no ``duration``; it is renewed when a third is left."""
+"""The lifetime of a Certificate without ``duration``. It is renewed when a third of the lifetime remains."""
 _ROUND_SECONDS = 0.5
 _TRIED_SECONDS = 120.0
 _KINDS = {"Certificate": "certificates", "Issuer": "issuers"}
@@ -62,7 +62,7 @@ def _begun(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKe
 
 
 class _Authority:
-    """One that signs."""
+    """A CA that signs certificates."""
 
     def __init__(self, name: str) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -97,11 +97,11 @@ class CertManager:
         self._kubectl = kubectl
         self._authorities: dict[str, _Authority] = {}
         self._issued: dict[str, dict[str, Any]] = {}
-        """What each Certificate asked for when it was last issued."""
+        """The spec of each Certificate when it was last issued."""
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.out_of_order = ""
-        """What its issuers answer while they sign nothing; empty: they sign."""
+        """The error with which the issuers reject requests. If empty, they sign certificates."""
 
     def start(self) -> None:
         self._thread.start()
@@ -111,7 +111,7 @@ class CertManager:
         self._thread.join()
 
     def renew(self, certificate: str) -> None:
-        """As ``cmctl renew``, and waits until it has been tried."""
+        """Requests a renewal like ``cmctl renew``, and waits until it has been attempted."""
         asked = _condition("Issuing", "True", "ManuallyTriggered", "Certificate re-issuance manually triggered")
         self._tell(certificate, [], _condition("Ready", *_FINE), asked)
         wait_until(f"an end of issuing {certificate}", lambda: not self._is_due(certificate), _TRIED_SECONDS)
@@ -126,7 +126,7 @@ class CertManager:
                 for one in self._kubectl.get(f"certificates.{GROUP}")["items"]:
                     self._look(one)
             except ScenarioError:
-                continue  # the API server is away, or somebody was faster
+                continue  # the API server is unavailable, or an update conflicted
 
     def _look(self, certificate: dict[str, Any]) -> None:
         name, spec = certificate["metadata"]["name"], certificate["spec"]
@@ -139,7 +139,7 @@ class CertManager:
         lacks = ("False", "DoesNotExist", "Issuing certificate as Secret does not exist")
         ready = _condition("Ready", *(_FINE if there else lacks))
         if not self._kubectl.run("get", f"issuers.{GROUP}", issuer, "--ignore-not-found", "-o", "name"):
-            # That is no failure: the request waits for its issuer, and only the request says so.
+            # This is not a failure. The request waits for its issuer, and only the request reports that.
             self._tell(name, said, ready, _condition("Issuing", "True", *lacks[1:]))
             return
         if self.out_of_order:
@@ -167,13 +167,13 @@ def _condition(kind: str, status: str, reason: str, message: str) -> dict[str, s
 
 
 def is_there(kubectl: Kubectl) -> bool:
-    """Whether this cluster has a cert-manager of its own, or what is left of one."""
+    """Whether the cluster already has cert-manager, or leftovers of an installation."""
     return bool(kubectl.run("get", "crd", f"certificates.{GROUP}", "--ignore-not-found", "-o", "name"))
 
 
 @contextmanager
 def cert_manager(kubectl: Kubectl) -> Iterator[CertManager]:
-    """Its custom resources and its controller, which go at the end."""
+    """Installs the CRDs and runs the controller. Both are removed on exit."""
     kubectl.apply(*(_definition(kind, plural) for kind, plural in _KINDS.items()))
     names = [f"crd/{plural}.{GROUP}" for plural in _KINDS.values()]
     kubectl.run("wait", "--for=condition=Established", *names, "--timeout=60s")

@@ -1,4 +1,4 @@
-"""A live cluster for the end-to-end tests: on the cluster that KUBECONFIG names, else on a playground of its own."""
+"""Fixtures for the end-to-end tests, which use the cluster in KUBECONFIG or else start their own playground."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _rows: dict[str, Row] = {}
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """A line of the table for each scenario that runs; the dashboards' many panels are one."""
+    """Records one table row for each scenario that runs. All dashboard panels share one row."""
     path, _, name = report.nodeid.partition("::")
     if Path(path).stem == "test_dashboard":
         name = name.partition("[")[0]
@@ -30,7 +30,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """The table."""
+    """Prints the table of scenarios."""
     if _rows:
         terminalreporter.section("scenarios")
         for line in table(_rows):
@@ -39,7 +39,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 
 @pytest.fixture(autouse=True)
 def _noted(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Loads of this scenario go into its report."""
+    """Adds the scenario's loads to its report."""
     before = NOTED.set(request.node.user_properties)
     yield
     NOTED.reset(before)
@@ -68,7 +68,7 @@ def live_cluster(kubectl: Kubectl) -> Iterator[Kubectl]:
 
 @pytest.fixture
 def new_cluster(kubectl: Kubectl) -> Iterator[Callable[..., Trial]]:
-    """Makes clusters of the scenario's own, which go with it. The arguments are those of ``Trial`` behind kubectl."""
+    """Creates clusters that are deleted after the scenario. Takes the arguments of ``Trial`` that follow kubectl."""
     made: list[Trial] = []
 
     def make(name: str, **options: Any) -> Trial:
@@ -82,7 +82,7 @@ def new_cluster(kubectl: Kubectl) -> Iterator[Callable[..., Trial]]:
 
 @pytest.fixture
 def own_processes(kubectl: Kubectl) -> Kubectl:
-    """For scenarios that stop members' processes, or change their files: only where pods are processes here."""
+    """For scenarios that stop members' processes or change their files. Requires pods that are local processes."""
     if not (kubectl.folder / "state" / "nodes").is_dir():
         pytest.skip("requires the members' processes and files, which are not on this machine")
     return kubectl

@@ -1,10 +1,10 @@
-"""The whole of RaftKV in one scenario, unattended: ``make demo``.
+"""An unattended demonstration of RaftKV in one scenario: ``make demo``.
 
-A playground comes up, a cluster of three is applied with kubectl, and a client writes numbered keys through its Service
-without pause while the cluster is scaled to five (its operator killed meanwhile), loses its leader's pod, goes back to
-three by a patch and has a node process killed. Then every acknowledged key must be there on every member, the members'
-hashes must agree, the commit-latency histogram must have grown, and deleting the cluster must leave nothing behind.
-The exit code tells.
+A playground starts, and a three-member cluster is applied with kubectl. A client continuously writes numbered keys
+through the Service. Meanwhile the cluster is scaled to five while its operator is killed, loses its leader's pod, is
+patched back to three, and has a member process killed. Afterwards, every member must have every acknowledged key, the
+members' hashes must agree, the commit-latency histogram must have grown, and deleting the cluster must leave nothing
+behind. The exit code reports the result.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from tests.e2e.kube import (
 )
 from tests.e2e.writer import Writer, check_writes
 
-# Bounds of the scenario, generous for a small and busy machine: they tell "hangs" from "works", not fast from slow.
+# The timeouts are generous enough for a small, busy machine. They detect hangs, not slowness.
 _STEP_SECONDS = 180.0
 _GAP_SECONDS = 15.0
 _COMMIT_COUNT = re.compile(r"^raftkv_commit_duration_seconds_count\{[^}]*\} ([0-9.e+]+)", re.MULTILINE)
 
 
 def say(text: str) -> None:
-    """One line of progress, with the time since the start."""
+    """Prints one line of progress, with the time since the start."""
     print(f"[{time.monotonic() - _BEGIN:6.1f}s] {text}", flush=True)
 
 
@@ -79,14 +79,14 @@ def scale_out_while_the_operator_dies(kubectl: Kubectl) -> None:
 
 
 def _operators(kubectl: Kubectl) -> set[str]:
-    """Process ids on a playground, elsewhere pods, as kubectl wants them named."""
+    """Returns the operator's process IDs on a playground, and otherwise its pod names in kubectl's format."""
     found = kubectl.everywhere("get", "pods", "-A", "-l", "app.kubernetes.io/name=raftkv-operator", "-o", "json")
     pods = {f"{one['metadata']['name']} -n {one['metadata']['namespace']}" for one in json.loads(found)["items"]}
     return pods or {str(pid) for pid in processes(r"raftkv operator", kubectl.folder)}
 
 
 def lose_the_leaders_pod(kubectl: Kubectl) -> None:
-    """``kubectl delete pod`` of the leader; it comes back, somebody else leads or it again."""
+    """Deletes the leader's pod with kubectl. The pod is re-created, and any member may become the leader."""
     leader = cluster(kubectl)["status"]["leader"]
     pod = next(name for name in member_pods(kubectl) if name.startswith(f"{leader}-"))
     uid = kubectl.get("pod", pod)["metadata"]["uid"]
@@ -105,7 +105,7 @@ def scale_in(kubectl: Kubectl) -> None:
 
 
 def kill_a_node_process(kubectl: Kubectl) -> None:
-    """SIGKILL of one member's process: its pod restarts it, on its own log."""
+    """Sends SIGKILL to one member's process. Its pod restarts it with its existing log."""
     victim = next(iter(sorted(member_pods(kubectl))))
     restarts = _restarts(kubectl, victim)
     pids = processes(rf"raftkv node .*--name[= ]{victim.rsplit('-', 1)[0]}\b", kubectl.folder)
@@ -143,7 +143,7 @@ def delete_and_look_for_remains(kubectl: Kubectl, state: Path) -> None:
 
 
 def scenario(kubectl: Kubectl, state: Path) -> None:
-    """The steps in order."""
+    """Runs the steps in order."""
     kubectl.run("apply", "-f", str(SAMPLE))
     took = wait_until("the resource", lambda: bool(cluster(kubectl)), 30)
     kubectl.run("wait", "--for=condition=Available", f"rkv/{NAME}", f"--timeout={int(START_SECONDS)}s")
@@ -182,7 +182,7 @@ def scenario(kubectl: Kubectl, state: Path) -> None:
 
 
 def main() -> int:
-    """Runs the scenario on a playground of its own, or on the cluster that is given."""
+    """Runs the scenario on the given cluster, or else on a new playground."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--kubeconfig", type=Path, help="a cluster on which the operator runs")
     given: Path | None = parser.parse_args().kubeconfig

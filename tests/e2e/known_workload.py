@@ -1,4 +1,4 @@
-"""Work whose numbers are known, done on every member of a cluster, to compare with what metrics say of it."""
+"""A workload with known counts that runs on every member of a cluster, for comparison with the metrics."""
 
 from __future__ import annotations
 
@@ -12,31 +12,31 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.kube import CLIENT_PORT
 
 PUTS, RANGES, REFUSED, VALUE_BYTES = 200, 100, 5, 10_000
-"""Calls of each kind to every member; those that are refused are puts without a key."""
+"""The number of calls of each kind per member. The rejected calls are puts without a key."""
 _PAUSE_SECONDS = 0.025
-"""After each put, so that they go on for several scrapes: a gauge shows nothing of work between two of them."""
+"""The pause after each put, so that the puts span several scrapes. A gauge misses work between two scrapes."""
 
 
 @dataclass
 class Work:
-    """What was done, and on whom."""
+    """The workload that was run, and the members that received it."""
 
     pods: dict[str, str]
-    """Name to address."""
+    """Maps pod names to addresses."""
     ids: dict[str, str] = field(default_factory=dict)
-    """Pod to member id, in hexadecimal."""
+    """Maps pod names to hexadecimal member IDs."""
     leader: str = ""
-    """The pod that leads since the lead was moved, once."""
+    """The leader's pod after the workload's single leadership transfer."""
     slowest_seconds: float = 0.0
-    """Of all puts, as their clients saw them."""
+    """The longest put latency that a client observed."""
 
     def begin(self) -> None:
-        """One call of each kind to every member: a rate does not see the first event of a series."""
+        """Sends one call of each kind to every member, because a rate misses the first event of a series."""
         for pod, address in self.pods.items():
             _call(pod, address, 1, 1, 1)
 
     def do(self) -> None:
-        """Puts, ranges and refused calls on all members at once; then the lead moves."""
+        """Sends puts, ranges and rejected calls to all members concurrently, and then transfers leadership."""
         with ThreadPoolExecutor(len(self.pods)) as pool:
             self.slowest_seconds = max(pool.map(_share, self.pods, self.pods.values()))
         for pod, address in self.pods.items():
@@ -60,7 +60,7 @@ def _share(pod: str, address: str) -> float:
 
 
 def _call(pod: str, address: str, puts: int, ranges: int, refused: int) -> float:
-    """Calls to one member; the seconds of the slowest put."""
+    """Sends calls to one member. Returns the longest put latency in seconds."""
     took = []
     with _channel(address) as channel:
         stub = rpc_pb2_grpc.KVStub(channel)

@@ -1,4 +1,4 @@
-"""What the end-to-end scenarios need of a cluster: kubectl, pods and members, and nothing of how it is made."""
+"""Access to kubectl, pods and members for the end-to-end scenarios, independent of the kind of Kubernetes cluster."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _POLL_SECONDS = 0.5
 
 
 class ScenarioError(Exception):
-    """Something that the scenario expects did not come true."""
+    """An expectation of the scenario was not met."""
 
 
 @dataclass(frozen=True)
@@ -41,15 +41,15 @@ class Kubectl:
 
     @property
     def folder(self) -> Path:
-        """On a playground: the folder below which all its files are."""
+        """The directory that holds all files of a playground. Valid only on a playground."""
         return self.kubeconfig.parent
 
     def run(self, *arguments: str, check: bool = True, timeout_seconds: float = 300) -> str:
-        """Runs kubectl and returns its standard output; what it says on failure is in the error."""
+        """Runs kubectl and returns its standard output. On failure, the error includes kubectl's message."""
         return self.everywhere("-n", self.namespace, *arguments, check=check, timeout_seconds=timeout_seconds)
 
     def everywhere(self, *arguments: str, check: bool = True, timeout_seconds: float = 300) -> str:
-        """The same without a namespace."""
+        """Like `run`, but without a namespace."""
         environment = {**os.environ, "KUBECONFIG": str(self.kubeconfig)}
         command = ["kubectl", *arguments]
         done = subprocess.run(
@@ -89,9 +89,9 @@ class Kubectl:
 
 
 def wait_until(what: str, condition: Callable[[], bool], timeout_seconds: float) -> float:
-    """Waits for a condition and returns the seconds it took; an expired wait names what was waited for.
+    """Waits for a condition and returns the elapsed seconds. The timeout error includes ``what``.
 
-    A failing kubectl counts as "not yet": the API may be busy, the object not there.
+    A kubectl failure counts as an unmet condition, because the API server may be busy or the object may not exist yet.
     """
     start = time.monotonic()
     last = ""
@@ -110,7 +110,7 @@ def wait_until(what: str, condition: Callable[[], bool], timeout_seconds: float)
 def playground(
     state: Path, *options: str, ready: tuple[str, ...] = ("get", "crd", "raftkvclusters.raftkv.dev")
 ) -> Iterator[Kubectl]:
-    """A playground as a person starts it, ended as Ctrl-C would; ``ready`` is the kubectl call that tells it is up."""
+    """Starts a playground as a user would, and stops it like Ctrl-C. The kubectl call ``ready`` detects readiness."""
     if shutil.which("kubectl") is None:
         raise ScenarioError("kubectl is not installed (make packages)")
     kubeconfig = state / "kubeconfig"
@@ -142,7 +142,7 @@ def cluster(kubectl: Kubectl, name: str = NAME) -> dict[str, Any]:
 
 
 def settled(kubectl: Kubectl, replicas: int, name: str = NAME) -> bool:
-    """Whether the operator says that the wish for so many members is fulfilled, and all of them are ready."""
+    """Whether the operator reports that the cluster has the desired number of members, and all of them are ready."""
     resource = cluster(kubectl, name)
     status = resource["status"]
     conditions = {c["type"]: c for c in status["conditions"]}
@@ -155,14 +155,14 @@ def settled(kubectl: Kubectl, replicas: int, name: str = NAME) -> bool:
 
 
 def default_class(kubectl: Kubectl) -> dict[str, Any]:
-    """The storage class of claims that name none."""
+    """Returns the default storage class."""
     mark = "storageclass.kubernetes.io/is-default-class"
     classes = kubectl.get("storageclass")["items"]
     return next(one for one in classes if (one["metadata"].get("annotations") or {}).get(mark) == "true")
 
 
 def member_pods(kubectl: Kubectl, name: str = NAME) -> dict[str, str]:
-    """Pod name to address of the cluster's members that run."""
+    """Returns the addresses of the cluster's running members, by pod name."""
     pods = kubectl.pods(f"raftkv.dev/cluster={name}")
     return {
         pod["metadata"]["name"]: pod["status"]["podIP"]
@@ -172,7 +172,7 @@ def member_pods(kubectl: Kubectl, name: str = NAME) -> dict[str, str]:
 
 
 def switch_off(kubectl: Kubectl, node: str) -> None:
-    """A host of a playground loses its power."""
+    """Powers off a host of a playground."""
     (kubectl.folder / "state" / "nodes" / node / "off").touch()
 
 
@@ -181,7 +181,7 @@ def switch_on(kubectl: Kubectl, node: str) -> None:
 
 
 def processes(pattern: str, within: Path) -> list[int]:
-    """Process ids whose command line matches and names a path below the folder (other playgrounds may be running)."""
+    """Returns the IDs of matching processes that name a path under ``within``. This excludes other playgrounds."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit() and int(entry.name) != os.getpid():

@@ -1,4 +1,4 @@
-"""A client that writes to a cluster while a scenario goes on, and what it has come to, for the table of `make e2e`."""
+"""A client that writes to a cluster during a scenario, and its results for the table of `make e2e`."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
 from tests.e2e.writer import LostWritesError, Writer, check_writes, plain
 
 SERVES_SECONDS = 480.0
-"""It tells "hangs" from "works", with many members on two processors."""
+"""A timeout that only detects hangs, even with many members on two CPUs."""
 _WRITES = 50
 NOTED: ContextVar[list[tuple[str, object]] | None] = ContextVar("NOTED", default=None)
-"""Where the scenario under way notes its loads: the test's properties, which its report carries."""
+"""The list in which the current scenario records its loads. It holds the properties of the test's report."""
 _KIND = "load"
 
 
@@ -29,7 +29,7 @@ class Load:
     writer: Writer
 
     def wait_for_writes(self, seconds: float = SERVES_SECONDS) -> None:
-        """Until some more writes are acknowledged: the cluster serves now."""
+        """Waits until more writes are acknowledged, which shows that the cluster is serving."""
         count = self.writer.count()
         wait_until(f"{self.cluster}: acknowledged writes", lambda: self.writer.count() > count + _WRITES, seconds)
 
@@ -44,12 +44,12 @@ def under_load(
     prefix: str = "/numbered/",
     connect: Callable[[str], grpc.Channel] = plain,
 ) -> Iterator[Load]:
-    """Writes through the Service of the cluster.
+    """Writes through the cluster's Service while the block runs.
 
-    In the end it must serve, and every member have every acknowledged write.
+    Afterwards, the cluster must be serving, and every member must have every acknowledged write.
 
-    Several loads of one cluster, one after the other, need a ``prefix`` each. ``connect`` makes a channel to an
-    address: clusters with TLS or users need more than the default.
+    Consecutive loads on one cluster each need their own ``prefix``. ``connect`` creates a channel to an address. The
+    default does not work for clusters with TLS or authentication.
     """
     service = kubectl.get("service", name)["spec"]["clusterIP"]
     writer = Writer(f"{service}:{CLIENT_PORT}", prefix, threads, pause_seconds=pause_seconds, connect=connect)
@@ -87,14 +87,14 @@ class Row:
     loads: Sequence[dict[str, Any]] = ()
 
     def heed(self, outcome: str, seconds: float, properties: Sequence[tuple[str, Any]]) -> None:
-        """One more report: of the scenario's beginning, itself or its end."""
+        """Records the report of the scenario's setup, call or teardown."""
         self.seconds += seconds
         self.loads = [value for kind, value in properties if kind == _KIND]
         if outcome != "passed" or not self.outcome:
             self.outcome = outcome
 
     def cells(self) -> tuple[str, ...]:
-        """Loads of several clusters are added up; a load that could not be checked leaves "?"."""
+        """Returns the row's cells. Loads on several clusters are summed, and an unchecked load shows as "?"."""
         if not self.loads:
             return (self.outcome, f"{self.seconds:.0f} s", "-", "-", "-")
         lost = [load["lost"] for load in self.loads]

@@ -1,4 +1,4 @@
-"""The operator of one release at a time, each with its own custom resource definition, on a playground without one."""
+"""Runs the operator of one release at a time, with that release's CRD, on a playground that has no operator."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from tools.releases import RELEASES, program, release
 
 
 class ReleasedOperator:
-    """It has a person's rights."""
+    """An operator process that uses the kubeconfig user's permissions."""
 
     def __init__(self, kubectl: Kubectl) -> None:
         self._kubectl = kubectl
         self._process: subprocess.Popen[bytes] | None = None
 
     def become(self, version: str) -> None:
-        """Another release takes over."""
+        """Replaces the running operator with that of another release."""
         self.end()
         deploy = (release(version).sources if version in RELEASES else ROOT) / "deploy"
         self._kubectl.run("apply", "-f", str(deploy / "crd.yaml"))
@@ -40,7 +40,7 @@ class ReleasedOperator:
 
 @contextmanager
 def released_operator(kubectl: Kubectl, version: str) -> Iterator[ReleasedOperator]:
-    """Begins with this release."""
+    """Runs an operator, starting with the given release."""
     found = ReleasedOperator(kubectl)
     found.become(version)
     try:

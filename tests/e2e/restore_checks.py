@@ -1,4 +1,4 @@
-"""Clusters that go on with a backup in the place of another, and what clients must find there."""
+"""Helpers for clusters that are replaced by a restore from a backup, and checks of the data that clients then see."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from tests.e2e.trials import DISK, Trial
 from tests.e2e.writer import History, Writer, check_writes
 
 CLAIM = "saved"
-"""Of the volume for backups, which several hosts may use."""
+"""The claim for the backup volume, which several hosts can use."""
 _API = "raftkv.dev/v1alpha1"
 _MORE_WRITES = 50
 
 
 def claim_volume(kubectl: Kubectl) -> None:
-    """Makes it."""
+    """Creates the claim for the backup volume."""
     spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     kubectl.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": CLAIM}, "spec": spec})
 
 
 def resource(kind: str, name: str, cluster: str, **spec: Any) -> dict[str, Any]:
-    """A backup or a schedule of a cluster, to that volume."""
+    """Returns a backup or a schedule that saves a cluster to the backup volume."""
     to = {"volume": {"claimName": CLAIM, "path": "prod"}}
     return {
         "apiVersion": _API,
@@ -34,7 +34,7 @@ def resource(kind: str, name: str, cluster: str, **spec: Any) -> dict[str, Any]:
 
 
 def save(kubectl: Kubectl, cluster: str) -> tuple[str, int]:
-    """A backup of a cluster: its name and revision."""
+    """Takes a backup of a cluster. Returns its name and revision."""
     name = f"{cluster}-early"
     kubectl.apply(resource("RaftKVBackup", name, cluster))
     kubectl.run("wait", f"rkvb/{name}", "--for=condition=Complete", f"--timeout={START_SECONDS:.0f}s")
@@ -43,7 +43,7 @@ def save(kubectl: Kubectl, cluster: str) -> tuple[str, int]:
 
 @contextmanager
 def writing(trial: Trial, prefix: str = "/numbered/") -> Iterator[Writer]:
-    """A client that writes through the Service, from before to behind what is done."""
+    """Runs a client that writes through the Service from before the block until after it."""
     service = trial.kubectl.get("service", trial.name)["spec"]["clusterIP"]
     writer = Writer(f"{service}:{CLIENT_PORT}", prefix, threads=2, pause_seconds=0.05)
     writer.start()
@@ -55,13 +55,13 @@ def writing(trial: Trial, prefix: str = "/numbered/") -> Iterator[Writer]:
 
 
 def wait_for_more(writer: Writer) -> None:
-    """Until more writes are acknowledged."""
+    """Waits until more writes are acknowledged."""
     count = writer.count()
     wait_until("acknowledged writes", lambda: writer.count() > count + _MORE_WRITES, START_SECONDS)
 
 
 def wait_for_another(trial: Trial, old: str) -> None:
-    """Until another cluster serves under the name, with all members."""
+    """Waits until a cluster with a different ID serves under the same name, with all its members."""
 
     def is_there() -> bool:
         return trial.status()["clusterID"] != old and settled(trial.kubectl, trial.replicas, trial.name)
@@ -70,8 +70,11 @@ def wait_for_another(trial: Trial, old: str) -> None:
 
 
 def check_kept(trial: Trial, history: History, old: str, revision: int) -> None:
-    """Every member has what the old cluster had acknowledged up to the backup, nothing that was acknowledged later, and
-    all that the new one has."""
+    """Checks the writes on every member after a restore.
+
+    Each member must have the old cluster's writes up to the backup, none of its later writes, and all writes of the new
+    cluster.
+    """
     new = trial.status()["clusterID"]
     kept = {**history.of_cluster(old, revision), **history.of_cluster(new)}
     assert history.of_cluster(old, revision) and history.of_cluster(new)
@@ -80,7 +83,7 @@ def check_kept(trial: Trial, history: History, old: str, revision: int) -> None:
 
 
 def check_saved(trial: Trial, old: str, *histories: History) -> None:
-    """The last backup has every write that the old cluster has acknowledged: a cluster is made of it."""
+    """Restores the last backup to a new cluster, and checks that it has every write that the old one acknowledged."""
     last = trial.status()["identity"]["lastBackup"]
     saved = Trial(
         trial.kubectl, f"{trial.name}-saved", replicas=1, logBuffer=DISK, bootstrap={"restore": {"backup": last}}

@@ -1,4 +1,4 @@
-"""Grafana's dashboards, and a real Prometheus that finds a cluster's pods by the shipped scrape jobs."""
+"""Grafana's dashboards, and a real Prometheus that discovers a cluster's pods with the shipped scrape jobs."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ DASHBOARDS = sorted((ROOT / "deploy" / "grafana").glob("*.json"))
 
 
 def filled(text: str, variables: Mapping[str, str]) -> str:
-    """A query or title with Grafana's variables replaced; one that is not known is an error."""
+    """Substitutes Grafana's variables in a query or title. An unknown variable is an error."""
     return re.sub(r"\$([A-Za-z_]\w*)", lambda name: variables[name[1]], text)
 
 
 def named(legend: str, labels: Mapping[str, str]) -> str:
-    """A series by its legend, as Grafana fills it."""
+    """Returns the name of a series by filling in its legend as Grafana does."""
     return re.sub(r"{{(\w+)}}", lambda label: labels.get(label[1], ""), legend)
 
 
 @contextmanager
 def scraping(kubectl: Kubectl, folder: Path, interval_seconds: int) -> Iterator[Prometheus]:
-    """A Prometheus that keeps its files in the folder.
+    """Runs a Prometheus that keeps its files in ``folder``.
 
     Raises:
-        PackageUnavailable: when none can be had.
+        PackageUnavailable: if Prometheus cannot be downloaded.
     """
     with prometheus(folder, shipped_jobs(kubectl.run, folder), interval_seconds=interval_seconds) as running:
         yield running

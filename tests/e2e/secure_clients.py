@@ -1,4 +1,4 @@
-"""Clients of clusters that want more than a connection: TLS with a certificate, or a user who has logged in."""
+"""Clients for clusters that require a TLS client certificate or user authentication."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.e2e.kube import CLIENT_PORT, Kubectl
 from tests.e2e.writer import Connect, plain
 
 TAKEN_UP_SECONDS = 300.0
-"""Kubelets write changed Secrets anew when they get to it."""
+"""The timeout for a changed Secret to take effect. Kubelets update mounted Secrets only periodically."""
 _LOGIN_SECONDS = 30.0
 
 
@@ -23,7 +23,7 @@ def _data(kubectl: Kubectl, secret: str) -> dict[str, bytes]:
 
 
 def by_tls(kubectl: Kubectl, name: str) -> Connect:
-    """A client that has a copy of what the cluster's Secret holds now."""
+    """Returns a client that uses a copy of the current contents of the cluster's Secret."""
     data = _data(kubectl, f"{name}-tls-client")
     options = [("grpc.ssl_target_name_override", f"{name}.{kubectl.namespace}.svc")]
     known = grpc.ssl_channel_credentials(data["ca.crt"], data["tls.key"], data["tls.crt"])
@@ -33,12 +33,12 @@ def by_tls(kubectl: Kubectl, name: str) -> Connect:
 
 
 def shown(address: str) -> str:
-    """The certificate of a member."""
+    """Returns the certificate that a member presents."""
     return ssl.get_server_certificate((address, CLIENT_PORT), timeout=10)
 
 
 class _Login(grpc.UnaryUnaryClientInterceptor):  # type: ignore[misc]
-    """Logs in with the first call, and anew after a refusal. What was refused is not sent again."""
+    """Authenticates on the first call, and again after a rejection. The rejected call is not retried."""
 
     def __init__(self, login: Callable[[], str]) -> None:
         self._login, self._token = login, ""
@@ -53,7 +53,7 @@ class _Login(grpc.UnaryUnaryClientInterceptor):  # type: ignore[misc]
 
 
 def as_user(kubectl: Kubectl, name: str, user: str = "root", connect: Connect = plain) -> Connect:
-    """A client with the password that the user's Secret holds now, over connections of any kind."""
+    """Returns a client that uses the current password in the user's Secret, over any kind of connection."""
     data = _data(kubectl, f"{name}-user-{user}")
     request = rpc_pb2.AuthenticateRequest(name=user, password=data["password"].decode())
 
@@ -69,7 +69,7 @@ def as_user(kubectl: Kubectl, name: str, user: str = "root", connect: Connect = 
 
 
 def client_of(kubectl: Kubectl, name: str) -> Connect:
-    """One who may do everything, by whatever this cluster wants."""
+    """Returns a client with full access, which uses TLS and authentication if the cluster requires them."""
     spec = kubectl.get("rkv", name)["spec"]
     connect = by_tls(kubectl, name) if "tls" in spec else plain
     return as_user(kubectl, name, connect=connect) if "auth" in spec else connect

@@ -1,4 +1,4 @@
-"""Certificates by cert-manager: a cluster waits for them, shows renewed ones, and says why there are none."""
+"""With cert-manager, a cluster waits for its certificates, serves renewed ones, and reports why any are missing."""
 
 from __future__ import annotations
 

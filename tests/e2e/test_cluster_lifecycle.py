@@ -1,4 +1,4 @@
-"""Whole lives of clusters of their own, each under writes."""
+"""Complete lifecycles of separate clusters, each while a client writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Operators and API servers fail, clusters serve on, and what was wished meanwhile comes true."""
+"""Clusters keep serving while the operator or API server fails, and spec changes made meanwhile are applied later."""
 
 from __future__ import annotations
 

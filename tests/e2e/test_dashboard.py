@@ -1,7 +1,7 @@
-"""Every panel of every dashboard shows what was done: a real Prometheus finds the pods through the Kubernetes API.
+"""Every dashboard panel reflects a known workload. A real Prometheus discovers the pods through the Kubernetes API.
 
-All queries are evaluated over one hour, which holds the whole life of this Prometheus: a rate is then the number of all
-events that it saw, by the seconds of an hour.
+All queries are evaluated over one hour, which covers the whole lifetime of this Prometheus. A rate is therefore the
+number of all observed events divided by 3,600 seconds.
 """
 
 from __future__ import annotations

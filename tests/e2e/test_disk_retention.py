@@ -1,7 +1,7 @@
-"""What people and hosts do to a cluster costs no healthy disk and no acknowledged write, however long it lasts.
+"""User actions and host failures of any duration cause no loss of a healthy disk or an acknowledged write.
 
-Each trial waits for longer than the operator's patience, which is a minute at least. So all run at the same time, each
-with its cluster on one playground, and the tests only ask how they have ended.
+Each trial waits longer than the operator's grace period, which is at least a minute. All trials therefore run
+concurrently on one playground, each with its own cluster, and the tests only check their results.
 """
 
 from __future__ import annotations

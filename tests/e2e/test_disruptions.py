@@ -1,4 +1,4 @@
-"""What people and fate do to one running cluster, one thing after the other, each under writes."""
+"""A sequence of user actions and failures on one running cluster, each while a client writes."""
 
 from __future__ import annotations
 

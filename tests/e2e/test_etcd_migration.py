@@ -1,4 +1,4 @@
-"""A living etcd moves in under writes, by edits of the custom resource alone."""
+"""A running etcd is migrated to RaftKV while a client writes, using only edits of the custom resource."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bad custom resources get one clear sentence, from the API server or as a condition, and harm nothing."""
+"""An invalid custom resource causes no harm and gets one clear message, from the API server or in a condition."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check under every scenario finds a write that was acknowledged and is gone, and the table says so."""
+"""The check that every scenario uses detects a lost acknowledged write, and the table reports it."""
 
 from __future__ import annotations
 

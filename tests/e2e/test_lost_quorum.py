@@ -1,4 +1,4 @@
-"""A quorum is lost for good, and a person takes the way back that the status names."""
+"""After a permanent loss of quorum, a user recovers the cluster with the procedure in its status."""
 
 from __future__ import annotations
 

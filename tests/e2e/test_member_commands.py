@@ -1,4 +1,4 @@
-"""``kubectl raftkv`` names a member that is to lead, and one that is to be replaced, while a client writes."""
+"""``kubectl raftkv`` transfers leadership to a named member and replaces a named member while a client writes."""
 
 from __future__ import annotations
 

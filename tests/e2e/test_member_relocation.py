@@ -1,4 +1,4 @@
-"""Members go to other hosts and other disks by an edit, and one loses its log buffer, all under writes."""
+"""Edits move members to other hosts and disks, and one member loses its log buffer, all while a client writes."""
 
 from __future__ import annotations
 

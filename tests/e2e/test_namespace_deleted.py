@@ -1,4 +1,4 @@
-"""A namespace is deleted with a cluster in it: it goes, and nothing of the cluster holds it up."""
+"""A namespace that contains a cluster can be deleted. None of the cluster's objects blocks the deletion."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The operator is upgraded, taken back and upgraded again, each time in the middle of its work."""
+"""The operator is upgraded, rolled back and upgraded again, each time in the middle of an operation."""
 
 from __future__ import annotations
 

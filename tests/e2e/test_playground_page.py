@@ -1,6 +1,6 @@
-"""The playground's page in a real browser: members are killed by its buttons, and no acknowledged write is lost.
+"""The playground's page in a real browser: its buttons kill members, and no acknowledged write is lost.
 
-With PICTURE=FILE it also writes the picture that the README shows.
+With PICTURE=FILE, the test also writes the screenshot for the README.
 """
 
 from __future__ import annotations

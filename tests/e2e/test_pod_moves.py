@@ -1,6 +1,7 @@
-"""A member belongs to the host of its ring: a clean one may move, a dirty one refuses and says where its ring is.
+"""A member is tied to its log buffer's host, and can move only after a clean shutdown.
 
-One member as a plain pod, its disk on a claim that follows it and its ring on a hostPath that does not.
+Otherwise it refuses to start and reports where its log buffer is. The tests run one member as a plain pod. Its disk is
+on a claim that follows the pod, and its log buffer is on a hostPath that does not.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The image comes from a registry that asks for a login: every pod of the cluster has it, also those for backups."""
+"""With an image from a registry that requires a login, all pods of a cluster get the credentials, even backup pods."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A typo that the custom resource's schema lets through: the API server's refusal is told, and the rest goes on."""
+"""If the API server rejects a typo that passed the CRD's schema, the error is reported and other work continues."""
 
 from __future__ import annotations
 

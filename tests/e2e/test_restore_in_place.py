@@ -1,4 +1,7 @@
-"""A cluster that is well goes back under load, to a backup and to a moment: nothing is lost that is not in a backup."""
+"""A healthy cluster under load is restored in place to a backup and to a point in time.
+
+Every write that the restore discards is preserved in a backup.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""New clusters that begin with the data of others: of one that is written to, and of an etcd."""
+"""New clusters are bootstrapped from the data of a RaftKV cluster that receives writes, and from that of an etcd."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A backup goes to a real S3-compatible server while a client writes, and another cluster begins with it."""
+"""A backup is saved to a real S3-compatible server while a client writes, and is restored to another cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clusters of every size are made and changed by edits of ``spec.replicas``, and serve on the way."""
+"""Clusters of every size are created and scaled by editing ``spec.replicas``, and keep serving meanwhile."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Backups, schedules with an archive, and restores of clusters that ask for certificates, passwords, or both."""
+"""Backups, schedules with an archive, and restores of clusters that require certificates, passwords, or both."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TLS on a living cluster: switched on, another authority, switched off, under clients that never restart."""
+"""TLS is enabled, moved to another CA and disabled on a running cluster, without restarting its clients."""
 
 from __future__ import annotations
 

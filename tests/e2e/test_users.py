@@ -1,4 +1,4 @@
-"""Users declared in the custom resource, and an application that knows nothing but its Secret."""
+"""Users declared in the custom resource, and an application that is configured only by its Secret."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster that something is done to while a client writes, and what must be true of it meanwhile and in the end."""
+"""A cluster that is disrupted while a client writes, and the invariants that must hold meanwhile and afterwards."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from tests.e2e.kube import START_SECONDS, Kubectl, ScenarioError, cluster, membe
 from tests.e2e.load import Load, under_load
 
 REPLACE_AFTER_SECONDS = 60.0
-"""`nodeLossPolicy.replaceAfter` of all trials: the shortest that the operator takes."""
+"""The `nodeLossPolicy.replaceAfter` of all trials, which is the minimum that the operator accepts."""
 PAST_PATIENCE_SECONDS = REPLACE_AFTER_SECONDS + 15
-"""After so long whoever is given up for not running has been given up."""
+"""The time after which the operator has marked for replacement any stopped member that it is going to replace."""
 MEND_SECONDS = 480.0
 ALL_START_SECONDS = 3 * START_SECONDS
-"""All trials begin at once, with some twenty members on two processors: that tells "hangs" from "works"."""
+"""A timeout that only detects hangs. All trials start at once, with about twenty members on two CPUs."""
 _LOOK_SECONDS = 1.0
 RING = {
     "medium": "PersistentMemory",
@@ -32,13 +32,16 @@ DISK = {"medium": "Disk", "minimumDurability": "process"}
 
 
 class Trial:
-    """One cluster under a writer. ``hosts`` is the label of the hosts that it may use, one member on each; without it
-    all may be used, also by several members."""
+    """One cluster with a writing client.
+
+    ``hosts`` is the label of the hosts that the cluster may use, with one member on each. If it is unset, all hosts may
+    be used, and members may share a host.
+    """
 
     def __init__(self, kubectl: Kubectl, name: str, hosts: str = "", replicas: int = 3, **spec: Any) -> None:
         self.kubectl, self.name, self.replicas = kubectl, name, replicas
         self.disks: dict[str, str] = {}
-        """The claims of the beginning: name and uid."""
+        """The UIDs of the initial claims, by name."""
         self._load: Load | None = None
         place = {"antiAffinity": "Required", "nodeSelector": {hosts: "yes"}} if hosts else {"antiAffinity": "Preferred"}
         self.resource = {
@@ -47,7 +50,7 @@ class Trial:
             "metadata": {"name": name},
             "spec": {
                 "replicas": replicas,
-                # Calm, since many members share the machine.
+                # Long timeouts, because many members share the machine.
                 "consensus": {"heartbeatInterval": "300ms", "electionTimeout": "3s", "promoteAfter": "15s"},
                 "logBuffer": RING,
                 "storage": {"retentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete"}},
@@ -59,9 +62,10 @@ class Trial:
 
     @contextmanager
     def under_writes(self, **options: Any) -> Iterator[Load]:
-        """Founds the cluster. In the end it must be as wished, and every member have every acknowledged write.
+        """Creates the cluster and writes to it while the block runs.
 
-        The options are those of ``under_load``.
+        Afterwards, the cluster must match its spec, and every member must have every acknowledged write. The options
+        are those of ``under_load``.
         """
         self.found()
         with self.under_more_writes(**options) as load:
@@ -72,25 +76,25 @@ class Trial:
         self.kubectl.apply(self.resource)
 
     def found(self) -> None:
-        """Makes the cluster, and waits for its members."""
+        """Creates the cluster and waits for its members."""
         self.make()
         self.wait("members", self.as_wished, ALL_START_SECONDS)
 
     @contextmanager
     def under_more_writes(self, **options: Any) -> Iterator[Load]:
-        """The same for a cluster that is there."""
+        """Like `under_writes`, but for an existing cluster."""
         self.disks = self.claims()
         with under_load(self.kubectl, self.name, **options) as self._load:
             yield self._load
             self.wait("state as wished", self.as_wished)
 
     def remove(self) -> None:
-        """Deletes the cluster, and waits until nothing of it runs."""
+        """Deletes the cluster and waits until none of its pods is running."""
         self.kubectl.run("delete", "rkv", self.name, "--ignore-not-found", "--timeout=180s")
         selector = f"raftkv.dev/cluster={self.name}"
         wait_until(f"{self.name}: no pods", lambda: not self.kubectl.pods(selector), START_SECONDS)
 
-    # -- what is seen
+    # -- observations
 
     def status(self) -> dict[str, Any]:
         found: dict[str, Any] = cluster(self.kubectl, self.name)["status"]
@@ -114,12 +118,12 @@ class Trial:
         return f"{self.status()['leader']}-0"
 
     def followers(self) -> list[str]:
-        """The pods of the others."""
+        """Returns the pods of all members except the leader."""
         leader = self.leader()
         return sorted(pod for pod in member_pods(self.kubectl, self.name) if pod != leader)
 
     def pods(self) -> dict[str, str]:
-        """Name to uid of those that are not being deleted: one that was made anew has another."""
+        """Returns the UIDs of the pods that are not being deleted, by name. A re-created pod has a new UID."""
         pods = self.kubectl.pods(f"raftkv.dev/cluster={self.name}")
         return {
             pod["metadata"]["name"]: pod["metadata"]["uid"]
@@ -131,22 +135,22 @@ class Trial:
         return str(self.kubectl.get("pod", pod)["spec"]["nodeName"])
 
     def says(self, *words: str) -> bool:
-        """Whether the status tells people this."""
+        """Whether the status contains all these words."""
         text = json.dumps(self.status())
         return all(word in text for word in words)
 
     def account(self) -> str:
-        """For a failure: what the operator says."""
+        """Returns the operator's report on the cluster, for failure messages."""
         status = self.status()
         brief = {key: status.get(key) for key in ("phase", "message", "quorum", "members", "identity")}
         return f"{json.dumps(brief, indent=1)}\n{self.events()}"
 
     def events(self) -> str:
-        """A line for each. Unlike the status they still tell of what took a moment only."""
+        """Returns one line for each Event. Unlike the status, Events also record short-lived states."""
         events = self.kubectl.get("events", "--field-selector", f"involvedObject.name={self.name}")["items"]
         return "\n".join(f"{one['lastTimestamp']} {one['reason']}: {one['message']}" for one in events)
 
-    # -- what must be
+    # -- checks
 
     def wait(self, what: str, condition: Any, seconds: float = MEND_SECONDS) -> None:
         try:
@@ -162,28 +166,28 @@ class Trial:
             raise ScenarioError(f"{error}\n{self.account()}") from error
 
     def check_nobody_given_up(self) -> None:
-        """All disks of the beginning are there, and no other member was made in anybody's place."""
+        """Checks that all initial disks still exist and that no member was replaced."""
         identity = self.status()["identity"]
         condemned = {one["number"]: one["condemned"] for one in identity["members"] if one.get("condemned")}
         if condemned or self.claims() != self.disks or len(identity["members"]) != self.replicas:
             raise ScenarioError(f"{self.name}: a healthy member was given up: {condemned}\n{self.account()}")
 
     def check_kept(self, *numbers: int) -> None:
-        """These members have the disks of the beginning."""
+        """Checks that these members still have their initial disks."""
         claims = self.claims()
         for name in (f"data-{self.name}-{number}" for number in numbers):
             if claims.get(name) != self.disks[name]:
                 raise ScenarioError(f"{self.name}: the disk {name} was given up\n{self.account()}")
 
     def bear(self, seconds: float = PAST_PATIENCE_SECONDS) -> None:
-        """Time passes, longer than the operator's patience, and nobody is given up."""
+        """Waits longer than the operator's grace period, and checks that no member is replaced."""
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             self.check_nobody_given_up()
             time.sleep(_LOOK_SECONDS)
 
     def signal(self, pod: str, number: int) -> None:
-        """A signal to the member's process, where pods are processes here."""
+        """Sends a signal to the member's process. Requires pods that are local processes."""
         member = pod.removesuffix("-0")
         pids = pod_processes(self.kubectl, pod, rf"raftkv node .*--name[= ]{member} ")
         if not pids:
@@ -192,12 +196,12 @@ class Trial:
             os.kill(pid, number)
 
     def volume_of(self, pod: str) -> Path:
-        """The folder of the member's disk, where disks are folders here."""
+        """Returns the directory of the member's disk. Requires volumes that are local directories."""
         claim = self.kubectl.get("pvc", f"data-{pod.removesuffix('-0')}")
         return self.kubectl.folder / "state" / "volumes" / str(claim["spec"]["volumeName"])
 
     def scale(self, replicas: int) -> None:
-        """Another size, by ``kubectl scale``."""
+        """Scales the cluster with ``kubectl scale``."""
         self.replicas = replicas
         self.kubectl.run("scale", f"rkv/{self.name}", f"--replicas={replicas}")
 

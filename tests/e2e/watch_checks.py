@@ -9,7 +9,7 @@ from tests.e2e.kube import CLIENT_PORT
 
 
 def told_after_resuming(address: str, revision: int) -> rpc_pb2.WatchResponse:
-    """The first news of a watch that goes on from there."""
+    """Returns the first response with events or a cancellation from a watch that resumes at the revision."""
     with grpc.insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
         create = rpc_pb2.WatchCreateRequest(key=b"/", range_end=b"0", start_revision=revision)
         request = rpc_pb2.WatchRequest(create_request=create)

@@ -1,7 +1,7 @@
-"""A client that writes numbered keys without pause and remembers what became of each.
+"""A client that continuously writes numbered keys and records the outcome of each write.
 
-A write ends in one of two ways: *acknowledged*, and then it must be there for ever, or *maybe* (an error, a deadline, a
-broken connection), and then it may be there, whole, or not at all. No write is sent twice.
+A write has one of two outcomes. An *acknowledged* write must persist forever. A *maybe* write (after an error, a
+deadline or a broken connection) is either stored completely or not at all. No write is sent twice.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _CHANNEL_OPTIONS = [
 
 
 LOST = "acknowledged"
-"""So begins what is said of a lost write."""
+"""The prefix of the message for a lost write."""
 Connect = Callable[[str], grpc.Channel]
-"""Makes a channel to HOST:PORT."""
+"""Creates a channel to HOST:PORT."""
 
 
 class LostWritesError(ScenarioError):
-    """A member has not what was acknowledged, or has what nobody wrote; ``lost`` counts the former."""
+    """A member lacks acknowledged writes, or has keys that were never written. ``lost`` counts the former."""
 
     def __init__(self, lost: int, message: str) -> None:
         super().__init__(message)
@@ -42,27 +42,27 @@ class LostWritesError(ScenarioError):
 
 
 def plain(address: str) -> grpc.Channel:
-    """A connection of its own without TLS."""
-    # A channel for each caller: one broken connection is not everyone's.
+    """Returns a channel without TLS that has its own connection."""
+    # Each caller gets its own connection, so that one broken connection does not affect the others.
     options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", 64 << 20)]
     return grpc.insecure_channel(address, options=[*_CHANNEL_OPTIONS, *options])
 
 
 @dataclass
 class History:
-    """What the writer knows: values of acknowledged and of maybe keys, and when acknowledgements came."""
+    """The writer's record: the values of acknowledged and maybe keys, and the times of the acknowledgements."""
 
     acknowledged: dict[str, str] = field(default_factory=dict)
     maybe: dict[str, str] = field(default_factory=dict)
     acknowledged_at: list[float] = field(default_factory=list)
     errors: dict[str, int] = field(default_factory=dict)
     prefix: str = "/numbered/"
-    """Of all keys that it wrote, and of nobody else's."""
+    """The prefix of all of this writer's keys. No other client may use it."""
     served: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """Acknowledged keys to the cluster that has them, and at which revision: one may take the place of another."""
+    """Maps acknowledged keys to a cluster ID and a revision. The ID changes if the cluster is replaced."""
 
     def of_cluster(self, cluster_id: str, up_to_revision: int = 1 << 62) -> dict[str, str]:
-        """What one cluster has acknowledged, as far as that revision."""
+        """Returns the writes that one cluster acknowledged up to a revision."""
         found = int(cluster_id, 16)
         return {
             key: value
@@ -77,7 +77,7 @@ class History:
 
 
 class Writer:
-    """Threads that put numbered keys through one address until told to stop."""
+    """Threads that put numbered keys through one address until they are stopped."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Writer:
             thread.start()
 
     def stop(self) -> History:
-        """Stops writing and returns what was seen."""
+        """Stops writing and returns the history."""
         self._stop.set()
         for thread in self._threads:
             thread.join(self._deadline_seconds + 10)
@@ -143,7 +143,7 @@ class Writer:
 
 
 def missing_writes(address: str, history: History, *, serializable: bool, connect: Connect = plain) -> list[str]:
-    """What is wrong on one member: acknowledged keys that are missing or differ, and keys that nobody wrote."""
+    """Returns one member's problems: acknowledged keys that are missing or differ, and keys that were never written."""
     problems: list[str] = []
     found: dict[str, str] = {}
     key = history.prefix.encode()
@@ -167,9 +167,10 @@ def missing_writes(address: str, history: History, *, serializable: bool, connec
 
 
 def check_writes(members: dict[str, str], history: History, connect: Connect = plain) -> list[str]:
-    """Every acknowledged write is on each member, serializably and linearizably, and the members' hashes agree.
+    """Checks that each member has every acknowledged write, and that the members' hashes agree.
 
-    ``members`` are addresses by name; raises LostWritesError, or ScenarioError if the hashes differ.
+    Uses both serializable and linearizable reads. ``members`` maps names to addresses. Raises LostWritesError, or
+    ScenarioError if the hashes differ.
     """
     hashes: dict[str, tuple[int, int]] = {}
     revision = 0

@@ -1,4 +1,4 @@
-"""`make image` without a build: what it asks of docker, and what it says where that cannot be had."""
+"""`make image` without a real build: its docker commands, and its errors if a prerequisite is missing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Moves between clusters under a writer and a watcher, and what they find."""
+"""Helpers that migrate between clusters while a writer and a watcher run, and that check the results."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ALL = {"key": b"\0", "range_end": b"\0"}
 
 
 class Client:
-    """Single calls."""
+    """A client for single calls."""
 
     def __init__(self, endpoint: str) -> None:
         self._channel = channel(endpoint, ("grpc.max_receive_message_length", -1))
@@ -32,7 +32,7 @@ class Client:
         self.watching = rpc_pb2_grpc.WatchStub(self._channel)  # type: ignore[no-untyped-call]
 
     def put(self, key: bytes, value: bytes = b"", lease: int = 0) -> int:
-        """The revision."""
+        """Puts a key and returns the revision."""
         request = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
         return int(self.kv.Put(request, timeout=20, wait_for_ready=True).header.revision)
 
@@ -46,7 +46,7 @@ class Client:
         return self.kv.Range(rpc_pb2.RangeRequest(**{**ALL, **request}), timeout=20, wait_for_ready=True)
 
     def leases(self) -> dict[int, int]:
-        """Those that there are, and the seconds that each was granted."""
+        """Returns the granted TTL of each existing lease, in seconds."""
         listed = self.lease.LeaseLeases(rpc_pb2.LeaseLeasesRequest(), timeout=20).leases
         asked = [self.lease.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=one.ID), timeout=20) for one in listed]
         return {one.ID: one.grantedTTL for one in asked}
@@ -56,13 +56,13 @@ class Client:
 
 
 class Writer(threading.Thread):
-    """Changes keys all the time, at one cluster or at another, and knows what was acknowledged."""
+    """Continuously changes keys on a switchable cluster, and records the acknowledged writes."""
 
     def __init__(self, endpoint: str, seed: int) -> None:
         super().__init__(daemon=True)
         self.endpoint = endpoint
         self.last: dict[bytes, tuple[bytes, int]] = {}
-        """Key to its last acknowledged value and revision."""
+        """Maps each key to its last acknowledged value and revision."""
         self.refused = 0
         self._random = random.Random(seed)
         self._stopped = threading.Event()
@@ -87,14 +87,14 @@ class Writer(threading.Thread):
 
 
 class Watcher(threading.Thread):
-    """Watches all keys, and goes on behind the last revision wherever it is sent."""
+    """Watches all keys. When it is switched to another cluster, it resumes after the last revision that it received."""
 
     def __init__(self, endpoint: str, start_revision: int) -> None:
         super().__init__(daemon=True)
         self.endpoint = endpoint
         self.next_revision = start_revision
         self.events: list[tuple[int, bytes, int]] = []
-        """Revision, key and version."""
+        """The revision, key and version of each event."""
         self.compacted = 0
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._stopped = False
@@ -129,7 +129,7 @@ class Watcher(threading.Thread):
 
 
 class Holder(threading.Thread):
-    """Keeps a lease alive, as who holds a lock does."""
+    """Keeps a lease alive, like the holder of a lock."""
 
     def __init__(self, client: Client, lease: int) -> None:
         super().__init__(daemon=True)
@@ -149,7 +149,7 @@ class Holder(threading.Thread):
 
 
 class Follow:
-    """The command, as a process."""
+    """A `raftkv follow` process."""
 
     def __init__(self, source: Cluster | None, here: Cluster, folder: Path, *flags: str) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -164,7 +164,7 @@ class Follow:
         return self._log.read_text()
 
     def wait_for(self, text: str) -> None:
-        """Wait until it has said so."""
+        """Waits until the process has printed the text."""
 
         def look() -> bool:
             assert text in self.said() or self.process.poll() is None, f"it has ended:\n{self.said()}"
@@ -186,7 +186,7 @@ def urls(of: Cluster) -> str:
 
 
 def fill(client: Client, seed: int, keys: int) -> None:
-    """Something of everything."""
+    """Writes a mix of leases, puts, transactions and deletions."""
     rng = random.Random(seed)
     for number in range(5):
         client.grant(1000 * seed + number, 600 + number)
@@ -201,14 +201,14 @@ def fill(client: Client, seed: int, keys: int) -> None:
 
 
 def assert_same(there: Client, here: Client, revision: int = 0) -> None:
-    """Every key with its revisions, version, value and lease."""
+    """Asserts that both clusters have the same keys, with the same revisions, versions, values and leases."""
     found = [client.range(revision=revision).kvs for client in (there, here)]
     assert found[0]
     assert list(found[0]) == list(found[1])
 
 
 def wait_level(there: Client, here: Client) -> int:
-    """Wait until the cluster has what its source has now; that revision."""
+    """Waits until the replica cluster has reached its source's current revision, and returns that revision."""
     revision = int(there.range(count_only=True).header.revision)
 
     def look() -> bool:
@@ -222,7 +222,7 @@ def wait_level(there: Client, here: Client) -> int:
 
 
 def history(client: Client, start_revision: int, end_revision: int) -> Iterator[tuple[int, bytes, int]]:
-    """What a watch tells of these revisions."""
+    """Yields the events that a watch delivers for these revisions."""
     requests = queue.SimpleQueue[Any]()
     create = rpc_pb2.WatchCreateRequest(**ALL, start_revision=start_revision)  # type: ignore[arg-type]
     requests.put(rpc_pb2.WatchRequest(create_request=create))
@@ -240,7 +240,7 @@ def history(client: Client, start_revision: int, end_revision: int) -> Iterator[
 
 @contextmanager
 def etcd_from(here: Cluster, folder: Path) -> Iterator[Cluster]:
-    """An etcd of one member that has what the cluster has, by a snapshot. The cluster takes no writes meanwhile."""
+    """Runs a single-member etcd from a snapshot of the cluster. The cluster takes no writes meanwhile."""
     endpoint, path = here.members[0].endpoint, folder / "back.db"
     began = time.monotonic()
     _run(etcd_programs() / "etcdctl", "--endpoints", endpoint, "put", "still", "here")

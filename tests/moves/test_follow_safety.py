@@ -1,4 +1,4 @@
-"""`raftkv follow` never mixes two histories, and never takes silence for a stopped source."""
+"""`raftkv follow` never mixes two histories, and never mistakes a silent source for a stopped one."""
 
 import shutil
 import signal

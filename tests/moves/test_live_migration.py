@@ -1,4 +1,4 @@
-"""A cluster is moved while it is used: nothing is missing, nothing comes twice, and no lock has two holders."""
+"""A cluster is migrated while in use. Nothing is lost or duplicated, and no lock has two holders."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A headless Chromium, driven by its own debugging protocol: open a page, ask it, click, take its picture."""
+"""Drives a headless Chromium through its debugging protocol to open pages, run scripts, click and take screenshots."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ class Tab:
                 return answer["result"]
 
     async def open(self, address: str) -> None:
-        """Goes to an address."""
+        """Navigates to a URL."""
         await self._do("Page.navigate", url=address)
 
     async def ask(self, expression: str) -> Any:
-        """What JavaScript makes of an expression in the page."""
+        """Evaluates a JavaScript expression in the page and returns its value."""
         result = await self._do("Runtime.evaluate", expression=expression, awaitPromise=True, returnByValue=True)
         assert "exceptionDetails" not in result, result["exceptionDetails"]
         return result["result"].get("value")
@@ -50,7 +50,7 @@ class Tab:
                 await asyncio.sleep(0.1)
 
     async def picture(self, path: Path) -> None:
-        """Writes what is seen as a PNG."""
+        """Saves a screenshot as a PNG."""
         path.write_bytes(base64.b64decode((await self._do("Page.captureScreenshot"))["data"]))
 
 

@@ -1,4 +1,4 @@
-"""What tests and benchmarks ask this machine for: free ports, and what its processes use."""
+"""Free ports and process resource usage on this machine, for tests and benchmarks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import time
 from pathlib import Path
 
-# The low bits of the clock id that clock_getcpuclockid(3) gives for a process: /proc counts in hundredths of a second.
+# The low bits of the clock ID that clock_getcpuclockid(3) returns for a process. /proc has a resolution of only 10 ms.
 _CPU_CLOCK = 2
 _TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -30,14 +30,14 @@ def cpu_seconds(pid: int) -> float:
 
 
 def thread_seconds(pid: int) -> dict[int, float]:
-    """The same of each of its threads, in hundredths; the first one has the number of the process."""
+    """Returns each thread's CPU seconds, with a resolution of 10 ms. The main thread's ID is the process ID."""
     tasks = Path(f"/proc/{pid}/task").iterdir()
     fields = {int(task.name): (task / "stat").read_text().rpartition(")")[2].split() for task in tasks}
     return {thread: (int(each[11]) + int(each[12])) / _TICKS for thread, each in fields.items()}
 
 
 def memory_bytes(pid: int | None, *kinds: str) -> int:
-    """Memory of a process (None: of this one) now: the sum of some lines of its status (VmRSS, RssAnon, ...)."""
+    """Returns the sum of memory fields (VmRSS, RssAnon, ...) in a process's status. None selects this process."""
     lines = Path(f"/proc/{pid or 'self'}/status").read_text().splitlines()
     fields = dict(line.split(":", 1) for line in lines if ":" in line)
     return sum(int(fields[kind].split()[0]) << 10 for kind in kinds)

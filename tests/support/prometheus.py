@@ -1,4 +1,4 @@
-"""A real Prometheus, unpacked beside the system, that scrapes by the shipped jobs and evaluates rules."""
+"""A real Prometheus, unpacked without installation, that scrapes with the shipped jobs and evaluates rules."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ SCRAPE = Path(__file__).parents[2] / "deploy" / "prometheus" / "scrape-config.ya
 
 
 class Prometheus:
-    """One that runs."""
+    """A running Prometheus."""
 
     def __init__(self, address: str) -> None:
         self.address = address
 
     def _ask(self, path: str) -> dict[str, Any]:
-        """An answer's data; empty while it starts."""
+        """Returns the data of an API response, which is empty while Prometheus is starting."""
         try:
             with urllib.request.urlopen(f"http://{self.address}/api/v1/{path}", timeout=10) as answer:
                 data: dict[str, Any] = json.load(answer)["data"]
@@ -42,20 +42,20 @@ class Prometheus:
             return {}
 
     def series(self, expression: str) -> list[dict[str, Any]]:
-        """An instant query."""
+        """Runs an instant query."""
         found: list[dict[str, Any]] = self._ask(f"query?{urllib.parse.urlencode({'query': expression})}").get(
             "result", []
         )
         return found
 
     def over_time(self, expression: str, begin: float, end: float, step_seconds: float) -> list[dict[str, Any]]:
-        """A query over a range of Unix times."""
+        """Runs a query over a range of Unix times."""
         asked = {"query": expression, "start": begin, "end": end, "step": step_seconds}
         found: list[dict[str, Any]] = self._ask(f"query_range?{urllib.parse.urlencode(asked)}").get("result", [])
         return found
 
     def alerts(self) -> list[dict[str, Any]]:
-        """Those that fire, with their texts."""
+        """Returns the firing alerts, with their annotations."""
         return [one for one in self._ask("alerts").get("alerts", []) if one["state"] == "firing"]
 
 
@@ -63,7 +63,7 @@ class Prometheus:
 def prometheus(
     folder: Path, jobs: Sequence[dict[str, Any]], rules: Path | None = None, interval_seconds: int = 1
 ) -> Iterator[Prometheus]:
-    """Scrapes, and looks at the rules each second. `debian.PackageUnavailable`: there is none for this machine."""
+    """Runs a Prometheus that evaluates its rules every second. Raises `debian.PackageUnavailable` if there is none."""
     binary = str(unpacked(("prometheus",)) / "prometheus")
     config: dict[str, Any] = {
         "global": {"scrape_interval": f"{interval_seconds}s", "evaluation_interval": "1s"},
@@ -83,7 +83,7 @@ def prometheus(
 
 
 def shipped_jobs(kubectl: Callable[..., str], folder: Path) -> list[dict[str, Any]]:
-    """The jobs of `deploy/prometheus`, for a Prometheus outside of the cluster that kubectl speaks to."""
+    """Returns the jobs of `deploy/prometheus`, adapted for a Prometheus that runs outside kubectl's cluster."""
     jobs: list[dict[str, Any]] = yaml.safe_load(SCRAPE.read_text())
     credentials = _credentials(kubectl, folder)
     for job in jobs:
@@ -94,7 +94,7 @@ def shipped_jobs(kubectl: Callable[..., str], folder: Path) -> list[dict[str, An
 
 
 def _credentials(kubectl: Callable[..., str], folder: Path) -> dict[str, Any]:
-    """What kubernetes_sd_configs needs to reach the API server from outside, out of the kubeconfig."""
+    """Returns the kubeconfig's settings that kubernetes_sd_configs needs to reach the API server from outside."""
     config = json.loads(kubectl("config", "view", "--raw", "--minify", "--flatten", "-o", "json"))
     cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
     (folder / "ca.crt").write_bytes(base64.b64decode(cluster["certificate-authority-data"]))

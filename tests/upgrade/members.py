@@ -1,4 +1,4 @@
-"""Members started by hand that change their release, and what is done to them on the way."""
+"""Standalone members that switch between releases, and the faults that are injected meanwhile."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from tools.releases import PREVIOUS, RELEASES, program
 TESTED_RELEASES = [PREVIOUS] if "SHORT" in os.environ else list(RELEASES)
 
 RETENTION = ("--log-retention-bytes", "256Ki")
-"""So short that a few large values while a member is away make it need a snapshot."""
+"""A retention so short that a member needs a snapshot after missing a few large values."""
 LARGE_VALUES = 6
 LARGE_VALUE = bytes(90_000)
 WRITES_UNDER_A_LEADER = 15
 CALL_SECONDS = 10.0
 REFUSALS = (65, 67, 73)
-"""Newer files are missing or damaged ones to 0.1.0, and *newer* to all later releases."""
+"""Exit codes for files from a newer release. 0.1.0 reports them as missing or damaged, and later releases as newer."""
 TURNED_AWAY = "peer refuses this member"
 
 
@@ -42,7 +42,7 @@ def is_outgrown(version: str) -> bool:
 
 @dataclass
 class Member(NodeProcess):
-    """A member of some release. A *life* is one run of its process: sessions of serializable reads end with it."""
+    """A member of any release. A *life* is one run of its process, and limits a session of serializable reads."""
 
     version: str = PRESENT
     life: int = 0
@@ -55,11 +55,11 @@ class Member(NodeProcess):
         super().start()
 
     def line(self) -> grpc.Channel:
-        """A client's channel to it."""
+        """Returns a client channel to the member."""
         return channel(self.endpoint, ("grpc.max_receive_message_length", -1))
 
     def end(self, kill: bool) -> None:
-        """SIGKILL, or SIGTERM as whoever upgrades by hand sends it."""
+        """Stops the member with SIGKILL, or with SIGTERM as in a manual upgrade."""
         if kill:
             self.kill()
         else:
@@ -70,7 +70,7 @@ class Member(NodeProcess):
             return rpc_pb2_grpc.MaintenanceStub(line).Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS)
 
     def hash_at(self, revision: int) -> tuple[int, int]:
-        """Checksum of all that it has up to a revision, and what it has compacted."""
+        """Returns the hash of the member's data up to a revision, and its compaction revision."""
         with self.line() as line:
             stub = rpc_pb2_grpc.MaintenanceStub(line)
             answer = stub.HashKV(rpc_pb2.HashKVRequest(revision=revision), timeout=CALL_SECONDS)
@@ -78,14 +78,14 @@ class Member(NodeProcess):
 
 
 class Journey:
-    """One cluster on its way from release to release, under the eyes of clients that a record keeps."""
+    """A cluster that moves from release to release while clients record their operations."""
 
     def __init__(self, cluster: Cluster, record: Record, seed: str) -> None:
         self.cluster, self._record, self._rng = cluster, record, random.Random(seed)
         self._turns = 0
 
     def go(self, version: str) -> None:
-        """All members change their release, in any order, each as soon as the one before serves again."""
+        """Switches all members to a release in random order, each as soon as the previous member serves again."""
         for member in self._rng.sample(self.cluster.members, len(self.cluster.members)):
             self._turns += 1
             member.end(kill=self._turns % 2 == 0)
@@ -99,7 +99,7 @@ class Journey:
                 self._kill_one()
 
     def make_final(self) -> None:
-        """All members run this checkout; what it brings is switched on as soon as they have agreed on that."""
+        """Finalizes the upgrade. All members run this checkout and enable its features once they agree on them."""
         for member in self.cluster.members:
             member.end(kill=False)
             member.arguments = [*member.arguments, "--finalize-upgrade-after=1s"]
@@ -111,8 +111,10 @@ class Journey:
             )
 
     def is_refused(self, version: str) -> None:
-        """A release that is too old serves nobody: it cannot read what is there, or the others turn it away. Its member
-        goes on with the newer one."""
+        """Checks that a release that is too old serves no clients, then restarts the member with the current release.
+
+        The old release either cannot read the data or is rejected by its peers.
+        """
         member = self._rng.choice(self.cluster.members)
         member.end(kill=False)
         arguments, member.version = member.arguments, version
@@ -138,7 +140,7 @@ class Journey:
             )
 
     def _kill_one(self) -> None:
-        """It comes back as the release that it was."""
+        """Kills a random member and restarts it with the same release."""
         member = self._rng.choice(self.cluster.members)
         member.kill()
         member.start()
@@ -152,7 +154,7 @@ class Journey:
         session.close()
 
     def hand_lead_to(self, member: Member) -> None:
-        """Moves the lead, as `etcdctl move-leader` does."""
+        """Transfers leadership, like `etcdctl move-leader`."""
         target = member.status().header.member_id
 
         def attempt() -> bool:

@@ -1,4 +1,4 @@
-"""A cluster of released members on the playground, upgraded and taken back by edits of its resource, under writes."""
+"""Released members on the playground are upgraded and rolled back by edits of the resource while a client writes."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def _released_image(released: str) -> tuple[str, str]:
 
 
 def _versions(trial: Trial) -> set[str]:
-    """What the members say that they run."""
+    """Returns the versions that the members report."""
     return {member["version"] for member in trial.status()["members"]}
 
 
@@ -53,7 +53,7 @@ def _assert_runs(trial: Trial, version: str) -> None:
 
 
 def _is_refused(trial: Trial, version: str) -> None:
-    """Nobody restarts for a version that is too old, and all is well again when it is put right."""
+    """Checks that a version that is too old restarts no member, and that correcting it restores a healthy status."""
     pods = trial.pods()
     trial.patch({"version": version})
     trial.wait("refusal", lambda: trial.says("VersionTooOld", FIRST_RELEASE[FEATURE_LEVEL]))
@@ -68,7 +68,7 @@ def _is_refused(trial: Trial, version: str) -> None:
 
 @pytest.mark.parametrize("released", TESTED_RELEASES)
 def test_an_operator_of_another_release_restarts_nobody(tmp_path: Path, released: str) -> None:
-    """Forward and back, each with its own CRD, over members of the earlier release."""
+    """Upgrades and rolls back the operator, each time with its own CRD, while members run the earlier release."""
     with playground(tmp_path, "--no-operator", *_released_image(released), ready=("get", "nodes")) as kubectl:
         kubectl.run("label", "node", "--all", "upgraded=yes")
         trial = Trial(kubectl, "demo", "upgraded", version=released)

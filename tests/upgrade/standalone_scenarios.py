@@ -1,4 +1,4 @@
-"""Members of two releases in one cluster, upgraded and taken back under load, as people do it without Kubernetes.
+"""Standalone clusters with members of two releases are upgraded and rolled back under load.
 
 pytest does not collect this directory, because no file name begins with `test_`. `make test-upgrade` names the files.
 """
@@ -50,7 +50,7 @@ def test_an_upgrade_can_be_taken_back_until_it_is_final_and_loses_nothing(
 
 
 def _agree(made: Cluster) -> None:
-    """All members have the same, to the byte."""
+    """Checks that all members have byte-identical data."""
     revision = made.members[0].status().header.revision
     Patience("same data on all members").until(lambda: len({one.hash_at(revision) for one in made.members}) == 1)
 
