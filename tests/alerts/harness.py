@@ -1,4 +1,4 @@
-"""What every provocation needs: the shipped rules with shorter times, a Prometheus, and a note of what fired when."""
+"""Shared harness for the alert scenarios: the shipped rules with shorter durations, Prometheus, and the results."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from tests.support.prometheus import Prometheus
 
 RULES: Final = Path(__file__).parents[2] / "deploy" / "prometheus" / "alerts.yaml"
 FASTER: Final = 60
-"""`for:`, windows and ages of an hour and more are so much shorter."""
+"""Divisor for `for:` durations, range windows, and age thresholds of an hour or more."""
 RETRIED: Final = {"RaftKVOperatorCannotAct": 10, "RaftKVArchiveFailing": 20}
-"""Less where the windows have to hold several tries, whose pauses are what they are."""
+"""Smaller divisors for alerts whose windows must span several retries, because retry intervals are not scaled."""
 WAIT_SECONDS: Final = 300.0
 FORGOTTEN_SECONDS: Final = 6.0
-"""Prometheus takes a target that is gone from its lists within five seconds: who ends then is not missed."""
+"""Prometheus drops a removed target within five seconds. A process that exits after that is not reported as down."""
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 Rule = dict[str, Any]
 
 
 def shortened(rule: Rule) -> Rule:
-    """The rule for somebody who has less time. A window of days stays: it looks for what there was."""
+    """Returns the rule with shorter durations. Windows of days are kept, because they look for past series."""
     factor = RETRIED.get(rule["alert"], FASTER)
 
     def shorter(number: str, unit: str) -> str:
@@ -44,7 +44,7 @@ def shortened(rule: Rule) -> Rule:
 
 
 def write_rules(path: Path) -> list[str]:
-    """A copy with short times; the alerts' names."""
+    """Writes a copy of the rules with shorter durations, and returns the alert names."""
     groups = yaml.safe_load(RULES.read_text())["groups"]
     for group in groups:
         group["rules"] = [shortened(rule) for rule in group["rules"]]
@@ -54,7 +54,7 @@ def write_rules(path: Path) -> list[str]:
 
 @dataclass
 class Row:
-    """One alert of the table."""
+    """The result for one alert."""
 
     how: str
     fired_after: float | None = None
@@ -64,7 +64,7 @@ class Row:
 
 @dataclass
 class Stage:
-    """Where alerts are provoked. Provocations run side by side: each looks at those of its own labels."""
+    """Shared state of a run. Scenarios run concurrently, and each checks only the alerts that have its own labels."""
 
     folder: Path
     watching: Prometheus | None = None
@@ -73,17 +73,17 @@ class Stage:
 
     @property
     def targets(self) -> Path:
-        """Where Prometheus reads whom to scrape by hand."""
+        """The directory of Prometheus's file-based service discovery."""
         return self.folder / "targets"
 
     def jobs(self) -> list[dict[str, Any]]:
-        """One for all targets that are given by hand; each target names its own."""
+        """Returns a single scrape job for all file-based targets. Each target sets its own `job` label."""
         self.targets.mkdir(exist_ok=True)
         return [{"job_name": "by-hand", "file_sd_configs": [{"files": [f"{self.targets}/*.yml"]}]}]
 
     @contextmanager
     def scraped(self, *addresses: str, **labels: str) -> Iterator[None]:
-        """Targets as a static configuration would have them, while the block lasts."""
+        """Adds scrape targets for the duration of the block, labelled as in a static configuration."""
         name = f"{labels['job']}-{labels.get('cluster', '')}-{addresses[0]}".replace(":", "-")
         fresh = self.targets / f"{name}.new"
         fresh.write_text(yaml.safe_dump([{"targets": list(addresses), "labels": labels}]))
@@ -95,7 +95,7 @@ class Stage:
             time.sleep(FORGOTTEN_SECONDS)
 
     def firing(self, alert: str, labels: Mapping[str, str]) -> str:
-        """What the alert says; empty if it does not fire."""
+        """Returns the alert's summary, or an empty string if the alert is not firing."""
         assert self.watching is not None
         for one in self.watching.alerts():
             if one["labels"]["alertname"] == alert and labels.items() <= one["labels"].items():
@@ -104,7 +104,7 @@ class Stage:
 
     @contextmanager
     def provokes(self, how: str, *alerts: str, **labels: str) -> Iterator[None]:
-        """The body is the cause: the alerts do not fire before, and do afterwards."""
+        """Checks that the alerts are inactive before the block and fire after it."""
         for alert in alerts:
             self._wait(f"{alert} is silent before it is provoked", alert, labels, fires=False)
             with self._lock:
@@ -117,7 +117,7 @@ class Stage:
 
     @contextmanager
     def ends(self, *alerts: str, **labels: str) -> Iterator[None]:
-        """The body takes the cause away: the alerts go."""
+        """Checks that the alerts resolve after the block, which removes their cause."""
         yield
         began = time.monotonic()
         for alert in alerts:
@@ -133,7 +133,7 @@ class Stage:
         return said
 
     def wait_for(self, expression: str, number: int = 1) -> None:
-        """Until a query has so many series: what was prepared is seen."""
+        """Waits until a query returns at least `number` series, which shows that Prometheus has seen the setup."""
         assert self.watching is not None
         end = time.monotonic() + WAIT_SECONDS
         while len(self.watching.series(expression)) < number:
@@ -143,5 +143,5 @@ class Stage:
 
 
 def listen() -> str:
-    """A free address for somebody's metrics."""
+    """Returns a free address for a metrics endpoint."""
     return f"127.0.0.1:{free_ports(1)[0]}"

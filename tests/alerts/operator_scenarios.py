@@ -1,4 +1,4 @@
-"""Alerts of clusters that the operator looks after, on a playground whose hosts can be switched off."""
+"""Alert scenarios for clusters that the operator manages, on a playground whose hosts can be powered off."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tests.e2e.kube import Kubectl, processes, switch_off, switch_on
 from tests.e2e.trials import DISK, RING, Trial
 
 HOSTS: Final = {"for-scattered": (1, 2, 3), "for-others": (4, 5)}
-"""Nodes by their label. Only the first ones lose their power."""
+"""Node numbers by label. Only the first group is powered off."""
 OPERATOR: Final = {"job": "raftkv-operator", "namespace": "raftkv-system", "pod": "raftkv-operator-0"}
 _CALM: Final = {"nodeLossPolicy": {"replaceAfter": "1h"}}
 
 
 def scattered(stage: Stage, kubectl: Kubectl) -> None:
-    """Of three hosts two lose their power, one after the other."""
+    """Two of three hosts lose power, one after the other."""
     trial = Trial(kubectl, "scattered", "for-scattered", **_CALM)
     trial.found()
     leader, (one, other) = trial.leader(), trial.followers()
@@ -35,7 +35,7 @@ def scattered(stage: Stage, kubectl: Kubectl) -> None:
 
 
 def weak(stage: Stage, kubectl: Kubectl) -> None:
-    """A cluster wants more than memory without a battery gives."""
+    """A cluster requires a higher durability level than volatile memory provides."""
     trial = Trial(kubectl, "weak", "for-others", replicas=1, **_CALM)
     trial.found()
     with stage.provokes("hosts give less than is asked for", "RaftKVDurabilityTooWeak", cluster=trial.name):
@@ -45,7 +45,7 @@ def weak(stage: Stage, kubectl: Kubectl) -> None:
 
 
 def saved(stage: Stage, kubectl: Kubectl) -> None:
-    """Backups are due each minute, and the claim for them is missing."""
+    """Backups are scheduled every minute, but their PersistentVolumeClaim is missing."""
     trial = Trial(kubectl, "saved", "for-others", replicas=1, logBuffer=DISK, **_CALM)
     trial.found()
     to = {"volume": {"claimName": "forgotten"}}
@@ -59,7 +59,7 @@ def saved(stage: Stage, kubectl: Kubectl) -> None:
 
 
 def disarmed(stage: Stage, kubectl: Kubectl) -> None:
-    """The operator may look and do nothing; then somebody wants another member. It comes last: others would notice."""
+    """The operator has read-only permissions during a scale-up. Runs last, because it would affect other scenarios."""
     trial = Trial(kubectl, "disarmed", "for-others", replicas=1, logBuffer=DISK, **_CALM)
     trial.found()
     role = json.loads(kubectl.everywhere("get", "clusterrole", "raftkv-operator", "-o", "json"))
@@ -73,7 +73,7 @@ def disarmed(stage: Stage, kubectl: Kubectl) -> None:
 
 
 def frozen(stage: Stage, kubectl: Kubectl) -> None:
-    """The operator's process stands still."""
+    """The operator's process is suspended with SIGSTOP."""
     pids = processes(r"raftkv operator ", kubectl.folder)
     assert pids
     with stage.provokes("the operator stands still", "RaftKVOperatorMissing", namespace=OPERATOR["namespace"]):

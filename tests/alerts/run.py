@@ -1,7 +1,8 @@
-"""`make alerts`: each shipped alert is provoked for real once, and must go when its cause does.
+"""`make alerts`: triggers every shipped alert, and checks that it resolves when its cause is removed.
 
-Members by hand and clusters on a playground get into trouble, and a real Prometheus evaluates the shipped rules, with
-shorter times. Ends with a table, and with 1 if an alert did not fire, stayed, or was not provoked.
+Faults are injected into standalone members and into clusters on a playground. A real Prometheus evaluates the shipped
+rules with shorter durations. The run prints a table, and exits with 1 if an alert did not fire, did not resolve, or has
+no scenario.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ NODE_GRACE_SECONDS = 21
 
 
 def run(names: list[str]) -> int:
-    """The provocations of these names, or all."""
+    """Runs the named scenarios, or all of them if `names` is empty. Returns the exit code."""
     by_hand = [one for one in BY_HAND if not names or one.__name__ in names]
     operated = [one for one in (*SIDE_BY_SIDE, *LAST) if not names or one.__name__ in names]
     if not by_hand and not operated:
@@ -97,7 +98,7 @@ def _tell(rows: dict[str, Row], alerts: list[str]) -> None:
 
 
 def _tell_others(stage: Stage) -> None:
-    """All that has fired, so that a wrong one is seen."""
+    """Prints every alert that fired, so that unexpected alerts are visible."""
     assert stage.watching is not None
     found = stage.watching.series('max_over_time(ALERTS{alertstate="firing"}[1h])')
     names = sorted(

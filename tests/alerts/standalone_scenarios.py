@@ -1,4 +1,4 @@
-"""Alerts of members that are started by hand, and of what archives and follows them."""
+"""Alert scenarios for standalone members, `raftkv archive` and `raftkv follow`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _VALUE = bytes(100_000)
 
 
 class Stallable(NodeProcess):
-    """A member whose disk can be held up, as those of the playground's page."""
+    """A member whose disk can be stalled, by the mechanism that the playground's web page uses."""
 
     @property
     def sign(self) -> Path:
@@ -37,7 +37,7 @@ class Stallable(NodeProcess):
 def members(
     stage: Stage, name: str, size: int, *extra: str, mode: str = "adr", make: type[NodeProcess] = NodeProcess
 ) -> Iterator[Cluster]:
-    """A cluster that is scraped under its name."""
+    """Starts a cluster that Prometheus scrapes with `name` as the job."""
     with (
         cluster(stage.folder / name, size, mode, ("--minimum-durability", "process", *extra), make) as made,
         stage.scraped(*(one.endpoint for one in made.members), job=name),
@@ -48,7 +48,7 @@ def members(
 
 @contextmanager
 def writing(endpoint: str, value: bytes = b"x") -> Iterator[None]:
-    """A client that puts all the time, whatever comes of it."""
+    """Runs a client that writes continuously and ignores errors."""
     stopped = threading.Event()
 
     def put() -> None:
@@ -68,7 +68,7 @@ def writing(endpoint: str, value: bytes = b"x") -> Iterator[None]:
 
 
 def killed(stage: Stage) -> None:
-    """Of three members two end, one after the other."""
+    """Two of three members are killed, one after the other."""
     with members(stage, "killed", 3) as made:
         first, second, _ = made.members
         with stage.provokes("one of three members is killed", "RaftKVMemberDown", job="killed"):
@@ -81,7 +81,7 @@ def killed(stage: Stage) -> None:
 
 
 def stalled(stage: Stage) -> None:
-    """A disk hangs under a log buffer that is being filled."""
+    """A disk stalls while writes fill the log buffer."""
     with members(stage, "stalled", 1, make=Stallable) as made:
         (one,) = made.members
         assert isinstance(one, Stallable)
@@ -93,7 +93,7 @@ def stalled(stage: Stage) -> None:
 
 
 def slow(stage: Stage) -> None:
-    """Each flush of a disk takes a good part of a second."""
+    """Each disk flush takes about 0.3 seconds."""
     with members(stage, "slow", 1, mode="disk", make=Stallable) as made:
         (one,) = made.members
         assert isinstance(one, Stallable)
@@ -118,7 +118,7 @@ def slow(stage: Stage) -> None:
 
 
 def full(stage: Stage) -> None:
-    """The database grows to nine tenths of its quota, and to all of it."""
+    """The database grows to 90% of its quota, and then reaches the quota."""
     quota = 16 << 20
     with (
         members(stage, "full", 1, f"--quota-backend-bytes={quota}") as made,
@@ -127,7 +127,7 @@ def full(stage: Stage) -> None:
         stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
 
         def fill(share: float) -> None:
-            """Until so much is in use, or no more is taken."""
+            """Writes until this share of the quota is in use or a write is rejected."""
             number = 0
             with suppress(grpc.RpcError):
                 while made.members[0].metric("etcd_mvcc_db_total_size_in_use_in_bytes") < share * quota:
@@ -144,7 +144,7 @@ def full(stage: Stage) -> None:
 
 
 def prefix_full(stage: Stage) -> None:
-    """A prefix grows to nine tenths of its quota, which is then raised."""
+    """A prefix grows to 90% of its quota, which is then raised."""
     with members(stage, "prefix", 1) as made, channel(made.members[0].endpoint) as connection:
         stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
         admin = admin_pb2_grpc.AdminStub(connection)  # type: ignore[no-untyped-call]
@@ -157,7 +157,7 @@ def prefix_full(stage: Stage) -> None:
 
 
 def expiring(stage: Stage) -> None:
-    """A certificate is renewed three days before its end, and then for months."""
+    """A certificate is replaced with one that expires in three days, and then with one that is valid for 90 days."""
     (stage.folder / "pki").mkdir()
     authority = Authority(stage.folder / "pki")
     pair = authority.pair("member", (-1, 90))
@@ -171,7 +171,7 @@ def expiring(stage: Stage) -> None:
 
 @contextmanager
 def running(folder: Path, *command: Any, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
-    """A command of ours, until the end of the block."""
+    """Runs a `raftkv` subcommand for the duration of the block."""
     with (folder / f"{command[0]}.log").open("ab") as log:
         words = [RAFTKV, *map(str, command)]
         process = subprocess.Popen(words, stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=env)
@@ -184,7 +184,7 @@ def running(folder: Path, *command: Any, env: dict[str, str] | None = None) -> I
 
 
 def archived(stage: Stage) -> None:
-    """The archive's source is gone, and then the archive itself."""
+    """The archived cluster goes down, and later `raftkv archive` exits."""
     labels, address = {"cluster": "archived"}, listen()
     behind = ("RaftKVArchiveBehind", "RaftKVArchiveFailing")
     with (
@@ -226,7 +226,7 @@ def drilled(stage: Stage) -> None:
 
 
 def followed(stage: Stage) -> None:
-    """A cluster follows another one: first that is gone, then `raftkv follow`."""
+    """The source of a replica cluster goes down, and later `raftkv follow` exits."""
     address = listen()
     with (
         members(stage, "source", 1) as source,

@@ -1,4 +1,4 @@
-"""Certificates by which the members of one cluster and its clients know each other, and their renewal."""
+"""TLS certificates for the members and clients of one cluster, and their renewal."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ HANDSHAKE_SECONDS = 5.0
 
 
 class Certificates:
-    """An authority, a client's pair, and a pair for each member, which it shows to clients and members alike."""
+    """A CA, a client key pair, and one key pair per member for both client and peer connections."""
 
     def __init__(self, folder: Path) -> None:
         self._authority = Authority(folder)
         self._client = self._authority.pair("client")
 
     def renew(self, name: str, host: str) -> None:
-        """Writes a new pair over the old one: first the certificate, then its key."""
+        """Overwrites a member's key pair: first the certificate, then the key."""
         self._authority.pair(name, hosts=(host,))
 
     def arguments(self, name: str) -> list[str]:
-        """A member's flags."""
+        """Returns a member's TLS flags."""
         folder, authority = Path(self._client.cert).parent, self._authority.file
         pair = [str(folder / f"{name}.{end}") for end in ("crt", "key")]
         return [
@@ -36,13 +36,13 @@ class Certificates:
         ]
 
     def line(self, endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
-        """A client's channel."""
+        """Opens a client channel."""
         key, chain = self._client.pem()
         credentials = grpc.ssl_channel_credentials(Path(self._authority.file).read_bytes(), key, chain)
         return grpc.secure_channel(endpoint, credentials, options=(*CHANNEL_OPTIONS, *options))
 
     def shows_newest(self, name: str, address: tuple[str, int], host: str) -> bool:
-        """Whether a new connection to this address is shown the member's newest certificate."""
+        """Whether the member presents its newest certificate on a new connection to this address."""
         context = ssl.create_default_context(cafile=self._authority.file)
         context.load_cert_chain(self._client.cert, self._client.key)
         newest = (Path(self._client.cert).parent / f"{name}.crt").read_text()

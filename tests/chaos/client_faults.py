@@ -1,7 +1,7 @@
-"""What clients do to members without wanting to harm: idle connections, watchers that stop reading, large values.
+"""Faults that well-meaning clients cause: idle connections, watchers that stop reading, and large values.
 
-None of it may cost another client its connection, or a watcher an event. So each ends with a proof: the watchers that
-were held up, or that began in the past, have been told of everything.
+These faults must not cause another client to lose its connection, or a watcher to miss an event. The watch faults
+therefore finish by checking that the paused or catching-up watchers received every event.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from tests.support.histories.records import Outcome
 
 VALUE_BYTES = 490_000
 AT_ONCE = 3
-"""So many fit into one request."""
+"""Number of values that fit into one request."""
 LARGE_END = b"large0"
 MOST_VALUES = 150
-"""75 MB: more than a member keeps for one connection."""
+"""75 MB in total, which is more than a member buffers for one connection."""
 STREAM_SECONDS = (60.0, 90.0)
 CONNECT_SECONDS = 1.0
 TOLD_SECONDS = 180.0
-"""Other faults may stand for some time yet."""
+"""Long, because other faults may still be active."""
 
 
 @contextmanager
 def idle_connections(member: ChaosMember) -> Iterator[int]:
-    """More connections than a member may have descriptors; how many came about."""
+    """Opens more connections than the member's file descriptor limit. Yields the number that were established."""
     with ExitStack() as stack:
         made = 0
         for _ in range(DESCRIPTORS * 3 // 2):
@@ -45,14 +45,14 @@ def idle_connections(member: ChaosMember) -> Iterator[int]:
 
 
 class LargeValues:
-    """Writes large values, has them watched, and deletes them all at once. One at a time."""
+    """Writes large values, watches them, and deletes them in one revision. Only one such fault runs at a time."""
 
     def __init__(self, cluster: ChaosCluster, record: Record, watcher: type[Watcher] = Watcher) -> None:
         self._cluster, self._record, self._watcher = cluster, record, watcher
         self.lock = threading.Lock()
 
     def watched_from_the_past(self, seed: str, enough: threading.Event) -> str:
-        """Watchers that ask for all of it afterwards, and are there when it is deleted; what it came to."""
+        """Writes values, watches them from the first revision through their deletion, and returns a summary."""
         rng = random.Random(seed)
         with self._session(seed) as session, self._record.past_kept():
             first, count = self._write(session, rng, MOST_VALUES, enough)
@@ -61,7 +61,7 @@ class LargeValues:
                 return f"{count} values, {len(watchers)} watchers"
 
     def watched_by_who_stops_reading(self, seed: str, enough: threading.Event) -> str:
-        """Watchers whose streams fill up, until they read on; what it came to."""
+        """Pauses watchers until their streams fill up, then resumes them. Returns a summary."""
         rng = random.Random(seed)
         with self._session(seed) as session:
             first, _ = self._write(session, rng, 1, enough)
@@ -84,7 +84,10 @@ class LargeValues:
             session.close()
 
     def _write(self, session: Session, rng: random.Random, most: int, enough: threading.Event) -> tuple[int, int]:
-        """Puts so many values, fewer if time is up, but one; the first one's revision, and how many."""
+        """Writes up to `most` values, and returns the first revision and the count.
+
+        Stops early if `enough` is set, but only after one successful write.
+        """
         first, count = 0, 0
         while count < most and not (first and enough.is_set()):
             if session.member is None:
@@ -99,7 +102,7 @@ class LargeValues:
         return first, count
 
     def _delete(self, session: Session, rng: random.Random) -> int:
-        """All of them in one revision, which it returns."""
+        """Deletes all large values in one revision, and returns that revision."""
         revision = 0
 
         def attempt() -> bool:

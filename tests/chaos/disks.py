@@ -1,7 +1,7 @@
-"""A disk for each member that can be slow, stalled, full or failing: a mount of `slowfs` over a folder.
+"""A per-member disk that can be slow, stalled, full or failing: a `slowfs` mount over a directory.
 
-`tests/support/slowfs` is the program; here is how it is built, mounted, told and ended. Several troubles on one disk
-stand together: the worst of each counts.
+This module builds, mounts, controls and stops `tests/support/slowfs`. If several faults are active on one disk, the
+most severe value of each setting applies.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ from pathlib import Path
 
 CRATE = Path(__file__).parents[1] / "support" / "slowfs"
 LATELY_SECONDS = 15.0
-"""A member may end because of its disk until so long after the trouble: it tries again several times first."""
+"""A member may exit up to this long after a disk fault is healed, because it retries several times first."""
 MOUNT_SECONDS = 20.0
 
 
 @dataclass(frozen=True)
 class Trouble:
-    """What is wrong with a disk."""
+    """A disk fault."""
 
     flush_ms: int = 0
-    """Each flush takes so much longer."""
+    """Latency added to each flush."""
     stalled: bool = False
     """No flush returns."""
     fail_flushes: int = 0
-    """So many flushes fail with EIO."""
+    """Number of flushes that fail with EIO."""
     room_bytes: int | None = None
-    """So many more bytes fit, then ENOSPC."""
+    """Bytes that can still be written before writes fail with ENOSPC."""
 
 
 def usable() -> str:
-    """Why this machine cannot mount such a disk; empty if it can."""
+    """Returns the reason why this machine cannot mount `slowfs`, or an empty string if it can."""
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
         return "no access to /dev/fuse"
     if os.geteuid() != 0 and shutil.which("fusermount3") is None:
@@ -50,7 +50,7 @@ def usable() -> str:
 
 @cache
 def build() -> Path:
-    """The program, built if need be."""
+    """Builds `slowfs` if necessary, and returns the path of the binary."""
     subprocess.run(
         ["cargo", "build", "--quiet", "--release", "--locked", "--manifest-path", str(CRATE / "Cargo.toml")],
         check=True,
@@ -59,7 +59,7 @@ def build() -> Path:
 
 
 class Disk:
-    """One mount, `mount`, over a folder beside it."""
+    """A `slowfs` mount at `mount`, backed by a sibling directory."""
 
     def __init__(self, folder: Path) -> None:
         self.mount = folder / "disk"
@@ -84,7 +84,7 @@ class Disk:
             time.sleep(0.02)
 
     def stop(self) -> None:
-        """Ends the mount; what is open on it fails."""
+        """Unmounts the disk. Operations on its open files then fail."""
         if self._process is None:
             return
         self._process.kill()
@@ -93,13 +93,13 @@ class Disk:
         self._process = None
 
     def troubled_lately(self) -> bool:
-        """Whether an end of the member's process may come from its disk."""
+        """Whether an active or recent disk fault can explain an exit of the member's process."""
         with self._lock:
             return bool(self._standing) or time.monotonic() - self._healed_at < LATELY_SECONDS
 
     @contextmanager
     def trouble(self, trouble: Trouble) -> Iterator[None]:
-        """While it lasts."""
+        """Applies a fault for the duration of the block."""
         with self._lock:
             self._standing.append(trouble)
             self._tell()
@@ -112,7 +112,7 @@ class Disk:
                 self._tell()
 
     def _tell(self) -> None:
-        """Writes the control file anew; the program looks at it many times a second."""
+        """Rewrites the control file, which `slowfs` polls many times per second."""
         rooms = [one.room_bytes for one in self._standing if one.room_bytes is not None]
         lines = [
             f"flush_ms {max((one.flush_ms for one in self._standing), default=0)}",

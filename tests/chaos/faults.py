@@ -1,11 +1,12 @@
-"""How each fault is done to a live cluster, and how it is healed. Those that clients bring are in `client_faults.py`.
+"""Injects faults into a live cluster and heals them. Faults that clients cause are in `client_faults.py`.
 
-A fault runs in a thread of its own: it strikes, stands for its time, and heals. Faults of processes (kill, stop, a lost
-ring) take their members for themselves, so that none starts what another one has just killed; those of links, disks and
-clocks may meet any other on the same member. A fault that finds all its targets taken is skipped, and not counted.
+Each fault runs in its own thread: it is injected, stays active for its duration, and is healed. Process faults (kill,
+stop, loss of the log buffer) lock their members, so that one fault cannot start a member that another has just killed.
+Link, disk and clock faults may overlap with any other fault on the same member. A fault whose targets are all locked is
+skipped and does not count as injected.
 
-Only one ring may be lost at a time, until its member is replaced: a cluster that loses the rings of a quorum has lost
-what they held, by contract, and nothing could be checked then.
+Only one log buffer may be lost at a time, until its member is replaced. By contract, a cluster that loses the log
+buffers of a quorum loses their contents, and nothing could be checked after that.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ CLOCK_SHIFTS_SECONDS = (-10 * 365 * 86400, -86400, -3600, -30, 30, 3600, 86400, 
 RING_SETTLE_SECONDS = 0.2
 KEEP_SECONDS = 0.3
 STRANGER = 65534
-"""Another user than the members'."""
+"""A user ID that differs from the members' user."""
 NEEDED_FILES = ("", "identity", "manifest.json", "wal", "backend")
-"""The data folder, and what a start cannot do without in it."""
+"""The data directory itself, and the entries in it that a member requires to start."""
 
 
 @dataclass
@@ -55,7 +56,7 @@ class Struck:
 
 @dataclass
 class Effects:
-    """Rules of links that several faults have made, which stand together."""
+    """The active link rules of all faults, combined per direction."""
 
     links: Links
     lock: threading.Lock = field(default_factory=threading.Lock)
@@ -63,7 +64,7 @@ class Effects:
 
     @contextmanager
     def applied(self, pairs: list[tuple[int, int]], rule: Rule) -> Iterator[None]:
-        """While it lasts, the rule holds for these directions, with all others."""
+        """Adds a rule to these directions for the duration of the block. Other active rules still apply."""
         with self.lock:
             for pair in pairs:
                 self.standing[pair].append(rule)
@@ -82,7 +83,7 @@ class Effects:
 
 
 def together(rules: list[Rule]) -> Rule:
-    """What several rules for one direction come to."""
+    """Combines several rules for one direction into a single rule."""
     rates = [one.bytes_per_second for one in rules if one.bytes_per_second]
     return (
         Rule(
@@ -99,7 +100,7 @@ def together(rules: list[Rule]) -> Rule:
 
 @contextmanager
 def closed(place: Path, rng: random.Random) -> Iterator[None]:
-    """While it lasts, a file or a folder with all that is in it belongs to somebody else, or is open to nobody."""
+    """Makes a file or directory tree inaccessible for the duration of the block, by changing its owner or mode."""
     places = [place, *place.rglob("*")]
     before = [(one, one.stat()) for one in places]
     stranger = os.geteuid() == 0 and rng.random() < 0.5
@@ -117,7 +118,7 @@ def closed(place: Path, rng: random.Random) -> Iterator[None]:
 
 
 class Injector:
-    """Does the faults of a round to a cluster, and knows which stand."""
+    """Injects the faults of one round into a cluster, and tracks which faults are active."""
 
     def __init__(self, cluster: ChaosCluster, record: Record, watcher: type[Watcher] = Watcher) -> None:
         self._cluster = cluster
@@ -128,7 +129,7 @@ class Injector:
         self.struck: list[Struck] = []
         self.skipped = 0
         self.ended = 0
-        """Members that ended by themselves for their disk."""
+        """Number of times that a member exited because of a disk fault."""
         self.problems: list[str] = []
         self._heal = threading.Event()
         self._over = threading.Event()
@@ -160,7 +161,7 @@ class Injector:
     # -- the round -----------------------------------------------------------------------------------------------------
 
     def run(self, planned: list[Planned], seconds: float) -> None:
-        """Strikes as planned; returns after so many seconds, when all faults have been healed."""
+        """Injects the planned faults. Returns after `seconds`, once all faults are healed."""
         self._heal.clear()
         self._over.clear()
         began = time.monotonic()
@@ -190,7 +191,7 @@ class Injector:
 
     @contextmanager
     def _standing(self, kind: Kind, detail: str = "") -> Iterator[Struck]:
-        """Counts a fault as injected, from here to its end."""
+        """Records a fault as active for the duration of the block."""
         struck = Struck(kind, time.monotonic(), detail=detail)
         with self._lock:
             self.struck.append(struck)
@@ -203,16 +204,16 @@ class Injector:
         self._heal.wait(planned.seconds)
 
     def last_healed(self, began: float) -> float:
-        """When the last fault was healed. Who waits for a replacement is one member, and does not count."""
+        """Returns when the last fault was healed. A pending replacement affects only one member and is ignored."""
         ends = (one.ended for one in self.struck if one.kind is not Kind.RING_LOST)
         return max(ends, default=began)
 
-    # -- members that end by themselves --------------------------------------------------------------------------------
+    # -- members that exit on their own --------------------------------------------------------------------------------
 
     def _keep_running(self) -> None:
-        """Restarts who has ended by itself, as Kubernetes would; only a disk that fails is a reason to.
+        """Restarts members that exit on their own, as Kubernetes would. Only a disk fault is a valid reason to exit.
 
-        Until the last fault is healed: a member may be needed for the quorum that replaces another.
+        Runs until the last fault is healed, because a member may be needed for the quorum that replaces another.
         """
         while not self._over.wait(KEEP_SECONDS):
             self._revive()
@@ -240,7 +241,7 @@ class Injector:
     # -- targets -------------------------------------------------------------------------------------------------------
 
     def _take(self, stack: ExitStack, members: list[ChaosMember], count: int) -> list[ChaosMember]:
-        """Takes up to so many members for a fault of processes."""
+        """Locks up to `count` running members for a process fault."""
         taken = []
         for member in members:
             if len(taken) == count:
@@ -249,7 +250,7 @@ class Injector:
                 if member.running and not member.gone:
                     stack.callback(member.busy.release)
                     taken.append(member)
-                else:  # who is held is not started again
+                else:  # a locked member would not be restarted
                     member.busy.release()
         if not taken:
             self._skip()
@@ -316,7 +317,7 @@ class Injector:
     # -- links ---------------------------------------------------------------------------------------------------------
 
     def _cut(self, planned: Planned, rng: random.Random) -> None:
-        """A member, or some, cut off from all others; one direction only; or connections broken and refused."""
+        """Partitions one or more members from the rest, cuts one direction, or resets and refuses connections."""
         numbers = [one.number for one in self._shuffled(rng)]
         if planned.kind is Kind.LINK_ONE_WAY:
             alone, others = numbers[0], numbers[1:]
@@ -341,12 +342,12 @@ class Injector:
         with self._standing(planned.kind, f"{len(chosen)} directions, {rule}"), self._effects.applied(chosen, rule):
             self._stand(planned)
 
-    # -- disks, rings, clocks ------------------------------------------------------------------------------------------
+    # -- disks, log buffers, clocks ------------------------------------------------------------------------------------
 
     def _disk(self, planned: Planned, rng: random.Random) -> None:
-        """The same trouble on the disks of one member, of some, or of all."""
+        """Applies the same disk fault to one, several or all members."""
         members = self._shuffled(rng)
-        # Failing disks end members for good where their log is on the disk: a quorum of them goes on.
+        # Failing flushes are fatal to members whose log is on the disk, so a quorum is spared.
         most = (len(members) - 1) // 2 if planned.kind is Kind.DISK_FAILING else len(members)
         members = members[: rng.randint(1, most)]
         trouble = {
@@ -363,7 +364,7 @@ class Injector:
             self._stand(planned)
 
     def _lose_ring(self, planned: Planned, rng: random.Random) -> None:
-        """The ring is deleted under a killed member, which must refuse to start; another member takes its place."""
+        """Kills a member and deletes its log buffer. The member must refuse to start, and is then replaced."""
         if not self._ring.acquire(blocking=False):
             self._skip()
             return
@@ -380,7 +381,10 @@ class Injector:
                     self._cluster.replace(member)
 
     def _expect_refusal(self, member: ChaosMember, how: str, right: int) -> None:
-        """A member that cannot start must say why; while its disk is in trouble it may say that instead."""
+        """Checks that the member refuses to start with exit code `right`.
+
+        Retries if a disk fault can explain a different code.
+        """
         while True:
             member.start()
             wait_until(f"end of {member.name} {how}", lambda: not member.running)
@@ -401,7 +405,7 @@ class Injector:
             for member in members:
                 member.shift_clock(0)
 
-    # -- what clients bring --------------------------------------------------------------------------------------------
+    # -- faults that clients cause -------------------------------------------------------------------------------------
 
     def _use_up_descriptors(self, planned: Planned, rng: random.Random) -> None:
         member = next((one for one in self._shuffled(rng) if one.running), self._cluster.members[0])
@@ -431,9 +435,9 @@ class Injector:
     # -- files ---------------------------------------------------------------------------------------------------------
 
     def _renew_certificates(self, planned: Planned, rng: random.Random) -> None:
-        """New connections must be shown the new ones soon, by clients' and by members' ports.
+        """Renews certificates, and checks that the client and peer ports soon present them on new connections.
 
-        Nobody is held while that is waited for: who has ended for its disk must be started again.
+        No member is locked during the wait, because a member that exits after a disk fault must be restarted.
         """
         certificates = self._cluster.certificates
         assert certificates is not None
@@ -456,7 +460,7 @@ class Injector:
                     )
 
     def _close_files(self, planned: Planned, rng: random.Random) -> None:
-        """A member that may not open its own files refuses to start, and has lost nothing when it may again."""
+        """Checks that a member refuses to start without access to its files, and loses no data once access returns."""
         with ExitStack() as stack:
             for member in self._take(stack, self._shuffled(rng), 1):
                 place = member.data_dir / rng.choice(NEEDED_FILES)

@@ -1,7 +1,7 @@
-"""Bugs planted outside of the product, each of which a run must find: the checks of the checks.
+"""Bugs injected outside the product to test the checkers. A run must detect each of them.
 
-They sit where a client or a machine would have them, so that nodes stay what they are. Some are right for as long as
-nothing goes wrong: only faults bring them out.
+The bugs are in the clients or in the machine, so the members run unmodified. Some bugs are harmless in a healthy
+cluster and appear only under faults.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from tests.chaos.members import ChaosCluster, ChaosMember
 from tests.support.histories.records import Operation, Outcome, Watch
 
 FORGOTTEN_SECONDS = 2.0
-"""So long a cluster goes on after the moment to which its disks fall back."""
+"""How long the cluster keeps running after the point to which its disks are rolled back."""
 DROP_EVERY = 25
 
 
 class TakesSilenceForYes(Session):
-    """A client that counts a put as acknowledged though no answer came: it was sent, after all."""
+    """A client that counts a put as acknowledged although it received no response."""
 
     _newest = 1
 
@@ -41,7 +41,7 @@ class TakesSilenceForYes(Session):
 
 
 class ReadsWithoutAsking(Session):
-    """Linearizable reads that any member answers from what it has, as if nobody else had to be asked."""
+    """A client whose linearizable reads are served from a member's local state, without a quorum check."""
 
     def call(self, request: Message, seconds: float = CALL_SECONDS) -> Operation:
         if not isinstance(request, Range) or request.serializable or request.revision:
@@ -55,7 +55,7 @@ class ReadsWithoutAsking(Session):
 
 
 class LosesEvents(Watcher):
-    """A watch that now and then loses what it was told."""
+    """A watcher that occasionally drops a response."""
 
     _seen = 0
 
@@ -68,7 +68,7 @@ class LosesEvents(Watcher):
 
 
 class SkipsWhatPiledUp(Watcher):
-    """A watch that goes on with what is new after its reader has stopped for a while."""
+    """A watcher that drops the first pending events when it resumes after a pause."""
 
     _stopped = False
 
@@ -84,9 +84,9 @@ class SkipsWhatPiledUp(Watcher):
 
 
 def disks_fall_back(cluster: ChaosCluster) -> None:
-    """All disks and rings at once become what they were a moment ago: as if nothing since had been kept.
+    """Rolls back all disks and log buffers to an earlier state at once, as if later writes were never persisted.
 
-    A minority that falls back is found out by the others (M5, M15); when all do, no member can know. Clients do.
+    The other members detect a rollback of a minority (M5, M15). Only clients can detect a rollback of all members.
     """
     members = list(cluster.members)
     for member in members:
@@ -118,7 +118,7 @@ def _copy(place: Path) -> Path:
 
 
 def _write_back(place: Path) -> None:
-    """The old contents, in the files that were there then: they stay the same files, as on a disk that forgets."""
+    """Restores the old contents in place. The files keep their inodes, as on a disk that loses writes."""
     copy = _copy(place)
     for one in sorted(place.rglob("*"), reverse=True):
         if one.is_file() and not (copy / one.relative_to(place)).exists():
@@ -140,4 +140,4 @@ PLANTS: dict[str, dict[str, Any]] = {
     "skips-what-piled-up": {"watcher": SkipsWhatPiledUp},
     "disks-fall-back": {"sabotage": disks_fall_back},
 }
-"""By name: what `Settings` gets."""
+"""Arguments for `Settings`, by bug name."""

@@ -1,18 +1,22 @@
-"""The network between members: a TCP proxy for each directed link, with cuts, delays and losses for each direction.
+"""The network between members: a TCP proxy for each directed link, with per-direction cuts, delays and losses.
 
-Each member finds the others in a hosts file of its own, which names one address of the proxy for each of them: member i
-reaches member j at 127.2.i.j, and the proxy goes on to where j listens, 127.1.0.j. So the proxy knows both ends of
-every connection by the address that was dialled. No privileges are needed; all ports of a run are the same number.
+Each member resolves its peers through its own hosts file, which maps each peer to an address of the proxy. Member i
+reaches member j at 127.2.i.j, and the proxy forwards to j's listen address, 127.1.0.j. The dialled address therefore
+identifies both ends of every connection. No privileges are required. All links of a run use the same port number.
 
-A rule belongs to a direction, "what i sends to j", whoever has dialled the connection: the bytes i to j of a connection
-that j has made obey it too. A rule holds bytes back (a cut: they wait, as in the kernel's buffers of a real one, and
-arrive when it ends), breaks connections and refuses new ones (a reset), delays them, narrows them to a rate, or loses
-some: under TCP a lost segment is one that arrives a retransmission later and holds up all that follows, which is what
-is done here. What is not done: bytes are never changed, reordered or doubled, since TCP would not let them through.
+A rule applies to a direction, the bytes that i sends to j, regardless of which member opened the connection. A rule
+can:
 
-It runs as a process of its own, told by lines of JSON on its standard input, so that the load's threads do not slow it:
-``{"member": i}`` opens the links from and to member i, ``{"rules": [[i, j, {...}], ...]}`` sets rules; each line is
-answered by one line once it holds. It ends with its input.
+- cut the link. Bytes wait, as they would in kernel buffers, and arrive when the cut is healed.
+- reset open connections and refuse new ones.
+- delay bytes or limit their rate.
+- simulate packet loss. As in TCP, a lost chunk arrives one retransmission later and blocks all chunks behind it.
+
+Bytes are never corrupted, reordered or duplicated, because TCP would not deliver them that way.
+
+The proxy is a separate process, so that the load's threads do not slow it down. It reads JSON lines from standard
+input. ``{"member": i}`` opens the links from and to member i, and ``{"rules": [[i, j, {...}], ...]}`` sets rules. The
+proxy replies with one line once a command has taken effect, and exits when its input is closed.
 """
 
 from __future__ import annotations
@@ -28,13 +32,13 @@ from dataclasses import asdict, dataclass
 
 CHUNK_BYTES = 16 << 10
 QUEUE_CHUNKS = 64
-"""On their way in one direction of one connection; whoever sends more has to wait, as on a full socket."""
+"""Maximum chunks in flight in one direction of a connection. Beyond that the sender blocks, as on a full socket."""
 CUT_LOOK_SECONDS = 0.02
 
 
 @dataclass(frozen=True)
 class Rule:
-    """What happens to the bytes of one direction."""
+    """The faults that apply to one direction."""
 
     cut: bool = False
     reset: bool = False
@@ -42,7 +46,7 @@ class Rule:
     loss: float = 0.0
     """Share of chunks that arrive one retransmission later."""
     bytes_per_second: int = 0
-    """0: no bound."""
+    """0 means unlimited."""
 
 
 RETRANSMISSION_SECONDS = 0.2
@@ -87,7 +91,7 @@ class Proxy:
         self._servers.append(server)
 
     def set_rule(self, sender: int, receiver: int, rule: Rule) -> None:
-        """From now on; a reset ends what is open between the two."""
+        """Sets the rule for one direction. A reset rule also aborts the open connections between the two members."""
         self._rules[sender, receiver] = rule
         if rule.reset:
             for pair in ((sender, receiver), (receiver, sender)):
@@ -97,7 +101,7 @@ class Proxy:
     async def _serve(
         self, sender: int, receiver: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """One connection that ``sender`` has made to ``receiver``."""
+        """Serves one connection that ``sender`` has opened to ``receiver``."""
         if self.rule(sender, receiver).reset or self.rule(receiver, sender).reset:
             writer.transport.abort()
             return
@@ -125,7 +129,7 @@ class Proxy:
     async def _pump(
         self, sender: int, receiver: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Carries bytes in one direction until either end is gone."""
+        """Forwards bytes in one direction until either end closes."""
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(QUEUE_CHUNKS)
         delivery = asyncio.create_task(self._deliver(sender, receiver, queue, writer))
         free_at = 0.0
@@ -142,7 +146,7 @@ class Proxy:
         except OSError:
             pass
         finally:
-            # The end of a connection does not overtake its bytes, unless the link is cut.
+            # Deliver the queued bytes before the connection closes, unless the link is cut.
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(queue.join(), 1.0)
             delivery.cancel()
@@ -167,7 +171,7 @@ class Proxy:
                 queue.task_done()
 
     async def obey(self, line: str) -> None:
-        """One line of orders."""
+        """Executes one command line."""
         order = json.loads(line)
         if "member" in order:
             await self.add(order["member"])
@@ -176,7 +180,7 @@ class Proxy:
 
 
 async def serve(port: int, seed: int) -> None:
-    """Obeys standard input until it ends."""
+    """Executes commands from standard input until it is closed."""
     proxy = Proxy(port, seed)
     reader = asyncio.StreamReader()
     loop = asyncio.get_running_loop()
@@ -187,7 +191,7 @@ async def serve(port: int, seed: int) -> None:
 
 
 class Links:
-    """The driver's side: starts the proxy and tells it."""
+    """The driver's handle on the proxy: starts the process and sends it commands."""
 
     def __init__(self, port: int, seed: int) -> None:
         self._lock = threading.Lock()
@@ -210,7 +214,7 @@ class Links:
         self._tell({"member": member})
 
     def set(self, pairs: list[tuple[int, int]], rule: Rule) -> None:
-        """The same rule for several directions (sender, receiver)."""
+        """Sets the same rule for several (sender, receiver) directions."""
         self._tell({"rules": [[*pair, asdict(rule)] for pair in pairs]})
 
     def close(self) -> None:

@@ -1,11 +1,11 @@
-"""Clients under whose eyes all of it happens: what they asked, when, what they were told, and what watches told them.
+"""Clients and watchers that generate load and record requests, responses, timestamps and watch events.
 
-Every client has one call at a time, on a member drawn anew now and then, and records it as the checker of histories
-wants it. A call is *failed* only if it certainly never takes effect: refused for what it asks, or never sent since no
-connection was made. Anything else that is not an answer is *unknown*.
+Each client has one call in flight at a time and occasionally switches to a random member. Calls are recorded in the
+format of the history checker. A call is *failed* only if it certainly never takes effect: the request was rejected as
+invalid, or was never sent because no connection was established. Any other call without a response is *unknown*.
 
-Besides the keys that all share, each client has a counter that only it puts. So that acknowledged writes are kept is
-checked twice: by the checker of the history, and by comparing numbers.
+Besides the shared keys, each client has a counter that only that client writes. The durability of acknowledged writes
+is therefore checked twice: by the history checker, and by comparing the counters.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ KEYS = [b"k%d" % number for number in range(8)]
 FENCE = b"fence"
 CALL_SECONDS = 3.0
 STAY_CALLS = 20
-"""On the average a client stays with a member for so many calls."""
+"""Average number of calls before a client switches members."""
 PAUSE_SECONDS = 0.03
 WATCH_SECONDS = (2.0, 9.0)
-"""A stream of a watch is given up after a time in this range, and resumed on another member."""
+"""A watch stream is cancelled after a time in this range, and resumed on another member."""
 PROGRESS_SECONDS = (0.2, 2.0)
-"""After a time in this range a watcher asks how far its stream has told everything."""
+"""Range of the interval between a watcher's progress requests."""
 ALL = b"\0"
 LARGE = b"large/"
-"""Keys of large values begin with this. Clients read only what comes before, or they would read nothing else."""
+"""Key prefix of large values. Clients read only keys that sort before it, or large values would dominate the load."""
 LARGE_BYTES = 100_000
-"""Values from this size on are recorded by their digests."""
+"""Values of at least this size are recorded as digests."""
 _REFUSED = {grpc.StatusCode.OUT_OF_RANGE, grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED}
 _NEVER_SENT = "failed to connect to all addresses"
 
@@ -52,12 +52,12 @@ Op, Compare = rpc_pb2.RequestOp, rpc_pb2.Compare
 
 @dataclass
 class Record:
-    """All that was seen of one cluster since it was founded."""
+    """Everything that clients have observed on one cluster since its bootstrap."""
 
     history: History = field(default_factory=History)
     lock: threading.Lock = field(default_factory=threading.Lock)
     acknowledged: list[float] = field(default_factory=list)
-    """Times of answered writes."""
+    """Timestamps of acknowledged writes."""
     counters: dict[bytes, int] = field(default_factory=dict)
     """The last number that was acknowledged, by key."""
     sent: dict[bytes, int] = field(default_factory=dict)
@@ -65,7 +65,7 @@ class Record:
 
     @contextmanager
     def past_kept(self) -> Iterator[None]:
-        """While it lasts, nobody compacts."""
+        """Stops the clients from compacting for the duration of the block."""
         self.past_wanted = True
         try:
             yield
@@ -73,20 +73,20 @@ class Record:
             self.past_wanted = False
 
     def gaps(self, start: float, end: float) -> list[tuple[float, float]]:
-        """Times without an acknowledged write, between two moments."""
+        """Returns the intervals between `start` and `end` in which no write was acknowledged."""
         times = sorted(self.acknowledged)
         inside = times[bisect_right(times, start) : bisect_right(times, end)]
         points = [start, *inside, end]
         return list(pairwise(points))
 
     def first_after(self, moment: float) -> float:
-        """Seconds from a moment to the first write that was acknowledged after it; there is one."""
+        """Returns the seconds from `moment` to the next acknowledged write, which must exist."""
         with self.lock:
             return min(one for one in self.acknowledged if one >= moment) - moment
 
 
 def lean(message: Message) -> None:
-    """Puts a digest in the place of each large value: equal ones stay equal, and the record small."""
+    """Replaces each large value with its digest, which preserves equality and keeps the record small."""
     if message.ByteSize() < LARGE_BYTES:
         return
     for one_field, content in message.ListFields():
@@ -98,7 +98,7 @@ def lean(message: Message) -> None:
 
 
 class Session:
-    """Calls of one client, recorded."""
+    """Sends and records the calls of one client."""
 
     def __init__(self, name: str, record: Record) -> None:
         self.name, self._record = name, record
@@ -115,7 +115,7 @@ class Session:
             self._line = None
 
     def call(self, request: Message, seconds: float = CALL_SECONDS) -> Operation:
-        """One recorded call."""
+        """Sends one request and records its outcome."""
         assert self.member is not None and self._line is not None
         stub = rpc_pb2_grpc.KVStub(self._line)
         method: Any = {
@@ -144,7 +144,7 @@ class Session:
     def _keep(self, operation: Operation) -> None:
         reads = isinstance(operation.request, Range)
         if operation.outcome is not Outcome.OK and (reads or _NEVER_SENT in operation.error):
-            return  # it says nothing about anything
+            return  # the call constrains nothing in the history
         lean(operation.request)
         if operation.response is not None:
             lean(operation.response)
@@ -155,7 +155,7 @@ class Session:
 
 
 class Client(threading.Thread):
-    """One client, from `start` to `stop`."""
+    """A client thread that sends random requests from `start` until `stop`."""
 
     def __init__(
         self,
@@ -227,7 +227,7 @@ class Client(threading.Thread):
         )
 
     def _transaction(self, key: bytes) -> Message:
-        """Compares and swaps: by the revision that was seen last, or by what is there at all."""
+        """Returns a compare-and-put that is conditional on a recently seen revision or on the key's absence."""
         rng = self._rng
         other = rng.choice(KEYS)
         compare = Compare(result=Compare.GREATER, target=Compare.MOD, key=key, mod_revision=self._newest - 30)
@@ -240,7 +240,7 @@ class Client(threading.Thread):
 
 
 class Watcher(threading.Thread):
-    """One watch that is resumed for ever: each stream that ends, is cut or given up goes on elsewhere."""
+    """A watch that runs until it is stopped. A stream that closes, fails or times out resumes on a random member."""
 
     def __init__(
         self,
@@ -264,7 +264,7 @@ class Watcher(threading.Thread):
         self._call: Any = None
         self._next = start_revision
         self.reached = 0
-        """Everything up to this revision was told."""
+        """All events up to this revision have been received."""
         self.watch: Watch | None = None
         self.resumed = 0
 
@@ -275,14 +275,14 @@ class Watcher(threading.Thread):
             self._call.cancel()
 
     def pause(self) -> None:
-        """From now on it takes nothing from its stream, which it keeps."""
+        """Stops reading from the stream, but keeps it open."""
         self._reading.clear()
 
     def go_on(self) -> None:
         self._reading.set()
 
     def vouch(self, revision: int) -> None:
-        """The stream that told of this revision has told everything up to it."""
+        """Records that the current stream has delivered all events up to `revision`, for the checker to verify."""
         with self._record.lock:
             if self.watch is not None and self.reached >= revision:
                 self.watch.complete_to = revision

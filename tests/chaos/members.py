@@ -1,7 +1,7 @@
-"""The members under attack: real processes, each with its own view of the network, its own clock, ring and disk.
+"""The members under test: real processes, each with its own view of the network, clock, log buffer and disk.
 
-Members get numbers that are never used twice: who replaces a member whose ring is lost is a new one. A member has a
-*life*: it counts the starts of its process, since a session of serializable reads ends with it.
+Member numbers are never reused, so the replacement for a member that lost its log buffer gets a new number. A member's
+`life` counts the starts of its process, because a restart ends a session of serializable reads.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from tests.support.server.processes import NodeProcess, channel, free_ports
 
 MAX_MEMBERS = 60
 HEAL_SECONDS = 90.0
-"""Bound of whatever must work once nothing is broken any more."""
+"""Timeout for anything that must succeed once all faults are healed."""
 CALL_SECONDS = 10.0
 CLOCK_SOURCE = Path(__file__).parents[1] / "support" / "wallclock.c"
 DESCRIPTORS = 256
-"""So many a member may have open, soft and hard limit alike."""
+"""A member's limit on open file descriptors, both soft and hard."""
 _OVERRIDES = "-dac_override,-dac_read_search"
-"""By these root opens what it has no right to: members run without them, as they do in a container."""
+"""Capabilities that let root bypass file permissions. Members run without them, as they do in a container."""
 LIMITED = [
     *("prlimit", f"--nofile={DESCRIPTORS}:{DESCRIPTORS}"),
     *(("setpriv", f"--inh-caps={_OVERRIDES}", f"--bounding-set={_OVERRIDES}") if os.geteuid() == 0 else ()),
@@ -49,14 +49,14 @@ def host_name(number: int) -> str:
 
 
 def build_clock(folder: Path) -> Path:
-    """The library through which a member sees another wall clock (tests/support/wallclock.c)."""
+    """Builds the preload library that shifts a member's wall clock (tests/support/wallclock.c)."""
     made = folder / "wallclock.so"
     subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", str(made), str(CLOCK_SOURCE), "-ldl"], check=True)
     return made
 
 
 def free_peer_port() -> int:
-    """A port that is free on every address: all members and links of a run share its number."""
+    """Returns a port that is free on every address, because all members and links of a run share the port number."""
     with socket.socket() as one:
         one.bind(("0.0.0.0", 0))
         return int(one.getsockname()[1])
@@ -64,7 +64,7 @@ def free_peer_port() -> int:
 
 @dataclass
 class ChaosMember(NodeProcess):
-    """A member that is reached over links and sees a clock that can be set."""
+    """A member whose peer traffic passes through the link proxy and whose wall clock can be shifted."""
 
     number: int = 0
     clock_library: Path = Path()
@@ -74,7 +74,7 @@ class ChaosMember(NodeProcess):
     metrics_port: int = 0
     life: int = 0
     stopped: bool = False
-    #: A fault that must not meet another one on the same member holds this.
+    #: Held by faults that must not overlap on the same member.
     busy: threading.Lock = field(default_factory=threading.Lock)
     gone: bool = False
 
@@ -106,13 +106,13 @@ class ChaosMember(NodeProcess):
         return [*LIMITED, *command]
 
     def line(self) -> grpc.Channel:
-        """A client's channel to it."""
+        """Opens a client channel to this member."""
         if self.certificates is not None:
             return self.certificates.line(self.endpoint, _ANY_SIZE)
         return channel(self.endpoint, _ANY_SIZE)
 
     def get(self, path: str) -> tuple[int, str]:
-        """From the port that asks for no certificate."""
+        """Sends an HTTP GET to a port that requires no client certificate."""
         if self.certificates is None:
             return super().get(path)
         try:
@@ -124,7 +124,7 @@ class ChaosMember(NodeProcess):
             return 0, ""
 
     def prepare(self) -> None:
-        """Its folder, with its own view of where the others are."""
+        """Creates the member's directory and hosts file, and sets up its clock, certificate and disk."""
         self.folder.mkdir(parents=True, exist_ok=True)
         lines = [f"{link_host(self.number, other)} {host_name(other)}" for other in range(1, MAX_MEMBERS + 1)]
         (self.folder / "hosts").write_text("\n".join(lines) + "\n")
@@ -135,7 +135,7 @@ class ChaosMember(NodeProcess):
             self.disk.start()
 
     def shift_clock(self, seconds: int) -> None:
-        """The wall clock that it sees from now on: a running member sees a jump."""
+        """Sets the offset of the member's wall clock. A running member sees the clock jump."""
         with self.clock_file.open("r+b" if self.clock_file.exists() else "wb") as file:
             file.write(seconds.to_bytes(8, sys.byteorder, signed=True))
 
@@ -165,7 +165,7 @@ class ChaosMember(NodeProcess):
         self.stopped = False
 
     def account(self) -> str:
-        """Its log, with what each of its threads does now at the end, in the node's and in the kernel's words."""
+        """Returns the member's log, followed by each thread's current stack and kernel wait channel."""
         if not self.running or self.process is None:
             return self.log_text()
         threads = sorted(Path(f"/proc/{self.process.pid}/task").iterdir())
@@ -176,7 +176,7 @@ class ChaosMember(NodeProcess):
 
     @property
     def serves(self) -> bool:
-        """Whether it answers a serializable read."""
+        """Whether the member serves serializable reads."""
         return self.running and not self.stopped and self.get("/health?serializable=true")[0] == 200
 
 
@@ -184,7 +184,7 @@ _ENVIRONMENT = threading.Lock()
 
 
 class Patience:
-    """Retries until a bound; what the last attempt said is part of the failure."""
+    """Retries until a timeout. The failure includes the last attempt's error."""
 
     def __init__(self, what: str, seconds: float = HEAL_SECONDS) -> None:
         self._what, self._end = what, time.monotonic() + seconds
@@ -204,11 +204,11 @@ class Patience:
 
 
 class NotHealed(AssertionError):
-    """Nothing is broken any more, and yet something does not work."""
+    """An operation still fails although all faults are healed."""
 
 
 class ChaosCluster:
-    """All members of one cluster, those of the past included."""
+    """All members of one cluster, including former members."""
 
     def __init__(
         self,
@@ -224,10 +224,10 @@ class ChaosCluster:
         self._with_disks, self.certificates = with_disks, certificates
         self._clock_library = build_clock(root)
         self.changes = threading.Lock()
-        """One replacement at a time."""
+        """Serializes member replacements."""
         self.members: list[ChaosMember] = []
         self.made: list[ChaosMember] = []
-        """All that ever were, those included that were never let in."""
+        """Every member that was ever created, including those that never joined."""
         for number in range(1, size + 1):
             self.members.append(self._make(number))
         initial_cluster_of = ",".join(f"{one.name}={one.peer_url}" for one in self.members)
@@ -243,7 +243,7 @@ class ChaosCluster:
         member.clock_library = self._clock_library
         member.arguments = [
             *("--minimum-durability", "process", "--newest-disk-patience", "3s"),
-            # Small, so that who was away for some seconds gets a snapshot now and then.
+            # Small, so that a member that is down for a few seconds sometimes needs a snapshot.
             *("--log-retention-entries", "400", "--log-retention-bytes", "2Mi"),
         ]
         if self.rings is not None:
@@ -261,19 +261,19 @@ class ChaosCluster:
         self.wait_healthy()
 
     def wait_healthy(self) -> None:
-        """Until a linearizable read works on every member."""
+        """Waits until a linearizable read succeeds on every member."""
         for one in list(self.members):
             patience = Patience(f"healthy {one.name}")
             patience.until(lambda one=one: one.running and one.get("/health")[0] == 200)  # type: ignore[misc]
 
     def leader(self) -> ChaosMember | None:
-        """The member that says it leads, if any does now."""
+        """Returns a member that currently reports itself as the leader, if any."""
         return next((one for one in self.members if one.running and not one.stopped and one.leads()), None)
 
     # -- replacement ---------------------------------------------------------------------------------------------------
 
     def replace(self, lost: ChaosMember) -> ChaosMember:
-        """A new member for one whose ring is lost: the old one is removed for good, the new one joins empty."""
+        """Permanently removes a member that lost its log buffer, and adds a new, empty member."""
         with self.changes:
             self._ask("removal", lambda stub: self._remove(stub, lost))
             lost.gone = True
@@ -286,7 +286,7 @@ class ChaosCluster:
             return fresh
 
     def join(self, others: list[ChaosMember]) -> ChaosMember:
-        """A new member with an empty disk: a learner, and nobody's target."""
+        """Adds and starts a learner with an empty disk. It is returned locked, so that no fault targets it."""
         fresh = self._make(len(self.made) + 1)
         self._ask("addition", lambda stub: self._add(stub, fresh))
         known = ",".join(f"{one.name}={one.peer_url}" for one in [*others, fresh])
@@ -296,7 +296,7 @@ class ChaosCluster:
         return fresh
 
     def _ask(self, what: str, request: Callable[[rpc_pb2_grpc.ClusterStub], bool]) -> None:
-        """Asks one member after the other, until it is done or known to have been done."""
+        """Sends a request to the members in turn, until it succeeds or is known to have taken effect."""
         turn = 0
 
         def attempt() -> bool:
@@ -337,13 +337,13 @@ class ChaosCluster:
 
     @staticmethod
     def _forget(member: ChaosMember) -> None:
-        """The disk of a member that is gone is of no use any more."""
+        """Deletes the disk of a removed member."""
         if member.disk is not None:
             member.disk.stop()
         shutil.rmtree(member.folder / "data", ignore_errors=True)
 
     def close(self) -> None:
-        """Ends every process and every mount."""
+        """Kills every process and unmounts every disk."""
         for one in self.made:
             one.signal(signal.SIGCONT)
             one.signal(signal.SIGKILL)

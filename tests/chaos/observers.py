@@ -1,8 +1,12 @@
-"""Clients and watchers around a cluster, and what must be true once nothing is broken any more.
+"""The clients and watchers of a cluster, and the checks that run once all faults are healed.
 
-Then a write must be acknowledged within a bound, every member must answer linearizable reads, all members must have the
-same contents at one revision, each counter must stand between what was acknowledged and what was sent, and every watch
-must have told everything up to there. What the clients saw is judged as a whole by `histories/checker.py`.
+- A write is acknowledged within a timeout.
+- Every member serves linearizable reads.
+- All members have the same contents at one revision.
+- Each counter is between its last acknowledged value and its last sent value.
+- Every watch has delivered all events up to that revision.
+
+`tests/support/histories/checker.py` checks the clients' history as a whole.
 """
 
 from __future__ import annotations
@@ -20,12 +24,12 @@ from tests.support.histories.records import Outcome
 
 CLIENTS = 6
 FENCE_SECONDS = 60.0
-"""Once nothing is broken any more, a write must be acknowledged within so long."""
+"""Maximum time until a write is acknowledged once all faults are healed."""
 STOP_SECONDS = 30.0
 
 
 class Witnesses:
-    """They run inside a `with` block. `name` seeds what they do."""
+    """Context manager that runs the clients and watchers. `name` seeds their random choices."""
 
     def __init__(
         self,
@@ -62,7 +66,7 @@ class Witnesses:
         assert not any(one.is_alive() for one in everyone), "a client hangs"
 
     def settle(self) -> None:
-        """All that must be true now."""
+        """Runs the checks that must pass once all faults are healed."""
         session = self._session("driver", self._record)
         self._fence(session)
         self._cluster.wait_healthy()
@@ -78,7 +82,7 @@ class Witnesses:
         session.close()
 
     def _fence(self, session: Session, key: bytes = FENCE) -> int:
-        """A write that must be acknowledged; its revision."""
+        """Retries a write until it is acknowledged, and returns its revision."""
         found = 0
 
         def attempt() -> bool:
@@ -96,7 +100,7 @@ class Witnesses:
         return found
 
     def _compare(self, session: Session, revision: int) -> None:
-        """All members have the same at one revision, and the counters are what was acknowledged."""
+        """Checks that all members have the same contents at `revision`, and that the counters are correct."""
         contents: dict[str, list[bytes]] = {}
         for member in self._cluster.members:
             session.go_to(member)
@@ -125,7 +129,7 @@ class Witnesses:
         return found[0]
 
     def _count(self, answer: rpc_pb2.RangeResponse) -> None:
-        """Each client's counter: never below what was acknowledged, never above what was sent."""
+        """Checks that no counter is below its last acknowledged value or above its last sent value."""
         values = {one.key: int(one.value) for one in answer.kvs if one.key.startswith(b"c/")}
         with self._record.lock:
             for key, number in self._record.counters.items():

@@ -1,4 +1,4 @@
-"""What a run has tried, found and lost, added up and written as a table."""
+"""The totals of a chaos run (faults, checked operations and findings), and their table."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from tests.support.histories.checker import Checked
 
 STALE = frozenset({"NO_STALE_READ"})
 MANY = 3
-"""So many at once count as overlapping."""
+"""Minimum number of concurrent faults that counts as an overlap."""
 
 
 @dataclass
 class Totals:
-    """The sums of a run."""
+    """The totals of a run."""
 
     seed: int
     seconds: float = 0.0
@@ -26,7 +26,7 @@ class Totals:
     survived: Counter[Kind] = field(default_factory=Counter)
     skipped: int = 0
     overlapping: int = 0
-    """Faults that struck while at least two others stood."""
+    """Faults that were injected while at least two others were active."""
     most_at_once: int = 0
     longest_gap: float = 0.0
     gap_by_kind: dict[Kind, float] = field(default_factory=dict)
@@ -38,12 +38,12 @@ class Totals:
     watch_events: int = 0
     bookmarks: int = 0
     ended: int = 0
-    """Members that ended by themselves while their disk failed, and were started again."""
+    """Number of times that a member exited during a disk fault and was restarted."""
     findings: list[str] = field(default_factory=list)
     rules: list[str] = field(default_factory=list)
 
     def add_round(self, injector: Injector, record: Record, began: float, healed: float) -> None:
-        """The faults of a round; they count as survived unless it had a finding."""
+        """Adds the faults of a round. They count as survived unless the round had a finding."""
         struck = injector.struck
         self.rounds += 1
         self.skipped += injector.skipped
@@ -63,11 +63,11 @@ class Totals:
                     self.gap_by_kind[one.kind] = max(self.gap_by_kind.get(one.kind, 0.0), end - start)
 
     def recovered(self, seconds: float) -> None:
-        """How long after the last fault was healed the first write was acknowledged."""
+        """Records the time from the healing of the last fault to the first acknowledged write."""
         self.longest_recovery = max(self.longest_recovery, seconds)
 
     def add_checked(self, checked: Checked) -> None:
-        """What an epoch's history held."""
+        """Adds the operation counts of an epoch's history."""
         self.writes += checked.acknowledged_writes
         self.linearizable_reads += checked.linearizable_reads
         self.serializable_reads += checked.serializable_reads
@@ -76,13 +76,13 @@ class Totals:
         self.bookmarks += checked.bookmarks
 
     def add_finding(self, rule: str, text: str, struck: list[Struck]) -> None:
-        """Something that must not be; the run ends with it."""
+        """Records a violation, which stops the run."""
         faults = "\n".join(f"  {one.began:.2f}-{one.ended:.2f} {one.kind}: {one.detail}" for one in struck)
         self.rules.append(rule)
         self.findings.append(f"{rule}: {text}\nfaults of the round:\n{faults}")
 
     def count(self, which: str) -> int:
-        """Findings by what they say: about watches, stale reads, lost writes or anything else."""
+        """Counts the findings of one class: "watch", "stale", "lost" or "other"."""
         return sum(_class(one) == which for one in self.rules)
 
 
@@ -99,7 +99,7 @@ def _row(name: str, injected: int, survived: int, gap_seconds: float) -> str:
 
 
 def table(totals: Totals) -> str:
-    """For people and for docs/internals/testing.md."""
+    """Formats the totals for the terminal and for docs/internals/testing.md."""
     lines = [
         "| fault | injected | survived | longest pause of writes while it stood |",
         "| --- | ---: | ---: | ---: |",

@@ -1,13 +1,18 @@
-"""Rounds of faults under load, and the verdict: `make chaos`.
+"""`make chaos`: injects rounds of faults under load and checks the results.
 
-A *round*: clients and watchers run, the planned faults strike, stand and are healed. Then nothing is broken any more,
-and the cluster has to show it: a write must be acknowledged within a bound, every member must answer linearizable
-reads, all members must have the same contents at one revision, each counter must stand between what was acknowledged
-and what was sent, every watch must have told everything up to there. Then the whole history of the cluster so far is
-checked (tests/histories).
+In a *round*, clients and watchers run while the planned faults are injected and healed. The cluster must then show that
+it has recovered:
 
-An *epoch* is a cluster with several rounds; the next one is founded anew, with another size or kind of log. So the
-memory of a run is bounded by that of an epoch.
+- A write is acknowledged within a timeout.
+- Every member serves linearizable reads.
+- All members have the same contents at one revision.
+- Each counter is between its last acknowledged value and its last sent value.
+- Every watch has delivered all events up to that revision.
+
+Finally, the cluster's whole history so far is checked (tests/support/histories).
+
+An *epoch* is a series of rounds on one cluster. The next epoch bootstraps a new cluster with a different size or log
+type, so a run needs no more memory than one epoch.
 """
 
 from __future__ import annotations
@@ -49,11 +54,11 @@ FAULTS_A_ROUND = 16
 
 @dataclass
 class Settings:
-    """What a run does."""
+    """The configuration of a run."""
 
     seed: int
     seconds: float = 0.0
-    """Rounds begin until so long after the start; 0: one pass through `epochs`."""
+    """New rounds start until this much time has elapsed. 0 means one pass through `epochs`."""
     epochs: tuple[Epoch, ...] = EPOCHS
     round_seconds: float = ROUND_SECONDS
     faults_a_round: int = FAULTS_A_ROUND
@@ -62,7 +67,7 @@ class Settings:
     session: Callable[[str, Record], Session] = Session
     watcher: type[Watcher] = Watcher
     sabotage: Callable[[ChaosCluster], None] | None = None
-    """A planted bug that acts on the members behind everybody's back, once all is healed, under load."""
+    """An injected bug that tampers with the members under load, after all faults are healed."""
     clients: int = CLIENTS
     say: Callable[[str], None] = field(default=lambda line: print(line, flush=True))
 
@@ -78,7 +83,7 @@ class Round:
         self._witnesses = Witnesses(name, cluster, record, settings.clients, settings.session, settings.watcher)
 
     def play(self, deck: Deck) -> None:
-        """Faults under load, healed, and everything that must be true then."""
+        """Injects faults under load, heals them, and runs all checks."""
         planned = plan_round(self.name, deck, self._settings.round_seconds, self._settings.faults_a_round)
         self.began = time.monotonic()
         with self._witnesses:
@@ -99,7 +104,7 @@ class Round:
 
 @contextmanager
 def founded(epoch: Epoch, settings: Settings) -> Iterator[ChaosCluster]:
-    """A running cluster; nothing is left behind."""
+    """Yields a running cluster, and removes its processes, mounts and files afterwards."""
     root = Path(tempfile.mkdtemp(prefix="raftkv-chaos-"))
     rings = Path(tempfile.mkdtemp(prefix="raftkv-chaos-", dir=_memory())) if epoch.rings else None
     port = free_peer_port()
@@ -121,11 +126,11 @@ def _memory() -> str | None:
 
 
 def run(settings: Settings) -> Totals:
-    """Epoch after epoch; stops at the first finding, which the totals tell."""
+    """Runs epochs and returns the totals. Stops at the first finding."""
     if settings.disks:
         disks.build()
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # idle connections have two ends
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # this process holds the idle connections' client ends
     totals = Totals(settings.seed)
     decks: dict[Epoch, Deck] = {}
     began, turn = time.monotonic(), 0
@@ -183,7 +188,7 @@ def _line(one: Round, epoch: Epoch, record: Record) -> str:
 
 
 def main() -> int:
-    """The command line; 0 if nothing was found, or what was planted."""
+    """Returns 0 if the run has no finding, or if it detects the injected bug."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--seconds", type=float, default=720.0)
     parser.add_argument("--seed", type=int, default=None)
@@ -207,13 +212,13 @@ def main() -> int:
     print(table(totals))
     for finding in totals.findings:
         print(finding)
-    # With a planted bug a run is right if it finds something.
+    # With an injected bug, a run succeeds only if it has a finding.
     return int(bool(totals.findings) != bool(arguments.plant))
 
 
 if __name__ == "__main__":
     faulthandler.register(signal.SIGUSR1)
-    # However it is ended, no member and no mount is left behind.
+    # Exit through the `finally` blocks on these signals, so that no member or mount is left behind.
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda number, _frame: sys.exit(128 + number))
     sys.exit(main())

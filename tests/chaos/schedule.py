@@ -1,10 +1,10 @@
-"""Which fault, when, for how long and on whom: all drawn from a seed, before anything runs.
+"""The fault schedule, which is derived from a seed before a round starts.
 
-A seed gives the same schedule again: kinds, moments, durations and draws of targets. What it cannot give again is the
-timing of processes and the kernel; and "the leader" is whoever leads at that moment.
+A seed reproduces the kinds, start times, durations and random targets of the faults. It cannot reproduce the timing of
+processes and the kernel, or which member is the leader at a given moment.
 
-Faults are dealt out like cards, so that each kind comes up equally often, and their moments are spread over the round
-without regard to each other: several overlap nearly all the time.
+Fault kinds are dealt from a shuffled deck, so that all kinds occur equally often. Start times are spread over the round
+independently, so several faults overlap nearly all the time.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 SETTLE_SECONDS = 1.0
-"""A round begins with so much time without faults."""
+"""Fault-free time at the start of a round."""
 
 
 class Kind(StrEnum):
-    """The faults, as the table names them."""
+    """The kinds of faults. The values are their names in the report."""
 
     KILL_ONE = "kill one member"
     KILL_SEVERAL = "kill several members"
@@ -67,12 +67,12 @@ SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.CERTIFICATES: (0.0, 2.0),
     Kind.FILES_CLOSED: (0.2, 2.0),
 }
-"""How long each stands before it is healed, at least and at most."""
+"""Minimum and maximum duration of each kind of fault."""
 
 
 @dataclass(frozen=True)
 class Planned:
-    """One fault of a round. Whatever else it needs to decide comes from its own seed."""
+    """One fault of a round. All its other random choices derive from its own seed."""
 
     kind: Kind
     at_seconds: float
@@ -82,7 +82,7 @@ class Planned:
 
 @dataclass(frozen=True)
 class Epoch:
-    """One cluster, from its founding to its end: several rounds with one history."""
+    """The lifetime of one cluster: several rounds that share one history."""
 
     size: int
     rings: bool
@@ -94,11 +94,11 @@ class Epoch:
 
 
 EPOCHS = (Epoch(5, True, 5), Epoch(3, False, 3, tls=True), Epoch(3, True, 4, tls=True))
-"""They take turns."""
+"""A run cycles through these epochs."""
 
 
 class Deck:
-    """Deals kinds out so that all come up equally often."""
+    """Deals fault kinds so that all occur equally often."""
 
     def __init__(self, rng: random.Random, kinds: list[Kind]) -> None:
         self._rng, self._kinds, self._left = rng, kinds, list[Kind]()
@@ -111,7 +111,7 @@ class Deck:
 
 
 def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]:
-    """What can be done to such a cluster on this machine."""
+    """Returns the fault kinds that apply to this epoch on this machine."""
     return [
         kind
         for kind in Kind
@@ -123,7 +123,7 @@ def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]
 
 
 def plan_round(seed: str, deck: Deck, seconds: float, faults: int) -> list[Planned]:
-    """The faults of one round in the order of their moments; the last third of a round is left for them to stand."""
+    """Returns the faults of one round, ordered by start time. No fault starts in the last fifth of the round."""
     rng = random.Random(seed)
     planned = []
     for number in range(faults):

@@ -1,4 +1,4 @@
-"""A minute of `make chaos` of faults, the planted bugs that it must find, and its tools one by one."""
+"""A one-minute form of `make chaos`, the injected bugs that it must detect, and unit tests of its harness."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Tests of other people's clients that pass on etcd and not here, each with its reason."""
+"""Tests of third-party clients that pass on etcd but fail on RaftKV."""
 
 from __future__ import annotations
 
 KNOWN: dict[tuple[str, str], str] = {}
-"""(suite, test) to why it is so."""
+"""The reason for each failure, by (suite, test)."""

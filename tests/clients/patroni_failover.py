@@ -1,10 +1,10 @@
-"""Patroni keeps two PostgreSQLs on a RaftKV of three members: ``make clients ONLY=patroni``.
+"""Patroni manages two PostgreSQL servers on a three-member RaftKV cluster: ``make clients ONLY=patroni``.
 
     python -m tests.clients.patroni_failover FOLDER open|secure
 
-``run.py`` starts it in a network of its own. The primary is killed, and the replica takes over; the old primary
-comes back as a replica. Then each member of RaftKV is killed, the leader too, and the primary stays. ``secure`` is with
-TLS, and with a user who may touch Patroni's own keys only.
+``run.py`` starts this module in its own network namespace. The primary is killed, the replica takes over, and the old
+primary rejoins as a replica. Then each RaftKV member is killed in turn, including the leader, and the primary must not
+change. ``secure`` enables TLS and a user that can access only Patroni's keys.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ START_SECONDS = 120
 
 
 class SecureMember(NodeProcess):
-    """Clients come by TLS; the files are beside the members' folders."""
+    """A member that serves clients over TLS. The certificates are next to the members' directories."""
 
     @property
     def _files(self) -> Path:
@@ -38,7 +38,7 @@ class SecureMember(NodeProcess):
         return [*words, "--cert-file", str(self._files / "server.crt"), "--key-file", str(self._files / "server.key")]
 
     def get(self, path: str) -> tuple[int, str]:
-        """As of any member, with the authority of its certificate."""
+        """Sends a GET over HTTPS, trusting the CA of the member's certificate."""
         trusting = ssl.create_default_context(cafile=str(self._files / "ca.crt"))
         try:
             with urllib.request.urlopen(f"https://{self.endpoint}{path}", timeout=5, context=trusting) as answer:
@@ -48,7 +48,7 @@ class SecureMember(NodeProcess):
 
 
 def guarded(store: Cluster, authority: str) -> dict[str, Any]:
-    """Users and permissions as an operator would set them; how Patroni logs in."""
+    """Enables auth with users and roles as an administrator would, and returns Patroni's connection settings."""
     etcdctl = str(unpacked(("etcd-server", "etcd-client")) / "etcdctl")
     for words in (
         "user add root:secret",
@@ -76,14 +76,14 @@ def is_primary(one: Database) -> bool:
 
 
 def rows(one: Database) -> int:
-    """0 while the table itself has not arrived."""
+    """Returns the row count, or 0 if the table has not been replicated yet."""
     if not one.query("SELECT to_regclass('kept')"):
         return 0
     return int(one.query("SELECT count(*) FROM kept"))
 
 
 def failover(first: Database, second: Database) -> None:
-    """The second takes over with all rows, and the first comes back behind it."""
+    """Checks that `second` takes over with all rows, and that `first` rejoins as its replica."""
     wait_until("rows on the replica", lambda: rows(second) == 1000)
     begin = time.monotonic()
     first.kill()
@@ -97,7 +97,7 @@ def failover(first: Database, second: Database) -> None:
 
 
 def without_each_member(store: Cluster, primary: Database) -> None:
-    """Patroni waits for its store longer than an election takes, so nothing may change."""
+    """Kills each member in turn. Patroni's timeout is longer than an election, so the primary must not change."""
     timeline = primary.state()["timeline"]
     for member in [store.leader(), *store.members]:
         member.kill()

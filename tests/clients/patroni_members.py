@@ -1,4 +1,4 @@
-"""PostgreSQL under Patroni, which keeps one of several databases the primary by a lease in a key-value store."""
+"""PostgreSQL under Patroni, which elects the primary by a lease in a key-value store."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from typing import Any
 from tests.clients.suites import make_environment, python_of
 
 TTL_SECONDS = 20
-"""The least that Patroni takes."""
+"""The minimum that Patroni accepts."""
 _OF_WHAT_WAS_KILLED = re.compile(
     "Connection (refused|reset)|Response ended prematurely|Retry got exception: connection problems|is not running"
     "|Invalid auth token|Read timed out"
 )
-"""A member that starts again has forgotten who had logged in, as an etcd has, and calls wait for an election."""
+"""Expected errors. A restarted member forgets its auth tokens, as etcd does, and calls block during an election."""
 _SETTINGS = {"ttl": TTL_SECONDS, "loop_wait": 3, "retry_timeout": 5, "postgresql": {"use_pg_rewind": True}}
 
 
 def programs() -> Path:
-    """The newest PostgreSQL's, where Debian installs them; a folder that is not there when there is none."""
+    """Returns Debian's bin directory of the newest PostgreSQL, or a nonexistent path if none is installed."""
     versions = [int(one.parts[-3]) for one in Path("/usr/lib/postgresql").glob("*/bin/postgres")]
     return Path("/usr/lib/postgresql") / str(max(versions, default="none")) / "bin"
 
 
 def prepare() -> str | None:
-    """Installs Patroni; what else is missing here, if anything is."""
+    """Installs Patroni. Returns a description of the missing prerequisite, if any."""
     if not programs().exists():
         return "there is no PostgreSQL (apt-get install postgresql)"
     make_environment("patroni", "patroni[etcd3]==4.1.*", "psycopg[binary]")
@@ -42,20 +42,20 @@ def prepare() -> str | None:
 
 @dataclass
 class Database:
-    """One PostgreSQL with its Patroni, which may be killed and started again."""
+    """A PostgreSQL server with its Patroni, which can be killed and restarted."""
 
     name: str
     folder: Path
     port: int
     rest_port: int
     store: dict[str, Any]
-    """Where and how Patroni finds its key-value store."""
+    """Patroni's connection settings for its key-value store."""
     process: subprocess.Popen[bytes] | None = None
     environment: dict[str, str] = field(default_factory=dict)
 
     @property
     def user(self) -> str | None:
-        """PostgreSQL refuses to run as root."""
+        """The user to switch to, because PostgreSQL refuses to run as root."""
         return "postgres" if os.geteuid() == 0 else None
 
     def _configuration(self) -> dict[str, Any]:
@@ -80,7 +80,7 @@ class Database:
         }
 
     def start(self) -> None:
-        """Its settings are JSON, which YAML includes."""
+        """Starts Patroni. Its configuration is written as JSON, which is valid YAML."""
         self.folder.mkdir(parents=True, exist_ok=True)
         settings = self.folder / "patroni.yaml"
         settings.write_text(json.dumps(self._configuration(), indent=2))
@@ -93,7 +93,7 @@ class Database:
             )
 
     def kill(self) -> None:
-        """As when its machine loses power: neither Patroni nor PostgreSQL can say anything more."""
+        """Kills Patroni and PostgreSQL without a shutdown, as in a power failure."""
         assert self.process is not None
         postmaster = int((self.folder / "data" / "postmaster.pid").read_text().splitlines()[0])
         self.process.kill()
@@ -106,7 +106,7 @@ class Database:
             self.process.wait(60)
 
     def state(self) -> dict[str, Any]:
-        """What Patroni says of it; empty when it does not answer."""
+        """Returns Patroni's status, or an empty dict if Patroni does not respond."""
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.rest_port}/patroni", timeout=5) as answer:
                 return dict(json.load(answer))
@@ -116,14 +116,14 @@ class Database:
             return {}
 
     def query(self, words: str) -> str:
-        """The answer to a statement; `subprocess.CalledProcessError` when it fails."""
+        """Runs an SQL statement and returns its output. Raises `subprocess.CalledProcessError` if it fails."""
         address = f"host=127.0.0.1 port={self.port} user=postgres dbname=postgres connect_timeout=5"
         command = [str(programs() / "psql"), address, "--no-psqlrc", "-qAt", "-v", "ON_ERROR_STOP=1", "-c", words]
         done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
         return done.stdout.strip()
 
     def complaints(self) -> list[str]:
-        """Its log's warnings and errors, but for those that killing databases and members must cause."""
+        """Returns the log's warnings and errors, except those that killing databases and members must cause."""
         log = (self.folder / "log").read_text()
         found = re.findall(r"^\S+ \S+ ((?:WARNING|ERROR|CRITICAL): .*)", log, re.MULTILINE)
         return list(dict.fromkeys(line for line in found if not _OF_WHAT_WAS_KILLED.search(line)))

@@ -1,10 +1,12 @@
-"""Other people's clients run their own tests, unchanged, against a real etcd and against RaftKV: ``make clients``.
+"""`make clients`: runs the unmodified test suites of third-party clients against etcd and against RaftKV.
 
     python -m tests.clients.run [--only NAME,...]
 
-Each suite has a network of its own, in which the ports that it wants are free. ``patroni`` is no suite: PostgreSQL
-fails over on RaftKV. Exit code 1: a test passes on etcd only, and ``known_failures.py`` has no reason for it; or
-Patroni did not do as it should. 77: this machine cannot run what was asked for, and the last line says why.
+Each suite runs in its own network namespace, where its fixed ports are free. ``patroni`` is not a suite, but a
+PostgreSQL failover scenario on RaftKV.
+
+The exit code is 1 if a test passes only on etcd and is not listed in ``known_failures.py``, or if the Patroni scenario
+fails. It is 77 if this machine lacks a prerequisite, which the last line of output names.
 """
 
 from __future__ import annotations
@@ -28,8 +30,11 @@ OWN_NETWORK = (
     *("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"),
     *("sh", "-c", 'ip link set lo up && mount -t tmpfs none /dev/shm && "$@"; exit $?', "sh"),
 )
-"""With its own list of processes, since a suite stops members that it looks for by name. What it leaves behind ends,
-and the shell reaps it; what it leaves in shared memory goes, too."""
+"""Command prefix for private network, PID and mount namespaces.
+
+A suite needs its own PID namespace because it looks up members by name to stop them. The shell reaps orphans. Leftover
+processes and shared memory are removed with the namespaces.
+"""
 PATRONI = "patroni"
 SECONDS = 1200
 CANNOT = 77
@@ -39,7 +44,7 @@ _WORDS = 200
 
 @dataclass
 class Results:
-    """How a suite's tests ended on one server: name to "passed", "skipped", or what went wrong."""
+    """A suite's results on one server: "passed", "skipped" or the failure message, by test name."""
 
     tests: dict[str, str] = field(default_factory=dict)
 
@@ -49,7 +54,7 @@ class Results:
 
     @staticmethod
     def read(path: Path) -> Results:
-        """From pytest's report, or from what Rust's tests print."""
+        """Parses pytest's JUnit report or the output of `cargo test`."""
         text = path.read_text(errors="replace") if path.exists() else ""
         if text.startswith("<?xml"):
             return Results(_reported(ElementTree.fromstring(text)))
@@ -59,7 +64,7 @@ class Results:
 
 
 def _panic(text: str, name: str) -> str:
-    """What a test of Rust's said of its failure."""
+    """Returns the failure message of a Rust test."""
     told = re.search(rf"^---- {name} stdout ----\n+((?:.+\n)+)", text, re.MULTILINE)
     return " ".join(told[1].split())[:_WORDS] if told else "failed"
 
@@ -83,7 +88,7 @@ def inside(module: str, *arguments: str) -> int:
 
 
 def tried(suite: Suite, server: str) -> Results:
-    """One suite on one server; a suite that ends without a result shows the end of its output."""
+    """Runs one suite on one server. Prints the end of the output if the suite produces no results."""
     with tempfile.TemporaryDirectory(prefix="raftkv-clients-") as folder:
         inside("run_suite", suite.name, server, folder)
         results = Results.read(Path(folder) / "results")
@@ -94,7 +99,7 @@ def tried(suite: Suite, server: str) -> Results:
 
 
 def compared(suite: Suite) -> list[str]:
-    """Prints the suite's line, and each test that passes on etcd only; those without a known reason are returned."""
+    """Prints the suite's row and each test that passes only on etcd. Returns the tests without a known reason."""
     on = {server: tried(suite, server) for server in SERVERS}
     every = on["etcd"].tests | on["raftkv"].tests
     figures = [len(every), *(len(on[server].passed) for server in SERVERS)]
@@ -113,7 +118,7 @@ def compared(suite: Suite) -> list[str]:
 
 
 def failed_over(how: str) -> list[str]:
-    """Patroni on RaftKV, "open" or "secure"; what went wrong."""
+    """Runs the Patroni scenario in mode "open" or "secure", and returns the failures."""
     print(f"Patroni with two PostgreSQLs, {how}:", flush=True)
     with tempfile.TemporaryDirectory(prefix="raftkv-patroni-") as folder:
         Path(folder).chmod(0o755)  # PostgreSQL runs as another user
@@ -121,7 +126,7 @@ def failed_over(how: str) -> list[str]:
 
 
 def missing(chosen: list[str]) -> str | None:
-    """Makes ready what was asked for, or says what this machine lacks."""
+    """Prepares the chosen suites. Returns a description of the missing prerequisite, if any."""
     if subprocess.run([*OWN_NETWORK, "true"], capture_output=True, check=False).returncode:
         return "this user may not make a network of its own (unshare)"
     try:

@@ -1,8 +1,8 @@
-"""One suite against one server, in a private network where the ports that it wants are free and nobody else listens.
+"""Runs one suite against one server, in a private network namespace where the suite's fixed ports are free.
 
     python -m tests.clients.run_suite SUITE etcd|raftkv FOLDER
 
-``run.py`` starts it so. The suite's results are ``FOLDER/results`` afterwards, its output ``FOLDER/output``.
+``run.py`` starts this module. The results are written to ``FOLDER/results``, and the output to ``FOLDER/output``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SUITE_SECONDS = 900
 
 
 def run(suite: Suite, server: str, folder: Path) -> None:
-    """Members as the suite's own tool makes them, then the suite."""
+    """Starts members with the names and ports that the suite's own tooling uses, then runs the suite."""
     kind = EtcdProcess if server == "etcd" else NodeProcess
 
     def member(name: str, root: Path, _client_port: int, peer_port: int) -> NodeProcess:

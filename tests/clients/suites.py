@@ -1,4 +1,4 @@
-"""Other people's clients and their tests: named here, fetched by name from their registries into ``.cache/clients``."""
+"""The third-party client suites, which are downloaded from their registries into ``.cache/clients``."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ _DONE = ".ready"
 
 @dataclass(frozen=True)
 class Suite:
-    """The tests of one client, and the server that they want."""
+    """The test suite of one client, and the server that it requires."""
 
     name: str
     package: str
     version: str
     members: int
-    """A suite for three members knows them by the names that its own tool gives them (``pifpaf0`` and so on)."""
+    """Cluster size. A three-member suite expects the names that its own tooling assigns (``pifpaf0`` and so on)."""
     tests: tuple[str, ...]
-    """Arguments of pytest, or of the tests' own program."""
+    """Arguments for pytest, or the names of Cargo test targets."""
     needs: tuple[str, ...] = ()
-    """What its environment has besides the client."""
+    """Packages to install besides the client."""
     environment: dict[str, str] = field(default_factory=dict)
     flags: tuple[str, ...] = ()
-    """Of its server."""
+    """Extra flags for the server."""
     first: str = ""
-    """What the suite's own instructions do on the server before its tests."""
+    """Shell command that prepares the server before the tests, as the suite's instructions require."""
 
     @property
     def folder(self) -> Path:
         return CACHE / f"{self.package}-{self.version}"
 
     def prepare(self) -> None:
-        """Fetches the sources and builds what runs them; what is there is used again."""
+        """Downloads the sources and builds the test environment, unless they are cached."""
         if not (self.folder / _DONE).exists():
             shutil.rmtree(self.folder, ignore_errors=True)
             self._fetch()
             (self.folder / _DONE).touch()
 
     def _fetch(self) -> None:
-        """The source distribution from PyPI, whose tests run on the package as it is installed from there."""
+        """Downloads the source distribution from PyPI. Its tests run against the package as installed from PyPI."""
         wanted = f"{self.package}=={self.version}"
         pip = (sys.executable, "-m", "pip", "--disable-pip-version-check")
         _run(*pip, "download", "--quiet", "--no-deps", "--no-binary", ":all:", "--dest", CACHE, wanted)
@@ -53,7 +53,7 @@ class Suite:
         make_environment(self.name, wanted, *self.needs)
 
     def command(self, results: Path) -> list[str]:
-        """Runs the tests; how each ended is in the file."""
+        """Returns the command that runs the tests and writes their outcomes to `results`."""
         return [
             str(python_of(self.name)),
             "-m",
@@ -66,10 +66,10 @@ class Suite:
 
 
 class Crate(Suite):
-    """A client of Rust's, whose published crate has its tests."""
+    """A Rust client whose published crate includes its tests."""
 
     def _fetch(self) -> None:
-        """cargo unpacks the crate's sources into its registry; the copy is built where they may be written."""
+        """Has cargo unpack the crate into its registry cache, then builds a writable copy."""
         asking = CACHE / "asking"
         asking.mkdir(exist_ok=True)
         (asking / "Cargo.toml").write_text(
@@ -83,7 +83,7 @@ class Crate(Suite):
         _run(*self._cargo(), "--no-run", folder=self.folder)
 
     def _cargo(self) -> tuple[str, ...]:
-        """It wants a compiler of protocols, which comes with ours for Python."""
+        """Returns the `cargo test` command. The build requires protoc, for which Python's grpc_tools is used."""
         protoc = CACHE / "protoc"
         protoc.write_text(f'#!/bin/sh\nexec {sys.executable} -m grpc_tools.protoc "$@"\n')
         protoc.chmod(0o755)
@@ -97,12 +97,12 @@ class Crate(Suite):
 
 
 def python_of(name: str) -> Path:
-    """The interpreter of an environment of its own."""
+    """Returns the interpreter of the named virtual environment."""
     return CACHE / "environments" / name / "bin" / "python"
 
 
 def make_environment(name: str, *packages: str) -> None:
-    """With these packages; what is there is used again."""
+    """Creates a virtual environment with these packages, unless it is cached."""
     python = python_of(name)
     done = python.parents[1] / _DONE
     if not done.exists():
@@ -112,7 +112,7 @@ def make_environment(name: str, *packages: str) -> None:
 
 
 def _run(*command: str | Path, folder: Path = CACHE) -> str:
-    """Its output; what it complains of ends up on the terminal."""
+    """Runs a command and returns its standard output. Standard error goes to the terminal."""
     CACHE.mkdir(parents=True, exist_ok=True)
     done = subprocess.run(
         list(map(str, command)), cwd=folder, stdout=subprocess.PIPE, text=True, timeout=_SECONDS, check=True
@@ -121,11 +121,11 @@ def _run(*command: str | Path, folder: Path = CACHE) -> str:
 
 
 _ALONE = ("-c", "/dev/null", "--rootdir", ".")
-"""For sources without settings of pytest's, which would find those of this project."""
+"""Options for sources without a pytest configuration, where pytest would otherwise use this project's."""
 SUITES = (
     Suite(
         *("python-etcd3", "etcd3", "0.12.0", 3, (*_ALONE, "tests")),
-        # Its generated code and its tests are of 2020.
+        # Its generated code and its tests date from 2020.
         needs=("protobuf<3.21", "hypothesis<5.41", "pytest<7", "mock", "setuptools<81", "tenacity<7"),
         environment={"PYTHON_ETCD_HTTP_URL": "http://localhost:2379", "TEST_ETCD_VERSION": "v3.5.0"},
     ),

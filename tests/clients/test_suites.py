@@ -1,4 +1,4 @@
-"""The short form of ``make clients``: a client of the JSON gateway runs its own tests on a member of this version."""
+"""The short form of ``make clients``: runs the suite of a JSON gateway client against a member of this version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three members inside the virtual machine: rings on DAX memory, data folders on the disk that forgets."""
+"""Three members in the virtual machine, with log buffers on DAX and data on a disk that loses unflushed writes."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from tests.dax.load import channel
 from tests.dax.machine import Machine
 
 START_SECONDS = 240.0
-"""Bound for all members to serve after a boot, under emulation on a busy machine."""
-#: Emulation is ten to twenty times slower than the machine, and three members share it.
+"""Timeout for all members to serve after a boot, under emulation on a busy machine."""
+#: The emulated machine is 10 to 20 times slower than the host, and three members share it.
 _TIMING = ("--heartbeat-interval", "500", "--election-timeout", "5000")
 RING_BYTES = 8 << 20
 PYTHON = sys.executable
-#: The command on this machine.
+#: The `raftkv` command on the host.
 RAFTKV = str(Path(sys.executable).with_name("raftkv"))
 _HERE = Path(__file__).parent
 
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """What a member said of its log when it opened it (its log's line "member")."""
+    """A member's report of its log recovery, from the log event "member"."""
 
     row: int
     level: str
@@ -50,7 +50,7 @@ class Member:
 
 @dataclass
 class Cluster:
-    """The members; `ring_root` is where their rings lie in the guest."""
+    """The members. `ring_root` is the guest directory of their log buffers."""
 
     machine: Machine
     members: list[Member]
@@ -58,7 +58,8 @@ class Cluster:
     minimum: str = "power"
     #: Flags that select the log buffer's medium.
     medium_flags: tuple[str, ...] = ()
-    #: Long: most of what is acknowledged at a cut is in rings alone. Short: the cut meets the disk at work.
+    #: With a long interval, most acknowledged writes are only in the log buffers at a power cut. With a short interval,
+    #: the cut interrupts disk writes.
     drain_interval: str = "2s"
 
     @property
@@ -79,7 +80,7 @@ class Cluster:
         ]
 
     def start(self, others: Mapping[str, list[str]] | None = None) -> None:
-        """Starts all members, and other `raftkv` commands by name; returns when their processes have begun."""
+        """Starts all members and the named `raftkv` commands in `others`. Returns once their processes exist."""
         commands = {member.name: ["node", *self.arguments(member)] for member in self.members} | dict(others or {})
         lines = ["\t".join([f"/run/share/{name}.log", *arguments]) + "\n" for name, arguments in commands.items()]
         (self.machine.share / "commands").write_text("".join(lines))
@@ -88,17 +89,17 @@ class Cluster:
         self.machine.must(f"busybox mkdir -p {folders} && {launch}", START_SECONDS)
 
     def output(self, name: str) -> str:
-        """What a member or another command has written in this boot."""
+        """Returns the output of a member or another command in this boot."""
         path = self.machine.share / f"{name}.log"
         return path.read_text(errors="replace") if path.exists() else ""
 
     def exit_code(self, name: str) -> int | None:
-        """The exit code of a member or another command that has ended in this boot."""
+        """Returns the exit code of a member or another command in this boot, or None if it has not exited."""
         path = self.machine.share / f"{name}.code"
         return int(path.read_text()) if path.exists() else None
 
     def wait_for(self, names: Sequence[str]) -> dict[str, int]:
-        """Waits until members or other commands have ended; their exit codes."""
+        """Waits until the named members or commands have exited, and returns their exit codes."""
         deadline = time.monotonic() + START_SECONDS
         while True:
             codes = {name: code for name in names if (code := self.exit_code(name)) is not None}
@@ -108,9 +109,9 @@ class Cluster:
             time.sleep(0.2)
 
     def wait(self) -> dict[str, int]:
-        """Waits until each member serves a linearizable read or has ended; the exit codes of those that have.
+        """Waits until each member serves a linearizable read or has exited. Returns the exit codes of the latter.
 
-        Returns early when no majority is left: the others will never serve.
+        Returns early if a majority has exited, because the others can then never serve.
         """
         deadline = time.monotonic() + START_SECONDS
         waiting, ended = list(self.members), {}
@@ -129,7 +130,7 @@ class Cluster:
         return ended
 
     def recovery(self, member: Member) -> Recovery:
-        """How a member found its log in this boot."""
+        """Returns the member's recovery report for this boot."""
         for line in self.output(member.name).splitlines():
             event: dict[str, Any] = json.loads(line) if line.startswith("{") else {}
             if event.get("event") == "member":
@@ -144,13 +145,13 @@ class Cluster:
         raise AssertionError(f"{member.name} did not say how it recovered\n{self.report()}")
 
     def described_level(self, member: Member) -> str:
-        """Durability and medium by Admin's Describe."""
+        """Returns the durability level and medium that the Admin service's Describe reports."""
         with channel(member.client_port) as line:
             answer = admin_pb2_grpc.AdminStub(line).Describe(admin_pb2.DescribeRequest(), timeout=60)
         return f"{answer.durability}/{answer.medium}"
 
     def measured_level(self, member: Member) -> str:
-        """The level by the metric `adr_durability_level`."""
+        """Returns the durability level that the metric `adr_durability_level` reports."""
         with urllib.request.urlopen(f"http://127.0.0.1:{member.client_port}/metrics", timeout=60) as answer:
             for line in answer.read().decode().splitlines():
                 if line.startswith('adr_durability_level{level="') and line.endswith(" 1.0"):
@@ -158,13 +159,13 @@ class Cluster:
         return "none"
 
     def stop(self) -> dict[str, int]:
-        """Ends all members by SIGTERM; their exit codes."""
+        """Stops all members with SIGTERM, and returns their exit codes."""
         names = [member.name for member in self.members]
         self.machine.must(f"kill -TERM $(cat {' '.join(f'{name}.pid' for name in names)})")
         return self.wait_for(names)
 
     def report(self) -> str:
-        """The last lines of every member and of the guest, for a person who has to find out why."""
+        """Returns the end of every member's log and of the guest's console, for a failure report."""
         texts = [f"--- {member.name}\n{self.output(member.name)[-3000:]}" for member in self.members]
         return "\n".join([*texts, "--- console", self.machine.last_words()])
 
@@ -174,5 +175,5 @@ def _healthy(port: int) -> bool:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/health", timeout=20) as answer:
             return int(answer.status) == 200
     except (OSError, ValueError):
-        # Also urllib's errors and http.client's: it does not serve yet.
+        # This includes errors from urllib and http.client. The member is not serving yet.
         return False

@@ -1,14 +1,16 @@
-"""A disk that loses what was not flushed: an NBD server of our own.
+"""An NBD server that simulates a disk that loses unflushed writes.
 
-QEMU's caches are the host's page cache, and that survives the end of QEMU: killing it never loses a write, so a test on
-an image file would pass whatever the guest forgot to flush. This server is the disk instead. It keeps the newest
-contents in the image, and for every 512-byte sector written since the last FLUSH all its earlier contents, down to the
-durable one. `cut` is the power failure: each such sector becomes, on its own, any one of its contents, as with a real
-disk's volatile cache. A FLUSH makes all that came before it durable, a write with FUA itself.
+QEMU caches writes in the host's page cache, which outlives QEMU. Killing QEMU therefore never loses a write, and a test
+on an image file would pass even if the guest omitted a flush.
 
-A flush takes a while, as it does on a disk, or else hardly any cut would find a sector that was not flushed.
+This server keeps the newest contents in the image. For every 512-byte sector written since the last FLUSH, it also
+keeps all earlier versions, back to the durable one. `cut` simulates the power failure: each such sector independently
+takes any one of its versions, as with a real disk's volatile cache. A FLUSH makes all earlier writes durable. A write
+with FUA makes only itself durable.
 
-The protocol is NBD's fixed newstyle with simple replies, as QEMU speaks it (the NBD project's doc/proto.md).
+A flush takes time, as on a real disk. Otherwise a cut would rarely find an unflushed sector.
+
+The protocol is NBD's fixed newstyle with simple replies, as QEMU uses it (doc/proto.md in the NBD project).
 """
 
 from __future__ import annotations
@@ -41,15 +43,15 @@ _EXPORT_FLAGS = 1 | 4 | 8
 
 
 class Flushes(StrEnum):
-    #: A flush makes durable what came before.
+    #: A flush makes all earlier writes durable.
     HONEST = "honest"
-    #: A flush is answered and forgotten: a planted bug.
+    #: An injected bug: a flush is acknowledged but has no effect.
     IGNORED = "ignored"
 
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """What a cut did: sectors that were not flushed, and how many of them did not keep their newest contents."""
+    """The effect of a power cut: the number of unflushed sectors, and how many of them lost their newest contents."""
 
     unflushed_sectors: int
     lost_sectors: int
@@ -57,7 +59,7 @@ class Loss:
 
 @dataclass
 class Disk:
-    """The contents of a disk and what of them is durable. All methods are for one thread at a time."""
+    """The contents of a disk, and which of them are durable. Not thread-safe."""
 
     image: Path
     flushes: Flushes = Flushes.HONEST
@@ -74,7 +76,7 @@ class Disk:
         os.close(self._fd)
 
     def read(self, offset: int, length: int) -> bytes:
-        """The newest contents."""
+        """Returns the newest contents."""
         return os.pread(self._fd, length, offset).ljust(length, b"\0")
 
     def write(self, offset: int, data: bytes, *, through: bool = False) -> None:
@@ -97,16 +99,16 @@ class Disk:
                 self._earlier.setdefault(first + i, []).append(content)
 
     def flush(self) -> None:
-        """All that was written before is durable."""
+        """Makes all earlier writes durable."""
         self.flush_count += 1
         if self.flushes == Flushes.HONEST:
             self._earlier.clear()
 
     def cut(self, chance: random.Random) -> Loss:
-        """The power fails: every sector that was not flushed gets one of its contents since the last flush.
+        """Simulates a power failure: every unflushed sector takes one of its versions since the last flush.
 
-        How likely a sector is to keep its newest contents is drawn once for the whole cut, so that all from "nothing
-        arrived" to "nearly everything did" comes up.
+        The probability that a sector keeps its newest version is chosen once per cut, so that the outcomes range from
+        losing every write to keeping nearly all.
         """
         keeps = chance.choice((0.0, 0.5, 0.9))
         lost = 0
@@ -120,7 +122,7 @@ class Disk:
 
 
 class DiskServer:
-    """Serves one `Disk` on a Unix socket, one client after the other. It answers nothing any more after `cut`."""
+    """Serves a `Disk` on a Unix socket, to one client at a time. `cut` disconnects the current client."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
         self.disk, self.path = disk, path
@@ -135,18 +137,18 @@ class DiskServer:
         self._thread.start()
 
     def cut(self, chance: random.Random, power_off: Callable[[], object] = lambda: None) -> Loss:
-        """The power fails, of the machine (by `power_off`) and of this disk; the next client sees what is left.
+        """Cuts the power of the machine (through `power_off`) and of this disk. The next client sees what survived.
 
-        Nothing is carried out any more from the moment before `power_off` is called: a flush that is under way then, or
-        lies in the socket, must not be finished by a disk that outlives its machine.
+        Request processing stops before `power_off` is called. A flush that is in progress or queued in the socket must
+        not complete after the machine has lost power.
         """
         with self._lock:
             power_off()
             if self._client is not None:
-                # A client that has gone already has shut it down itself.
+                # The socket is already shut down if the client has disconnected.
                 with contextlib.suppress(OSError):
                     self._client.shutdown(socket.SHUT_RDWR)
-                # What it had sent before and the server has not read yet never arrived.
+                # Requests that the server has not read yet are discarded.
                 self._client = None
             return self.disk.cut(chance)
 
@@ -183,7 +185,7 @@ class DiskServer:
                     client.close()
 
     def _greet(self, client: socket.socket) -> bool:
-        """The newstyle handshake; False when the client gives up."""
+        """Performs the newstyle handshake. Returns False if the client aborts."""
         client.sendall(_NBD_MAGIC + _OPTION_MAGIC + struct.pack(">H", 3))
         _receive(client, 4)
         while True:
@@ -211,7 +213,7 @@ class DiskServer:
             if command == _DISCONNECT:
                 return
             if command == _FLUSH and self.disk.longest_flush_seconds:
-                # Before it counts, and without the lock: the power may fail meanwhile.
+                # Sleep before the flush takes effect, and without the lock, so that the power can fail meanwhile.
                 time.sleep(random.uniform(0.0, self.disk.longest_flush_seconds))
             payload = _receive(client, length) if command == _WRITE else b""
             with self._lock:

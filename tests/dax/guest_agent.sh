@@ -1,6 +1,5 @@
-# The guest's hands: carries out the test's commands, one after the other. Command N is the file `N.sh` of the shared
-# folder; its output goes to `N.out` and its exit code to `N.rc`. The shared folder is the host's, so that what is in it
-# survives the guest.
+# Runs the test's commands in the guest, one at a time. Command N is the file `N.sh` in the shared directory. Its output
+# is written to `N.out` and its exit code to `N.rc`. The shared directory is on the host, so it survives a power cut.
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp LC_ALL=C.UTF-8
 busybox ifconfig lo 127.0.0.1 up
 busybox ifconfig eth0 10.0.2.15 netmask 255.255.255.0 up

@@ -1,6 +1,6 @@
 #!/bin/busybox sh
-# The guest's first program: modules, the host's root (read-only) with writable memory where programs expect it, and the
-# folder that is shared with the test. Then it carries out what the test asks for.
+# The guest's init process. It loads the modules, and mounts the host's root (read-only), tmpfs where programs need to
+# write, and the directory that is shared with the test. Then it starts the agent that runs the test's commands.
 busybox() { /bin/busybox "$@"; }
 busybox mount -t devtmpfs devtmpfs /dev
 for module in /modules/*.ko; do busybox insmod "$module" || busybox echo "cannot load $module"; done
@@ -8,7 +8,7 @@ busybox mount -t 9p -o trans=virtio,version=9p2000.L,ro,cache=loose,msize=512000
 busybox mount -t proc proc /root/proc
 busybox mount -t sysfs sysfs /root/sys
 busybox mount --move /dev /root/dev
-# A checkout beneath one of these folders would be hidden by the memory.
+# The tmpfs mounts would hide a checkout under one of these directories.
 checkout=$(busybox sed -n 's/.*raftkv\.checkout=\([^ ]*\).*/\1/p' /root/proc/cmdline)
 busybox mkdir /checkout
 busybox mount --bind "/root$checkout" /checkout

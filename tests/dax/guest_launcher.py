@@ -1,8 +1,8 @@
-"""Runs `raftkv` commands inside the guest: imports once, forks once for each command.
+"""Runs `raftkv` commands inside the guest. It imports the code once and forks for each command.
 
-Under emulation the imports of a node take some ten seconds; all that a boot starts share them so. Each line of standard
-input is a command: the file for its output, then the arguments of `raftkv`, separated by tabs. It runs in a session of
-its own; its process id goes to a file beside its output, and so does its exit code when it has ended.
+A member's imports take about ten seconds under emulation, so all commands of a boot share them. Each line of standard
+input is a command: the output file, then the arguments of `raftkv`, separated by tabs. Each command runs in its own
+session. Its process ID, and later its exit code, are written to files next to its output.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ import sys
 import traceback
 from pathlib import Path
 
-# Not for use here: they are what the commands would import each for itself.
+# Preloaded, because each command would otherwise import these modules itself.
 import raftkv_node.adr.commands
 import raftkv_node.server.lifecycle  # noqa: F401
 from raftkv_node.cli import main as run_command
 
 
 def _command(output: str, arguments: list[str]) -> int:
-    """The exit code of a command whose output goes to `output`."""
+    """Runs a command with its output redirected to `output`, and returns its exit code."""
     file = os.open(output, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
     for standard in (1, 2):
         os.dup2(file, standard)

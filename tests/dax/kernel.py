@@ -1,11 +1,12 @@
-"""A kernel for the guest, without installing one.
+"""Provides a kernel for the guest without installing it on the host.
 
-Debian's kernel package is downloaded and unpacked into a cache folder: installing it would run hooks for boot loaders
-and initial file systems that a container has no use for. The kernel is unpacked from its compressed image once here
-rather than at every boot in the guest, where emulation makes that take seconds; QEMU starts it by its PVH entry. The
-initial file system holds busybox, the modules in the order in which they are to be loaded, and `guest_init.sh`, which
-mounts the host's own root read-only. So what is installed here, the project's virtual environment included, is there in
-the guest. (virtme-ng does the like; this does without udev and Python before the first command, which halves a boot.)
+Debian's kernel package is downloaded and unpacked into a cache directory. Installing it would run boot loader and
+initramfs hooks that a container does not need. The kernel is decompressed once on the host, because that takes seconds
+per boot under emulation. QEMU starts it through its PVH entry point.
+
+The initramfs contains busybox, the modules in load order, and `guest_init.sh`, which mounts the host's root read-only.
+Everything installed on the host, including the project's virtual environment, is therefore available in the guest.
+virtme-ng works similarly, but starts udev and Python before the first command. Omitting those halves the boot time.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ CACHE = Path(__file__).parents[2] / ".cache" / "dax"
 _APT_SECONDS = 300
 _HERE = Path(__file__).parent
 
-#: What the guest needs, besides what these depend on. crc32c is what ext4 asks the crypto layer for by name.
+#: The modules that the guest needs, without their dependencies. ext4 requests crc32c from the crypto layer by name.
 MODULES = (
     *("virtio_pci", "9pnet_virtio", "9p", "virtio_blk", "virtio_net", "virtio-rng"),
     *("crc32c_generic", "crc32c-intel", "ext4", "nfit", "nd_e820", "nd_pmem"),
@@ -30,12 +31,12 @@ MODULES = (
 
 
 class KernelUnavailable(Exception):
-    """No kernel could be had; the text says why."""
+    """No kernel is available. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kernel:
-    """Files that QEMU starts: the uncompressed kernel and the initial file system."""
+    """The files that QEMU boots: the uncompressed kernel and the initramfs."""
 
     release: str
     image: Path
@@ -112,7 +113,7 @@ def _uncompressed(image: bytes) -> bytes:
 
 
 def _load_order(folder: Path) -> list[Path]:
-    """The modules and what they depend on, each after what it needs. Built-in ones have no file."""
+    """Returns the modules and their dependencies in load order. Built-in modules have no file and are skipped."""
     files = {path.name.split(".")[0].replace("-", "_"): path for path in folder.rglob("*.ko*")}
     order: list[Path] = []
 
@@ -148,7 +149,7 @@ def _initial_file_system(busybox: Path, modules: Path) -> bytes:
 
 
 def _member(name: str, mode: int, data: bytes = b"") -> bytes:
-    """A file or folder in cpio's "newc" form, as the kernel unpacks it."""
+    """Encodes a file or directory in cpio's "newc" format, which the kernel unpacks."""
     encoded = name.encode() + b"\0"
     fields = (0, mode, 0, 0, 1, 0, len(data), 0, 0, 0, 0, len(encoded), 0)
     head = b"070701" + "".join(f"{value:08X}" for value in fields).encode() + encoded

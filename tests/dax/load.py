@@ -1,11 +1,11 @@
-"""Writers outside the virtual machine, what they were told, and whether that is still true.
+"""Writers outside the virtual machine, and the check that their acknowledged writes survive.
 
-They run on the host, over a forwarded port. So a write counts as acknowledged when the host has its answer, and no
-power cut in the guest can take that knowledge away. A write that was not answered may be there or not, whole.
+The writers run on the host and connect through a forwarded port. A write counts as acknowledged when the host has the
+response, so a power cut in the guest cannot erase that record. An unacknowledged write may be present or absent, but
+not partial.
 
-Two kinds of keys are written in turn: new ones, each once, which must be there for ever; and one counter for each
-writer, overwritten again and again, which must never show an older number than the last acknowledged one, nor one that
-was never sent.
+Two kinds of keys are written alternately. New keys are written once and must never disappear. Each writer also
+overwrites one counter, which must never be below its last acknowledged value or have a value that was never sent.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ def channel(port: int) -> grpc.Channel:
 
 @dataclass
 class History:
-    """All writes of a run. Keys are written once, but for counters."""
+    """All writes of a run. Keys other than counters are written once."""
 
     acknowledged: dict[str, str] = field(default_factory=dict)
     maybe: dict[str, str] = field(default_factory=dict)
     counter_acknowledged: dict[str, int] = field(default_factory=dict)
     counter_sent: dict[str, int] = field(default_factory=dict)
-    #: Answered writes of both kinds.
+    #: Number of acknowledged writes of both kinds.
     answers: int = 0
 
     def problems(self, found: dict[str, str]) -> list[str]:
-        """What is wrong with the contents of a member: lost, rolled back, or never written."""
+        """Returns the keys in a member's contents that are lost, rolled back, or were never written."""
         problems = []
         for key, value in self.acknowledged.items():
             if found.get(key) != value:
@@ -69,7 +69,10 @@ class History:
 
 
 class Load:
-    """Writers, spread over the members, from `start` to `stop`. A writer that gets an error goes to the next member."""
+    """Writers that are spread over the members from `start` to `stop`.
+
+    After an error, a writer uses the next member.
+    """
 
     def __init__(self, history: History, ports: list[int], writers: int, round_number: int) -> None:
         self._history, self._ports, self._round = history, ports, round_number
@@ -87,7 +90,7 @@ class Load:
         return self._history.answers - self._before
 
     def stop(self) -> None:
-        """Returns when nothing more can be acknowledged."""
+        """Stops the writers. No write is acknowledged after this returns."""
         self._stop.set()
         for thread in self._threads:
             thread.join(_PUT_SECONDS + 10)
@@ -103,7 +106,7 @@ class Load:
                     if not self._put(stub, writer, number):
                         break
             member += 1
-            # A machine that is gone answers at once; there is no hurry then.
+            # Calls fail immediately while the machine is down, so back off.
             self._stop.wait(0.1)
 
     def _put(self, stub: rpc_pb2_grpc.KVStub, writer: int, number: int) -> bool:
@@ -115,7 +118,7 @@ class Load:
                 history.counter_sent[key] = int(value)
             else:
                 key = f"{PREFIX.decode()}{self._round:03d}-{writer}-{number:06d}"
-                # Random-looking and of several records' length, so that a torn one would show.
+                # Distinctive and long, so that a torn value would be detected.
                 value = f"{self._round}.{writer}.{number}." * 20
                 history.maybe[key] = value
         try:
@@ -150,7 +153,7 @@ def contents(port: int, *, serializable: bool) -> dict[str, str]:
 
 
 def wait_for_answers(load: Load, answers: int, seconds: float) -> None:
-    """Waits until a load was acknowledged that many writes."""
+    """Waits until `answers` writes of the load have been acknowledged."""
     deadline = time.monotonic() + seconds
     while load.answered() < answers:
         assert time.monotonic() < deadline, f"only {load.answered()} of {answers} writes answered in {seconds:.0f} s"

@@ -1,9 +1,10 @@
-"""A virtual machine whose power can be cut: QEMU, an emulated NVDIMM, and a disk that loses what was not flushed.
+"""A virtual machine whose power can be cut: QEMU, an emulated NVDIMM, and a disk that loses unflushed writes.
 
-Software emulation only (KVM hangs on nested hosts). The NVDIMM is a shared file: what the guest stored is in it at
-once, which is what a persistence domain promises, and it is still there after QEMU was killed; the machine's ACPI
-tables call that domain `mem-ctrl`. A second range of memory (`memmap=`) is persistent memory without such a promise.
-Commands reach the guest over a folder that both share; ports of the guest are forwarded from the loopback address.
+Only software emulation is used, because KVM hangs on nested hosts. The NVDIMM is a shared file. The guest's stores
+reach it immediately, as a persistence domain guarantees, and they survive when QEMU is killed. The ACPI tables declare
+that domain as `mem-ctrl`. A second memory range (`memmap=`) is persistent memory without such a guarantee.
+
+Commands reach the guest through a shared directory. Guest ports are forwarded from the host's loopback address.
 """
 
 from __future__ import annotations
@@ -17,16 +18,16 @@ from pathlib import Path
 from tests.dax.kernel import Kernel
 
 BOOT_SECONDS = 180.0
-"""Bound for a boot, and for each command: it tells "hangs" from "works" under emulation on a busy machine."""
+"""Timeout for a boot and for each command, long enough for emulation on a busy machine."""
 _NVDIMM_LABEL_BYTES = 16 << 20
 _KERNEL_OPTIONS = "console=ttyS0 quiet loglevel=4 panic=-1 mitigations=off nokaslr"
 _CHECKOUT = Path(__file__).parents[2]
-"""Where the guest finds the programs, in the host's file system."""
+"""The checkout in the host's file system, from which the guest runs the code."""
 _POLL_SECONDS = 0.05
 
 
 class GuestFailed(Exception):
-    """The guest did not come up, or did not answer; the text holds the end of its console."""
+    """The guest did not boot or did not respond. The message includes the end of its console output."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +38,10 @@ class Answer:
 
 @dataclass
 class Machine:
-    """One machine over many boots.
+    """A virtual machine that can be booted repeatedly.
 
-    `nvdimm` is the file behind its persistent memory, `disk` the NBD server's socket, `ports` the host's ports with the
-    guest's that they lead to.
+    `nvdimm` is the file that backs its persistent memory. `disk` is the NBD server's socket. `ports` maps host ports to
+    guest ports.
     """
 
     kernel: Kernel
@@ -55,7 +56,7 @@ class Machine:
 
     @property
     def share(self) -> Path:
-        """The folder shared with the guest in this boot."""
+        """The directory shared with the guest in this boot."""
         return self.folder / f"boot-{self.boots:02d}"
 
     def _arguments(self) -> list[str]:
@@ -82,7 +83,7 @@ class Machine:
         ]
 
     def boot(self) -> float:
-        """Starts the machine and waits until it carries out commands; the seconds that took."""
+        """Starts the machine and waits until it runs commands. Returns the boot time in seconds."""
         assert self.process is None, "it runs already"
         began = time.monotonic()
         self.boots += 1
@@ -96,10 +97,10 @@ class Machine:
         return time.monotonic() - began
 
     def run(self, script: str, seconds: float = BOOT_SECONDS) -> Answer:
-        """Carries out a shell script in the guest.
+        """Runs a shell script in the guest.
 
         Raises:
-            GuestFailed: the machine has ended, or no answer came in time.
+            GuestFailed: QEMU has exited, or the script timed out.
         """
         assert self.process is not None
         self._command += 1
@@ -117,26 +118,26 @@ class Machine:
         return Answer(int(code.read_text()), name.with_suffix(".out").read_text(errors="replace"))
 
     def must(self, script: str, seconds: float = BOOT_SECONDS) -> str:
-        """Carries out a script that has to succeed; its output."""
+        """Runs a script that must succeed, and returns its output."""
         answer = self.run(script, seconds)
         if answer.code != 0:
             raise GuestFailed(f"exit code {answer.code} from: {script}\n{answer.text}\n{self.last_words()}")
         return answer.text
 
     def last_words(self) -> str:
-        """The ends of QEMU's and of the guest's console."""
+        """Returns the end of QEMU's output and of the guest's console."""
         found = [self.share / name for name in ("qemu", "console")]
         return "\n".join(path.read_text(errors="replace")[-2000:] for path in found if path.exists())
 
     def cut(self) -> None:
-        """The power fails: QEMU is killed, with whatever it was doing."""
+        """Simulates a power failure by killing QEMU."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
             self.process = None
 
     def power_off(self) -> None:
-        """Unmounts, and ends the machine as a person would."""
+        """Unmounts the file systems and shuts the machine down cleanly."""
         assert self.process is not None
         self.must("busybox sync; busybox umount /run/disk /run/pmem")
         part = self.share / "off.part"

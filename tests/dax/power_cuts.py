@@ -1,26 +1,27 @@
-"""Power cuts on a real DAX file system: does every acknowledged write come back?
+"""Checks that every acknowledged write survives power cuts on a real DAX file system.
 
     python -m tests.dax.power_cuts [--cuts N] [--seed S] [--plant NAME] [--medium pmem|local-disk]
     make test-dax CUTS=N PLANT=NAME MEDIUM=NAME
 
-A virtual machine has persistent memory (an emulated NVDIMM, ext4 `dax=always`, rings mapped with `MAP_SYNC`) and a
-disk that loses what was not flushed (`disk.py`). Three members run in it under load from outside (`load.py`). At a
-random moment QEMU is killed and the disk drops a random part of what it had not flushed. Then the machine boots again;
-all three members have to recover and to hold every write that was ever acknowledged, each on its own and by a
-linearizable read. The run ends with a clean shutdown and a boot after it, which must find nothing to recover (D9,
-row 8).
+A virtual machine has persistent memory (an emulated NVDIMM, ext4 `dax=always`, log buffers mapped with `MAP_SYNC`) and
+a disk that loses unflushed writes (`disk.py`). Three members run in it under load from the host (`load.py`). At a
+random moment QEMU is killed, and the disk drops a random part of its unflushed sectors. After the next boot, all three
+members must recover and hold every acknowledged write, both in a local read and in a linearizable read. The run
+finishes with a clean shutdown and another boot, which must find nothing to recover (D9, row 8).
 
 With `--medium local-disk`, the log buffers are files on the disk that loses unflushed sectors.
 
-What this shows: the whole path from the file system's promise to the recovered store, on the kernel's real DAX code,
-with a machine whose caches, timers and disk are cut off at once. What it cannot show: emulation has no CPU cache, so a
-missing cache line flush or fence goes unnoticed here; the crash-state tests in `tests/node/adr/` cover that. QEMU's
-NVDIMM also cannot raise the count of unsafe shutdowns or report damaged blocks.
+The test covers the whole path from the file system's guarantee to the recovered store, on the kernel's real DAX code,
+with caches, timers and disk cut off at once. It cannot detect a missing cache line flush or fence, because emulation
+has no CPU cache. The crash-state tests in `tests/node/adr/` cover that. QEMU's NVDIMM also cannot increment the unsafe
+shutdown count or report bad blocks.
 
-A test that cannot fail shows nothing. Each `--plant` breaks the machine, not the program, and the run has to notice:
-    lying-disk         flushes are answered and forgotten from the moment the load begins
-    forgetful-memory   the NVDIMM goes back to its contents of a moment before the cut: no persistence domain at all
-    ordinary-file      rings in ordinary files on the disk, at level `process`
+To show that the test can fail, each `--plant` injects a bug into the machine (not into RaftKV) that the run must
+detect:
+
+    lying-disk         flushes are acknowledged but ignored once the load starts
+    forgetful-memory   the NVDIMM reverts to its contents from shortly before the cut, as without a persistence domain
+    ordinary-file      the log buffers are ordinary files on the disk, at level `process`
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ DISK_BYTES = 1 << 30
 EMULATED_PMEM_BYTES = 64 << 20
 WRITERS = 6
 FEWEST_ANSWERS = 40
-"""A round is cut at a random moment, but not before so many writes were acknowledged in it."""
+"""Minimum number of acknowledged writes in a round before its randomly timed power cut."""
 MOST_LOAD_SECONDS = 6.0
 DRAIN_INTERVALS = ("50ms", "500ms", "2s")
 LONGEST_FLUSH_SECONDS = 0.05
@@ -69,7 +70,7 @@ class Plant(StrEnum):
 
 
 class Unavailable(Exception):
-    """The test cannot run on this machine; the text says what is missing."""
+    """The test cannot run on this machine. The message names the missing prerequisite."""
 
 
 @dataclass
@@ -80,7 +81,7 @@ class Round:
     loss: Loss
     checked: int = 0
     problems: list[str] = field(default_factory=list)
-    #: Why the machine did not come up again: a file system that is damaged.
+    #: The error if the machine did not boot again, which indicates a damaged file system.
     damage: str = ""
     refused: dict[str, int] = field(default_factory=dict)
     rows: Counter[int] = field(default_factory=Counter)
@@ -91,7 +92,7 @@ class Round:
 
 @dataclass
 class Trial:
-    """A whole run in a folder of its own."""
+    """A complete run in its own directory."""
 
     folder: Path
     seed: int
@@ -100,7 +101,7 @@ class Trial:
     history: History = field(default_factory=History)
     rounds: list[Round] = field(default_factory=list)
     findings: list[str] = field(default_factory=list)
-    """What is wrong besides lost writes."""
+    """Failures other than lost writes."""
     facts: dict[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -116,8 +117,8 @@ class Trial:
         for path, size in ((nvdimm, NVDIMM_BYTES), (image, DISK_BYTES)):
             with path.open("wb") as file:
                 file.truncate(size)
-        # No checksums in the journal: with them, ext4 takes a commit block of which not all sectors were written for
-        # corruption and refuses to mount. Here sectors are written one by one.
+        # Disable journal checksums. With them, ext4 treats a partially written commit block as corruption and refuses
+        # to mount. This disk persists each sector independently.
         options = ["-E", "lazy_itable_init=0", "-O", "^metadata_csum"]
         subprocess.run(["mkfs.ext4", "-q", "-F", *options, str(image)], check=True)
         self.disk = Disk(image, longest_flush_seconds=LONGEST_FLUSH_SECONDS)
@@ -143,10 +144,10 @@ class Trial:
         self.machine.cut()
         self.server.close()
 
-    # -- what the machine offers --------------------------------------------------------------------------------------
+    # -- machine setup and durability levels --------------------------------------------------------------------------
 
     def prepare(self) -> None:
-        """The first boot: makes the file systems and the cluster, and writes down what the folders are worth."""
+        """First boot: creates the file systems and the cluster, and records each directory's durability level."""
         self.machine.boot()
         self.machine.must(
             "ndctl create-namespace -f -e namespace0.0 --mode=fsdax --map=mem && mkfs.ext4 -q -b 4096 /dev/pmem0"
@@ -190,7 +191,7 @@ class Trial:
         self._expect("buffer:      level process" in self.facts["disk"], "the disk is DAX", self.facts["disk"])
 
     def refused_outside(self) -> None:
-        """The same member on this machine's own ext4, or whatever it has: below level power, and refused."""
+        """Checks that a member refuses to start on the host's own file system, which is below level `power`."""
         ring = self.folder / "outside"
         ring.mkdir()
         command = [
@@ -213,7 +214,7 @@ class Trial:
     # -- rounds -------------------------------------------------------------------------------------------------------
 
     def cut(self) -> Round:
-        """Load, power cut, boot, recovery, check."""
+        """Runs one round: load, power cut, boot, recovery and check."""
         began = time.monotonic()
         load = Load(self.history, self.cluster.ports, WRITERS, len(self.rounds) + 1)
         if self.plant == Plant.LYING_DISK:
@@ -243,7 +244,7 @@ class Trial:
         return this
 
     def _remember(self) -> Path:
-        """Copies the NVDIMM, and lets half as many writes be acknowledged again before the cut: they will be lost."""
+        """Copies the NVDIMM, then waits for more acknowledged writes, which are lost when the copy is restored."""
         copy = self.folder / "nvdimm.forgotten"
         shutil.copyfile(self.machine.nvdimm, copy)
         before = self.history.answers
@@ -259,14 +260,14 @@ class Trial:
             this.rows[recovery.row] += 1
             this.replayed += recovery.replayed
             this.torn_tails += recovery.torn_tail_bytes > 0
-            # A linearizable read first: after it, the member's own state must hold everything, too.
+            # Read linearizably first. After that, the member's local state must also contain every write.
             for serializable in (False, True):
                 found = contents(member.client_port, serializable=serializable)
                 this.problems += [f"{member.name}: {one}" for one in self.history.problems(found)]
         this.checked = self.history.keys_checked
 
     def clean_reboot(self) -> None:
-        """D9: a clean stop leaves nothing to recover, and the next start makes a new generation (row 8)."""
+        """Checks D9: a clean stop leaves nothing to recover, and the next start creates a new generation (row 8)."""
         codes = self.cluster.stop()
         self._expect(set(codes.values()) == {0}, "a clean stop ended otherwise", str(codes))
         self.machine.power_off()
@@ -285,7 +286,7 @@ class Trial:
         self._expect(last.replayed == 0, "records replayed after a clean stop", str(last.replayed))
         self.facts["clean reboot"] = f"row 8 on {last.rows[8]} members, {last.replayed} records replayed"
 
-    # -- the end ------------------------------------------------------------------------------------------------------
+    # -- results ------------------------------------------------------------------------------------------------------
 
     @property
     def lost(self) -> int:
@@ -296,7 +297,7 @@ class Trial:
         return sum(len(one.refused) for one in self.rounds)
 
     def failures(self) -> list[str]:
-        """Everything that is not as it must be. A cut at level power refuses no member and takes row 13."""
+        """Returns all failures. After a cut at level `power`, every member must start and recover by row 13."""
         failures = list(self.findings)
         for number, one in enumerate(self.rounds, 1):
             failures += [f"cut {number}: {problem}" for problem in one.problems]
@@ -333,13 +334,16 @@ class Trial:
 
 
 def _urls(client_port: int, peer_port: int) -> list[str]:
-    """Ports of its own for a node that is to be refused: it listens before it looks at its folders."""
+    """Returns listen flags for a member that is expected to refuse to start.
+
+    It needs its own ports, because it listens before it checks its directories.
+    """
     urls = ("--listen-client-urls", f"http://127.0.0.1:{client_port}")
     return [*urls, "--listen-peer-urls", f"http://127.0.0.1:{peer_port}"]
 
 
 def run(cuts: int, seed: int, plant: Plant, say: Callable[[str], object] = print, medium: str = "pmem") -> Trial:
-    """A whole run; with a plant, only until it is found."""
+    """Runs the whole test. With an injected bug, stops as soon as the bug is detected."""
     folder = Path(tempfile.mkdtemp(prefix="raftkv-dax-"))
     trial = None
     try:
@@ -367,7 +371,7 @@ def run(cuts: int, seed: int, plant: Plant, say: Callable[[str], object] = print
 
 
 def main() -> int:
-    """0: as it must be; 1: something was lost or refused, or a plant was not found; 77: cannot run here."""
+    """Returns 0 on success, 1 on a failure or an undetected injected bug, and 77 if a prerequisite is missing."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument("--cuts", type=int, default=20)
     parser.add_argument("--seed", type=int, default=None, help="of the moments and of what the disk drops")
@@ -376,7 +380,7 @@ def main() -> int:
     chosen = parser.parse_args()
     if chosen.medium != "pmem" and chosen.plant not in (Plant.NONE, Plant.LYING_DISK):
         parser.error(f"--plant {chosen.plant} requires --medium pmem")
-    # So that the machine is ended and its files are removed however this ends.
+    # Exit through the `finally` blocks, so that the machine is stopped and its files are removed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     seed = chosen.seed if chosen.seed is not None else random.SystemRandom().randrange(1 << 32)
     try:

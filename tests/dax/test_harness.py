@@ -1,4 +1,4 @@
-"""The parts of `make test-dax` that need no virtual machine: the disk that forgets, and what counts as lost."""
+"""The parts of `make test-dax` that need no virtual machine: the simulated disk and the detection of lost writes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""A live engine under hostile clients: whatever one does to its connection, the next client's call is answered.
+"""Fuzzes a running engine with misbehaving clients. After any bad connection, the next normal call must succeed.
 
-python -m tests.fuzz.live_engine SECONDS [SEED]    prints connections, calls that worked, the engine's peak memory
+`python -m tests.fuzz.live_engine SECONDS [SEED]` prints the number of connections, the number of successful calls, and
+the engine's peak memory.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
 END_STREAM, END_HEADERS = 1, 4
 TRAILERS = bytes((HEADERS, END_STREAM | END_HEADERS, 0, 0, 0, 1))
-#: What the process may grow by, whatever was sent to it.
+#: Maximum memory growth of the process, for any input.
 GROWTH_BYTES = 256 << 20
 READ_SECONDS = 0.02
 CALL_SECONDS = 20.0
@@ -31,7 +32,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def fields(*pairs: tuple[bytes, bytes]) -> bytes:
-    """HPACK without tables or Huffman; names and values below 127 bytes."""
+    """Encodes HPACK without tables or Huffman coding. Names and values must be shorter than 127 bytes."""
     return b"".join(b"\0" + bytes((len(n),)) + n + bytes((len(v),)) + v for n, v in pairs)
 
 
@@ -51,7 +52,7 @@ def call(stream: int, body: bytes = b"hello", path: str = ECHO) -> bytes:
     return frame(HEADERS, END_HEADERS, stream, request(path)) + frame(DATA, END_STREAM, stream, message)
 
 
-# --- what hostile clients send, in pieces; each piece is sent at once ---
+# --- bad inputs, as lists of pieces; each piece is sent in one call ---
 
 Attack = Callable[[random.Random], list[bytes]]
 OPENING = PREFACE + frame(SETTINGS, 0, 0)
@@ -82,7 +83,7 @@ def damaged(rng: random.Random) -> list[bytes]:
 
 
 def header_flood(rng: random.Random) -> list[bytes]:
-    """More header fields than a request may have, and headers that grow in the table."""
+    """More header fields than a request may have, or headers that expand through the HPACK table."""
     many = b"".join(fields((b"a%d" % n, b"v" * 100)) for n in range(500))
     indexed = b"".join(b"\x40\x01a\x64" + b"v" * 100 for _ in range(50)) + b"\xbe" * 8000
     block = request() + rng.choice([many, indexed])
@@ -106,7 +107,7 @@ def rapid_reset(rng: random.Random) -> list[bytes]:
 
 
 def window_games(rng: random.Random) -> list[bytes]:
-    """Windows of nothing, of everything, and beyond; answers that are never read."""
+    """Zero, maximum and oversized flow-control windows, with responses that are never read."""
     settings = struct.pack(">HI", 4, rng.choice([0, 1, 0x7FFFFFFF, 0xFFFFFFFF]))
     update = struct.pack(">I", rng.choice([0, 1, 0x7FFFFFFF]))
     want = call(1, b"200 60000", FLOOD)
@@ -116,7 +117,7 @@ def window_games(rng: random.Random) -> list[bytes]:
 
 
 def control_flood(rng: random.Random) -> list[bytes]:
-    """Frames that ask for an answer each, which is never read."""
+    """Frames that each require an acknowledgement, which is never read."""
     one = rng.choice([frame(PING, 0, 0, bytes(8)), frame(SETTINGS, 0, 0, struct.pack(">HI", 4, 65535))])
     return [OPENING, one * 20_000]
 
@@ -127,21 +128,21 @@ def settings_games(rng: random.Random) -> list[bytes]:
 
 
 def many_streams(rng: random.Random) -> list[bytes]:
-    """More calls at a time than are allowed, none of them complete."""
+    """More concurrent streams than the limit allows, none of them complete."""
     return [OPENING] + [
         frame(HEADERS, END_HEADERS, stream, request()) for stream in range(1, 2 * rng.randint(50, 2000), 2)
     ]
 
 
 def huge_messages(rng: random.Random) -> list[bytes]:
-    """Messages that promise more than they bring, or are more than is allowed."""
+    """Messages that are shorter than their declared length, or exceed the size limit."""
     prefix = b"\0" + struct.pack(">I", rng.choice([0xFFFFFFFF, 1 << 24, 5]))
     parts = [frame(DATA, 0, 1, b"x" * 16000) for _ in range(rng.randint(1, 60))]
     return [OPENING + frame(HEADERS, END_HEADERS, 1, request()) + frame(DATA, 0, 1, prefix), *parts]
 
 
 def slow(rng: random.Random) -> list[bytes]:
-    """Byte for byte, and then silence."""
+    """An incomplete request that is sent one byte at a time."""
     whole = rng.choice([OPENING + call(1), b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n", b"POST / HTTP/1.1\r\n"])
     return [whole[at : at + 1] for at in range(rng.randrange(len(whole)))]
 
@@ -181,7 +182,7 @@ ATTACKS: tuple[Attack, ...] = (
 
 
 def attack(port: int, pieces: list[bytes], rng: random.Random) -> None:
-    """Sends the pieces, reads a little or nothing, and leaves: orderly, by a reset, or not before the next one."""
+    """Sends the pieces, reads little or nothing, and then closes or resets the connection."""
     with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1.0) as client:
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         client.settimeout(0.5)
@@ -195,13 +196,13 @@ def attack(port: int, pieces: list[bytes], rng: random.Random) -> None:
 
 
 def works(port: int) -> None:
-    """A normal call on a new connection: AssertionError unless it is answered."""
+    """Makes a normal call on a new connection. Raises AssertionError if it gets no response."""
     received = b""
     deadline = time.monotonic() + CALL_SECONDS
     with socket.create_connection(("127.0.0.1", port), timeout=CALL_SECONDS) as client:
         client.sendall(OPENING + call(1, b"are you well"))
         client.settimeout(1.0)
-        # The message, and behind it trailers that end the stream.
+        # Wait for the message, followed by the trailers that close the stream.
         while TRAILERS not in received.partition(b"are you well")[2]:
             assert time.monotonic() < deadline, f"no answer within {CALL_SECONDS} s: {received[-200:]!r}"
             with contextlib.suppress(TimeoutError):
@@ -211,7 +212,10 @@ def works(port: int) -> None:
 
 
 def run(seconds: float, seed: int) -> tuple[int, int]:
-    """Attacks for so long. Returns connections and calls that worked; AssertionError if one did not."""
+    """Fuzzes for `seconds`.
+
+    Returns the counts of connections and normal calls. Raises AssertionError if a call fails.
+    """
     rng = random.Random(seed)
     connections = calls = 0
     with Harness() as harness:
@@ -224,7 +228,7 @@ def run(seconds: float, seed: int) -> tuple[int, int]:
             chosen = ATTACKS[connections % len(ATTACKS)] if connections < len(ATTACKS) else rng.choice(ATTACKS)
             attack(port, chosen(rng), rng)
             connections += 1
-            # The harness keeps what arrived for tests to look at; here that is nobody's memory but ours.
+            # The harness stores requests for tests to inspect. That memory must not count as the engine's.
             harness.events.clear()
             harness.unary.clear()
             if connections % 4 == 0:

@@ -1,8 +1,8 @@
-"""A member's log opened over an arbitrary ring file, as a fuzz target.
+"""Fuzz target that opens a member's log over an arbitrary ring file.
 
-The input is a setting, both header copies and the data area. Their checksums are made right where the setting says so,
-so that what is behind them is reached. Whatever the file holds, the log refuses by one of its own errors, or it holds
-exactly what a second reading of the file, written here without the log's own code, finds from `drained_lsn` on.
+The input consists of settings, both header copies and the data area. The settings can request valid checksums, so that
+the fuzzer reaches the code behind the checksum checks. For any file, the log must either raise one of its own errors,
+or hold exactly the records that an independent parser in this module finds from `drained_lsn` on.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member
 
 DATA_BYTES = 2 * KIB
 RING_BYTES = DATA_OFFSET_BYTES + DATA_BYTES
-#: Which disk, flags, state of the manifest, 64-byte units that the file lacks or has too many (from -8 to 7); what is
-#: added to the manifest's drained LSN and generation.
+#: The base disk, flags, manifest state, change of the file size in 64-byte units (-8 to 7), and offsets that are added
+#: to the manifest's drained LSN and generation.
 SETTING = struct.Struct("<BBBBqq")
 REPAIR_HEADERS, REPAIR_RECORDS, SAME_SIZE, CLEAN_END, DRAIN_FIRST = 1, 2, 4, 8, 16
 STATES = (State.DIRTY, State.DIRTY, State.PREPARED, State.CLEAN)
@@ -47,7 +47,7 @@ _LAST_INDEX = 1 << 62
 
 @dataclass(frozen=True)
 class Base:
-    """A member's disk, and the ring that belongs to it."""
+    """A member's disk contents with the matching ring file."""
 
     manifest: Manifest
     segments: dict[str, bytes]
@@ -74,7 +74,7 @@ def _use_new(_: Member, log: Log) -> None:
 
 
 def _use_long(_: Member, log: Log) -> None:
-    """Wraps with pads, and ends with a part that is not drained and lies on both sides of the ring's end."""
+    """Wraps the ring with padding, and leaves undrained records that span the end of the ring."""
     while True:
         last = log.last_index
         log.append([hard_state(2, 9, last), entry(2, last + 1, 0, b"x" * 300), entry(2, last + 2, 0, b"y")])
@@ -91,7 +91,7 @@ def bases() -> tuple[Base, ...]:
 
 
 def packed(number: int, flags: int, state: int = 0, drained: int = 0, generation: int = 0) -> bytes:
-    """The input that is the ring of a base as it is."""
+    """Returns the fuzz input that reproduces a base's unmodified ring."""
     ring = bases()[number].ring
     copies = b"".join(ring[at : at + _HEADER_BYTES] for at in (0, HEADER_PAGE_BYTES))
     return SETTING.pack(number, flags, state, WHOLE_FILE, drained, generation) + copies + ring[DATA_OFFSET_BYTES:]
@@ -108,11 +108,11 @@ def seeds() -> tuple[bytes, ...]:
     )
 
 
-# --- laying an input out ---
+# --- building files from an input ---
 
 
 def repaired_header(data: bytes) -> bytes:
-    """A header copy with magic, version and checksum made right."""
+    """Returns a header copy with valid magic, version and checksum."""
     header = bytearray(data.ljust(_HEADER_BYTES, b"\0"))
     header[:_HEADER_CRC_AT] = b"RAFTKVRB" + (1).to_bytes(4, "little")
     header[_HEADER_CRC_AT : _HEADER_CRC_AT + 4] = bytes(4)
@@ -121,7 +121,7 @@ def repaired_header(data: bytes) -> bytes:
 
 
 def _repaired_records(data: bytes, manifest: Manifest) -> bytes:
-    """Whatever says that it is of the manifest's generation, and fits, gets its checksum."""
+    """Sets a valid checksum on every record that has the manifest's generation and fits in the data area."""
     fixed, at = bytearray(data), 0
     while at + _RECORD.size <= len(fixed):
         _, length, _, kind, _, generation, *_ = _RECORD.unpack_from(fixed, at)
@@ -137,7 +137,7 @@ def _repaired_records(data: bytes, manifest: Manifest) -> bytes:
 
 @dataclass(frozen=True)
 class Case:
-    """An input, laid out: what the disk says, and the ring file beside it."""
+    """A decoded input: the disk's state and the ring file."""
 
     base: Base
     manifest: Manifest
@@ -179,12 +179,12 @@ def _lay_out(folder: Path, case: Case) -> Member:
     return member
 
 
-# --- the second reading ---
+# --- the independent parser ---
 
 
 @dataclass
 class View:
-    """The log by docs/formats: what must be recovered."""
+    """The state that must be recovered according to docs/formats."""
 
     hard_state: tuple[int, int, int] = (0, 0, 0)
     configuration: tuple[int, int, bytes] | None = None
@@ -203,7 +203,10 @@ class View:
 
 
 def _valid(data: bytes, lsn: int, generation: int, seed: int) -> tuple[int, tuple[Any, ...]] | None:
-    """The bytes, fenced LSN, type, kind, term, index, vote and payload of the record at `lsn`, if one is there."""
+    """Parses the record at `lsn`, or returns None if it is invalid.
+
+    Returns its size and (fenced LSN, type, kind, term, index, vote, payload).
+    """
     if len(data) < _RECORD.size:
         return None
     crc, length, _, kind, detail, of, at, fenced, term, index, vote = _RECORD.unpack_from(data)
@@ -217,7 +220,7 @@ def _valid(data: bytes, lsn: int, generation: int, seed: int) -> tuple[int, tupl
 
 
 def _second_reading(case: Case) -> tuple[View, bool]:
-    """What the file's log is, and whether it is whole (D2): else it must be refused."""
+    """Returns the file's log and whether it is complete (D2). An incomplete log must be rejected."""
     view, whole, manifest = View(), True, case.manifest
     starts = {name: int(name[:16], 16) for name in sorted(case.base.segments)}
     below = [name for name, start in starts.items() if start < manifest.drained_lsn]
@@ -255,7 +258,7 @@ def _second_reading(case: Case) -> tuple[View, bool]:
 def _compare(recovered: Recovered, view: View) -> None:
     assert tuple(recovered.hard_state) == view.hard_state
     assert (tuple(recovered.configuration) if recovered.configuration else None) == view.configuration
-    # What the position at a segment's start tells of entries before it is not in the view.
+    # The view omits what a segment's initial position record says about earlier entries.
     got = {found.index: (found.term, found.kind, found.payload) for found in recovered.entries}
     assert got == view.entries
     assert recovered.last_index == max(view.entries, default=recovered.last_index)
@@ -270,7 +273,7 @@ def _load(path: Path, data_bytes: int) -> RingImage:
 
 
 def ring_file(data: bytes) -> None:
-    """See the module."""
+    """Inspects, verifies and opens the log that `data` describes, and checks the recovered state."""
     case = case_of(data)
     if case is None:
         return
@@ -292,7 +295,7 @@ def ring_file(data: bytes) -> None:
 
 
 def _go_on(member: Member, case: Case, log: Log, recovered: Recovered) -> None:
-    """What was recovered is right, can be appended to, and is there again after the next stop."""
+    """Checks that the recovered state is correct, accepts appends, and survives another restart."""
     try:
         view, whole = _second_reading(case)
         assert whole, "a log with a hole was opened"

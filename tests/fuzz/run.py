@@ -1,10 +1,10 @@
-"""`make fuzz`: every target for a while, and a table. Exit code 1: a crash, a hang, or too much memory.
+"""`make fuzz`: runs every target and prints a table. Exits with 1 after a crash, a hang or excessive memory use.
 
-    SECONDS_EACH=20     how long each target runs
-    FUZZ_ONLY=TEXT      only the targets whose name has TEXT in it
+    SECONDS_EACH=20  how long each target runs
+    FUZZ_ONLY=TEXT   only the targets whose names contain TEXT
 
-The engine's parsers run under libFuzzer with the address sanitizer, the node's under atheris, and a live engine under
-hostile clients. What was found interesting is kept in `build/fuzz/` for the next run; an input that does harm, too.
+The engine's parsers run under libFuzzer with the address sanitizer, and the member's Python parsers under atheris. A
+running engine is tested with misbehaving clients. The corpus and any failing inputs are kept in `build/fuzz/`.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ ROOT = HERE.parents[1]
 WORK = ROOT / "build" / "fuzz"
 TRIPLE = "x86_64-unknown-linux-gnu"
 ENGINE_TARGETS = ("http1", "h2", "grpc", "json", "peer_frame", "log_bytes", "log_records", "bolt")
-#: A target that needs more is out of bounds: inputs are at most so long.
+#: Maximum input size. A target that exceeds the memory or time limits below fails.
 INPUT_BYTES = 16 << 10
 MEMORY_MB = 1024
 ALLOCATION_MB = 64
 HANG_SECONDS = 20
-#: What cargo-fuzz passes: coverage for libFuzzer, and the address sanitizer (that one is a nightly flag).
+#: The flags that cargo-fuzz passes: coverage for libFuzzer, and the address sanitizer (a nightly flag).
 RUSTFLAGS = (
     "--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 "
     "-Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table "
@@ -83,7 +83,7 @@ def _build_engine() -> Path:
 
 
 def _have_atheris() -> bool:
-    """Whether atheris is there, or can be installed: it has no wheels for some Python versions."""
+    """Whether atheris is installed or can be installed. It has no wheels for some Python versions."""
     if subprocess.run([sys.executable, "-c", "import atheris"], capture_output=True, check=False).returncode == 0:
         return True
     install = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary", ":all:", "atheris"]

@@ -1,7 +1,8 @@
-"""What the node's Python parsers must keep whatever bytes they are given, as fuzz targets.
+"""Fuzz targets for the member's Python parsers.
 
-A target takes bytes. It may end with the errors that its parser documents, and no other; what was read and can be
-written again must be the same. `make test` runs them on mutations of their seeds, `make fuzz` under atheris.
+A target takes arbitrary bytes. Its parser may raise only the errors that it documents, and a value that can be
+re-encoded must round-trip. `make test` runs the targets on mutations of their seeds, and `make fuzz` runs them under
+atheris.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ from tests.fuzz.ring_file import seeds as ring_file_seeds
 from tests.support.adr.crash import laboratory
 from tests.support.adr.harness import Machine, Member
 
-#: An input of n bytes may take so many for each byte at its peak, and so many more.
+#: An input of n bytes may use at most n * BYTES_PER_BYTE + BYTES_MORE bytes of memory.
 BYTES_PER_BYTE = 200
 BYTES_MORE = 2 << 20
 
@@ -57,7 +58,7 @@ class Target:
 
 
 def mutated(rng: random.Random, seeds: tuple[bytes, ...]) -> bytes:
-    """A seed with some bytes flipped, cut, filled or added; or anything."""
+    """Returns a seed with some bytes flipped, truncated, overwritten or inserted, or occasionally random bytes."""
     if rng.random() < 0.1:
         return rng.randbytes(rng.randrange(400))
     data = bytearray(rng.choice(seeds))
@@ -83,7 +84,7 @@ def raft_message(data: bytes) -> None:
 
 def raft_frame(data: bytes) -> None:
     messages: list[Message] = []
-    # The errors that end a connection and nothing else (`server/peers/links.py`).
+    # These errors only close the connection (`server/peers/links.py`).
     with contextlib.suppress(MessageError, struct.error, IndexError):
         _take_messages(data, 1, messages)
     assert all(message.sender == 1 for message in messages)
@@ -128,7 +129,7 @@ _REQUESTS = (
 
 
 def client_request(data: bytes) -> None:
-    """The first byte says which; the rest goes through protobuf and the checks of the API."""
+    """Parses and validates a client request. The first byte selects the request type."""
     kind, check = _REQUESTS[data[0] % len(_REQUESTS)] if data else _REQUESTS[0]
     with contextlib.suppress(DecodeError):
         error = check(kind.FromString(data[1:]))
@@ -148,13 +149,13 @@ def document(data: bytes) -> None:
 
 
 def headers(data: bytes) -> None:
-    """As they are, and with a ring header's checksum made right: what is taken is written again as it was read."""
+    """Decodes headers as given and with a valid ring header checksum. An accepted ring header must round-trip."""
     decode_ring_header(data)
     decode_segment_header(data)
     fixed = repaired_header(data)
     found = decode_ring_header(fixed)
     if found is not None:
-        # Text that was no UTF-8 may be cut; everything else is as it was, also in the copy that would follow.
+        # Text that is not valid UTF-8 may be truncated. All other fields must be unchanged in the next copy.
         again = decode_ring_header(dataclasses.replace(found, sequence=found.sequence + 1).encode())
         assert again is not None
         texts = {"level": "", "boot_id": "", "host": "", "file_system": ""}
@@ -168,7 +169,10 @@ _OWNER = Identity(1, 2, 3, _DISK).member
 
 
 def segment_file(data: bytes) -> None:
-    """A segment with these bytes behind its header, or instead of it (first byte odd), is loaded or refused."""
+    """Checks that a segment is loaded or rejected.
+
+    The input follows a valid header, or replaces the header if the first byte is odd.
+    """
     whole = bool(data) and data[0] % 2 == 1
     content = data[1:] if whole else encode_header(_OWNER, _GENERATION, 0) + data[1:]
     folder = laboratory()
@@ -185,7 +189,7 @@ def segment_file(data: bytes) -> None:
 
 
 def manifest_file(data: bytes) -> None:
-    """A folder with this manifest: told about, or said to be damaged, in words."""
+    """Checks that `inspect` and `verify` describe a directory with this manifest, or report it as damaged."""
     folder = laboratory()
     try:
         (folder / MANIFEST_FILE).write_bytes(data)
@@ -200,8 +204,11 @@ def manifest_file(data: bytes) -> None:
 
 
 def snapshot_stream(data: bytes) -> None:
-    """A snapshot from a peer. Two bytes say in what pieces, and whether head and digest are made to match (so that what
-    is behind them is reached). One that is taken in whole opens as a store, or is refused as one."""
+    """Receives a snapshot from a peer. A complete snapshot must open as a store or be rejected.
+
+    The first two bytes select the chunk size and whether the header checksum and digest are made valid, so that the
+    fuzzer reaches the code behind those checks.
+    """
     if len(data) < 2:
         return
     stream = _signed(data[2:]) if data[0] % 2 else data[2:]
@@ -221,7 +228,7 @@ def snapshot_stream(data: bytes) -> None:
 
 
 def _signed(stream: bytes) -> bytes:
-    """The stream with the head's checksum and the digest that its bytes have, as far as it has such places."""
+    """Returns the stream with a valid header checksum and digest, if it is long enough to contain them."""
     if len(stream) < snapshot.HEADER.size + snapshot.DIGEST_BYTES:
         return stream
     end = snapshot.HEADER.size + snapshot.HEADER.unpack_from(stream)[-1]

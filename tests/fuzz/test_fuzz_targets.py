@@ -1,4 +1,4 @@
-"""The short form of `make fuzz` for the Python parsers: seeds, their mutations, and what an input may cost."""
+"""The short form of `make fuzz` for the Python parsers: seeds, their mutations, and the resource limits per input."""
 
 from __future__ import annotations
 

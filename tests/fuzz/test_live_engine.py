@@ -1,4 +1,4 @@
-"""The short form of `make fuzz` for the engine as it runs: each attack at least once."""
+"""The short form of `make fuzz` for a running engine: each kind of bad input at least once."""
 
 from __future__ import annotations
 

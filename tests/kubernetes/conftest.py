@@ -1,4 +1,4 @@
-"""A Kubernetes API server whose store is a RaftKV cluster of three; with STORE=etcd, for comparison, one of etcd."""
+"""Fixtures for a Kubernetes API server on a three-member RaftKV cluster. STORE=etcd uses etcd, for comparison."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def api(store: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
-    """The API server, with Events that end soon and a compaction every few seconds."""
+    """The API server, with a short Event TTL and a compaction every few seconds."""
     flags = (f"--event-ttl={EVENT_SECONDS}s", f"--etcd-compaction-interval={COMPACTION_SECONDS}s")
     server = ApiServer(tmp_path_factory.mktemp("api"), [one.endpoint for one in store.members], flags)
     with running(server):

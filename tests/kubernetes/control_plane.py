@@ -1,4 +1,4 @@
-"""A real Kubernetes control plane on any store that speaks the API of etcd: processes on loopback, on free ports."""
+"""A real Kubernetes control plane on any etcd-compatible store, as processes on free loopback ports."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ from tools.conda import installed
 
 PACKAGE = "kubernetes-server=1.34"
 START_SECONDS = 120.0
-"""Bound of every wait; it tells "hangs" from "works" on a small and busy machine."""
+"""Timeout for every wait, long enough for a small and busy machine."""
 EVENT_SECONDS = 15
 COMPACTION_SECONDS = 5
 SERVICE_NETWORK = "10.96.0.0/16"
 _TOKENS = {"admin": "system:masters", "kubelet": "system:masters"}
-"""Users, each with a token that is its name, and their groups."""
+"""The group of each user. A user's token is the user's name."""
 
 
 def programs() -> Path:
-    """The folder of the control plane's programs; raises `PackageUnavailable`."""
+    """Returns the directory of the control plane's binaries. Raises `PackageUnavailable`."""
     return installed(PACKAGE)
 
 
 class Process:
-    """A program with its log, started and ended as often as a test wishes."""
+    """A process with a log file, which a test can start and stop repeatedly."""
 
     def __init__(self, name: str, folder: Path, arguments: Sequence[str]) -> None:
         self.log = folder / f"{name}.log"
@@ -46,12 +46,12 @@ class Process:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Its output is added to the log."""
+        """Starts the process and appends its output to the log."""
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(self.command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def end(self, number: int = signal.SIGTERM) -> None:
-        """Ends the process, if it runs."""
+        """Stops the process if it is running."""
         if self._process is None:
             return
         self._process.send_signal(number)
@@ -63,17 +63,17 @@ class Process:
         self._process = None
 
     def kill(self) -> None:
-        """The process ends without a chance to say so."""
+        """Kills the process with SIGKILL."""
         self.end(signal.SIGKILL)
 
     def check_running(self) -> None:
-        """Raises an AssertionError with the end of the log when the process has ended."""
+        """Raises an AssertionError with the end of the log if the process has exited."""
         assert self._process is not None
         assert self._process.poll() is None, f"{self.log.stem} has ended:\n{self.log.read_text()[-3000:]}"
 
 
 class ApiServer(Process):
-    """kube-apiserver. `kubectl` is its administrator."""
+    """kube-apiserver. `kubectl` has administrator credentials."""
 
     def __init__(self, folder: Path, endpoints: Sequence[str], extra: Sequence[str] = ()) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -100,7 +100,7 @@ class ApiServer(Process):
                 f"--service-cluster-ip-range={SERVICE_NETWORK}",
                 f"--token-auth-file={tokens}",
                 "--authorization-mode=RBAC",
-                "--endpoint-reconciler-type=none",  # it would refuse a loopback address for the Service `kubernetes`
+                "--endpoint-reconciler-type=none",  # it rejects a loopback address for the Service `kubernetes`
                 "--allow-privileged",
                 *extra,
             ],
@@ -108,7 +108,7 @@ class ApiServer(Process):
         self.kubectl = Kubectl(self.kubeconfig("admin"))
 
     def kubeconfig(self, user: str) -> Path:
-        """A file for one of the users."""
+        """Writes a kubeconfig for a user and returns its path."""
         path = self.log.parent / f"{user}.kubeconfig"
         one = {
             "apiVersion": "v1",
@@ -123,11 +123,11 @@ class ApiServer(Process):
         return path
 
     def in_namespace(self, name: str) -> Kubectl:
-        """The administrator's kubectl, with another namespace."""
+        """Returns the administrator's kubectl for another namespace."""
         return Kubectl(self.kubectl.kubeconfig, name)
 
     def call(self, method: str, path: str, body: object = None, patch: str = "merge") -> tuple[int, Any]:
-        """A request without kubectl, which would take a tenth of a second of the processor: status and answer."""
+        """Sends a request and returns the status and body. Avoids kubectl, which costs 0.1 s of CPU time per call."""
         kind = "application/json" if method != "PATCH" else f"application/{patch}-patch+json"
         headers = {"Authorization": "Bearer admin", "Content-Type": kind}
         context = ssl.create_default_context(cafile=str(self.authority))
@@ -141,14 +141,14 @@ class ApiServer(Process):
             return error.code, json.loads(text) if text.startswith("{") else text
 
     def watched(self, path: str, count: int) -> list[Any]:
-        """The first so many events of a watch."""
+        """Returns the first `count` events of a watch."""
         context = ssl.create_default_context(cafile=str(self.authority))
         request = urllib.request.Request(self.url + path, headers={"Authorization": "Bearer admin"})
         with urllib.request.urlopen(request, timeout=START_SECONDS, context=context) as answer:
             return [json.loads(line) for line in itertools.islice(answer, count)]
 
     def wait_ready(self) -> None:
-        """Until it says that it is ready, its store with it."""
+        """Waits until `/readyz`, which includes the store's health, succeeds."""
         deadline = time.monotonic() + START_SECONDS
         while self.kubectl.run("get", "--raw", "/readyz", check=False) != "ok":
             self.check_running()
@@ -156,13 +156,13 @@ class ApiServer(Process):
             time.sleep(0.2)
 
     def complaints(self) -> list[str]:
-        """Lines of its log with errors that the store answered."""
+        """Returns the log lines that contain errors from the store."""
         return [line for line in self.log.read_text().splitlines() if "etcdserver: " in line]
 
 
 @contextmanager
 def running(*processes: Process) -> Iterator[None]:
-    """All of them, ended in the other order whatever happens."""
+    """Starts the processes, and always stops them in reverse order."""
     try:
         for process in processes:
             process.start()

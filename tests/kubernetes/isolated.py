@@ -1,9 +1,9 @@
-"""Runs a command in a network namespace of its own, in which this machine answers on the addresses of pods.
+"""Runs a command in its own network namespace, in which the pod addresses are local to this machine.
 
     python -m tests.kubernetes.isolated COMMAND [ARGUMENT ...]
 
-Endpoints must not be loopback addresses in Kubernetes. Here they need no setting up, all ports are free, and nothing
-outside can be reached: what the tests fetch is fetched before. No rights are needed.
+Kubernetes does not allow loopback addresses in Endpoints. In this namespace, pod addresses need no setup and all ports
+are free. Nothing outside is reachable, so the tests' downloads happen first. No privileges are required.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def isolated() -> bool:
 
 
 def isolate(command: list[str]) -> None:
-    """Becomes the command."""
+    """Downloads the prerequisites, then replaces this process with the command in a new namespace."""
     programs()
     helm.program()
     try:

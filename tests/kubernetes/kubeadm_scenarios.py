@@ -1,7 +1,7 @@
-"""docs/kubernetes-store.md, done: what kubeadm writes runs on RaftKV, in etcd's place on a host and as external etcd.
+"""Runs docs/kubernetes-store.md: kubeadm's output works with RaftKV, both as stacked etcd and as external etcd.
 
-In a network namespace of its own, since the ports are kubeadm's. What a container engine would do is done here: the
-commands of the static pods are run as processes, with other folders.
+The tests need their own network namespace, because kubeadm's ports are fixed. No container runtime is used. The static
+pods' commands run as processes, with different directories.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.skipif(not isolated(), reason="needs a network namespac
 
 
 class Host:
-    """One on which kubeadm runs, with its folders below another one."""
+    """A host on which kubeadm runs, with all its directories under `folder`."""
 
     def __init__(self, folder: Path, number: int, etcd: dict[str, Any]) -> None:
         self.folder, self.address = folder, HOSTS[number]
@@ -54,7 +54,7 @@ class Host:
         (folder / "kubeadm.yaml").write_text(yaml.safe_dump_all([first, cluster]))
 
     def kubeadm(self, *phase: str) -> None:
-        """One phase of ``kubeadm init``. Manifests go to this folder instead of the kubelet's."""
+        """Runs one phase of ``kubeadm init``. Manifests are written to `folder` instead of the kubelet's directory."""
         command = [str(programs() / "kubeadm"), "init", "phase", *phase, "--config", str(self.folder / "kubeadm.yaml")]
         environment = {**os.environ, "KUBEADM_INIT_DRYRUN_DIR": str(self.folder)}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -67,7 +67,7 @@ class Host:
         return container
 
     def process(self, name: str, command: Sequence[str]) -> Process:
-        """Not started."""
+        """Returns a process that has not been started yet."""
         made = Process("kube-apiserver", self.folder, [])
         made.log = self.folder / f"{name}.log"
         made.command = list(command)
@@ -75,7 +75,7 @@ class Host:
 
 
 def _probe(container: dict[str, Any], name: str) -> bool:
-    """Whether the kubelet would be content."""
+    """Whether the container's named probe succeeds."""
     get = container[name]["httpGet"]
     port = next(one["containerPort"] for one in container["ports"] if one["name"] == get["port"])
     try:
@@ -87,7 +87,7 @@ def _probe(container: dict[str, Any], name: str) -> bool:
 
 @contextmanager
 def _api_server(host: Host) -> Iterator[Kubectl]:
-    """kubeadm's own, ready."""
+    """Runs the API server as kubeadm configures it, and waits until it is ready."""
     host.kubeadm("certs", "all")
     host.kubeadm("control-plane", "apiserver", "--dry-run")
     host.kubeadm("kubeconfig", "super-admin", "--kubeconfig-dir", str(host.folder))
@@ -121,7 +121,7 @@ def test_it_runs_in_the_place_of_etcd(tmp_path: Path) -> None:
 
 
 def test_three_hosts_are_an_external_etcd(tmp_path: Path) -> None:
-    """By the configuration file of the systemd unit, with certificates that kubeadm makes from one authority."""
+    """Uses the systemd unit's configuration file, with certificates that kubeadm issues from one CA."""
     members: list[tuple[Host, Process]] = []
     for number, address in enumerate(HOSTS):
         host = Host(tmp_path / f"etcd-{number + 1}", number, {"local": {}})

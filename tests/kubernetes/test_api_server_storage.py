@@ -1,4 +1,4 @@
-"""RaftKV as the store of a real Kubernetes API server: what its users do, and what happens to it meanwhile."""
+"""RaftKV as the store of a real Kubernetes API server: ordinary API use, and disruptions of the store during it."""
 
 from __future__ import annotations
 

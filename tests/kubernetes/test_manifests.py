@@ -1,4 +1,4 @@
-"""What RaftKV's manifests, its chart and its custom resource are to a real API server."""
+"""RaftKV's manifests, chart and custom resource on a real API server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An API server over whose head the store is put back to a backup: it must not go on with objects that are gone."""
+"""A store is restored from a backup under a running API server, which must stop serving objects that are gone."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""A whole Kubernetes cluster on this machine, its store a RaftKV cluster: what runs is real but for the kubelets.
+"""A complete Kubernetes cluster on this machine, with RaftKV as its store.
 
-API server, controller manager and scheduler are Kubernetes' own. Pods are processes, run by the playground's kubelet;
-disks are folders. All of it is in a network namespace of its own (`isolated.py`).
+The API server, controller manager and scheduler are Kubernetes' own. The playground's kubelet runs pods as processes,
+and volumes are directories. Everything runs in its own network namespace (`isolated.py`).
 
-As a program it gives the cluster to a command, or to a shell, and ends with it::
+As a script, this module runs a command or a shell against the cluster, and stops the cluster when that exits::
 
     python -m tests.kubernetes.whole_cluster [--nodes 3] [--operator] [COMMAND ...]
 """
@@ -33,13 +33,13 @@ from tests.kubernetes.isolated import POD_NETWORK, isolate, isolated
 from tests.support.server.processes import cluster
 
 SERVICE_NETWORK = "127.96.0.0/16"
-"""Kubernetes takes loopback addresses for Services, and the kubelet's proxy can listen on them."""
+"""Kubernetes accepts loopback addresses for Services, and the kubelet's proxy can listen on them."""
 _SECONDS = 120.0
 _ROUND_SECONDS = 0.3
 
 
 class Disks:
-    """The provisioner of the playground's network disks, for a real controller manager that binds them."""
+    """Provisions the playground's network volumes, which the real controller manager binds."""
 
     def __init__(self, api: ApiServer, folder: Path) -> None:
         self._api, self._folder = api, folder
@@ -63,14 +63,14 @@ class Disks:
             try:
                 self._round()
             except OSError:
-                continue  # the API server is away
+                continue  # the API server is unavailable
 
     def _items(self, path: str) -> list[dict[str, Any]]:
         status, answer = self._api.call("GET", path)
         return answer["items"] if status == 200 else []
 
     def _grow(self, claim: dict[str, Any]) -> None:
-        """What the provisioner's resizer does with a claim that asks for more than it has."""
+        """Expands a claim that requests more than its capacity, as a CSI resizer would."""
         capacity, status = {"storage": requested(claim)}, claim["status"]
         if quantity(capacity["storage"]) > quantity(status["capacity"]["storage"]):
             meta = claim["metadata"]
@@ -98,7 +98,7 @@ class Disks:
 
 
 class Kubelets(Process):
-    """The playground's."""
+    """The playground's kubelets."""
 
     def __init__(self, api: ApiServer, folder: Path, memory: Path, nodes: int) -> None:
         super().__init__("kubelet", folder, [])
@@ -111,7 +111,7 @@ class Kubelets(Process):
 
 @contextmanager
 def whole_cluster(folder: Path, nodes: int = 3) -> Iterator[Kubectl]:
-    """Its administrator's kubectl. Files are where a playground has them."""
+    """Runs the cluster and yields its administrator's kubectl. The file layout is the same as a playground's."""
     assert isolated(), "pods need a network namespace: make kubernetes"
     memory = Path(tempfile.mkdtemp(prefix="raftkv-kubernetes-", dir="/dev/shm"))
     try:
@@ -151,7 +151,7 @@ def whole_cluster(folder: Path, nodes: int = 3) -> Iterator[Kubectl]:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """The command's exit code."""
+    """Returns the command's exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--operator", action="store_true", help="install RaftKV's operator with Helm")

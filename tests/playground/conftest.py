@@ -9,7 +9,7 @@ import pytest
 
 @pytest.fixture(params=["127.0.0.1", "::1"])
 def loopback(request: pytest.FixtureRequest) -> str:
-    """This machine's own address, of either family."""
+    """The IPv4 or IPv6 loopback address."""
     host = str(request.param)
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:

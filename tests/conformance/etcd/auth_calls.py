@@ -1,7 +1,7 @@
-"""What callers of every kind are answered by a member where users have to log in, call by call.
+"""Records the response to each call, for each kind of caller, on a member with auth enabled.
 
-`python -m tests.conformance.etcd.auth_calls ENDPOINT` prints it; the member must be new. The answers of a real etcd are
-in `auth-etcd-3.5.30.txt`.
+`python -m tests.conformance.etcd.auth_calls ENDPOINT` prints the responses, and requires a new member. The responses of
+a real etcd are in `auth-etcd-3.5.30.txt`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.support.server.processes import NodeProcess
 from tests.support.server.users import READ, READWRITE, WRITE, Client, add_user
 
 FOREIGN, OWN, EMPTY, LOCKING = 7, 8, 9, 10
-"""Leases of a key that nobody but root may touch, of one that some may, of none, and of locks."""
+"""Lease IDs: attached to a root-only key, attached to a key that some users may access, without keys, and for locks."""
 CALLERS = ("", "void", "none", "reader", "writer", "both", "open", "root")
 
 Op, Compare = r.RequestOp, r.Compare
@@ -29,7 +29,7 @@ Case = tuple[str, Callable[[Client], Any]]
 
 
 def said(call: Callable[[], Any]) -> str:
-    """An answer, as short as it can be told."""
+    """Makes a call and returns a short summary of its outcome."""
     try:
         answer = call()
     except grpc.RpcError as error:
@@ -45,7 +45,7 @@ def _operation(request: Any) -> Any:
 
 
 def txn(*requests: Any, compare: tuple[Any, ...] = ()) -> r.TxnRequest:
-    """Does all that if the comparisons hold."""
+    """Returns a transaction that runs the requests if the comparisons succeed."""
     return r.TxnRequest(compare=compare, success=[_operation(one) for one in requests])
 
 
@@ -133,7 +133,7 @@ def _streams() -> Iterator[Case]:
 
 
 def _calls() -> Iterator[tuple[str, str, str, Any, Callable[[Any], Any]]]:
-    """Name, service, call, request, and what is told of the answer."""
+    """Yields the case name, service, RPC, request, and a function that summarizes the response."""
     for name in (b"a/lock", b"n/lock"):
         where = name.decode()
         yield f"lock {where}", "lock", "Lock", LockRequest(name=name, lease=LOCKING), lambda one: one.key.decode()
@@ -185,7 +185,7 @@ def _services() -> Iterator[Case]:
 
 
 def _before(nobody: Client) -> Iterator[tuple[str, str]]:
-    """Users come into being, and have to log in from now on."""
+    """Creates the users and enables auth."""
     enable = r.AuthEnableRequest()
     yield "enable without root", said(lambda: nobody.auth.AuthEnable(enable) and None)
     yield "log in while nobody has to", said(lambda: nobody.log_in("root") and None)
@@ -214,7 +214,7 @@ def _before(nobody: Client) -> Iterator[tuple[str, str]]:
 
 
 def _after(root: Client, users: dict[str, Client]) -> Iterator[tuple[str, str]]:
-    """What stays of root, of tokens, and when nobody has to log in any more."""
+    """Exercises the protection of root, token invalidation, and disabling auth."""
     auth = root.auth
     name = r.RangeRequest(key=b"a1")
     yield "delete root", said(lambda: auth.UserDelete(r.AuthUserDeleteRequest(name="root")))
@@ -234,7 +234,7 @@ def _after(root: Client, users: dict[str, Client]) -> Iterator[tuple[str, str]]:
 
 
 def answers(endpoint: str) -> Iterator[str]:
-    """All of it, a line for each call."""
+    """Runs all cases and yields one line per call."""
     nobody = Client(cast(NodeProcess, SimpleNamespace(endpoint=endpoint)))
     for name, answer in _before(nobody):
         yield f"{name}: {answer}"

@@ -1,4 +1,4 @@
-"""Where RaftKV answers otherwise than etcd 3.5, and why. `docs/reference/compatibility.md` tells users."""
+"""Known differences from etcd 3.5, with their reasons. `docs/reference/compatibility.md` documents them for users."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NO_SPACE = "etcdserver: mvcc: database space exceeded"
 
 @dataclass(frozen=True)
 class Met:
-    """An operation that was answered differently."""
+    """An operation to which the two servers responded differently."""
 
     operation: Operation
     etcd: Answer
@@ -29,32 +29,32 @@ class Met:
 
     @property
     def fields(self) -> set[str]:
-        """The fields that differ, without places in lists."""
+        """The fields that differ, without list indexes."""
         return {re.sub(r"\[\d+\]", "", one.field) for one in self.differences}
 
 
 @dataclass(frozen=True)
 class Known:
-    """A difference that stays."""
+    """An accepted difference."""
 
     name: str
     reason: str
     covers: Callable[[Met], bool]
-    """Whether it explains all that differs in the two answers."""
+    """Whether this entry explains every difference between the two responses."""
     diverges: bool = False
-    """Whether the servers hold different things after it."""
+    """Whether the servers' states differ afterwards."""
 
 
 def _is(request: type[Operation], *fields: str) -> Callable[[Met], bool]:
-    """Whether such a request differs in no other fields."""
+    """Returns a predicate that matches requests of this type whose responses differ only in `fields`."""
     return lambda met: isinstance(met.operation, request) and met.fields <= set(fields)
 
 
-# Ranges, also those in transactions: what they found is compared again without what is known to differ.
+# Range results, including those in transactions, are compared again without the parts that are known to differ.
 
 
 def _ranges(request: Any, answer: Any) -> Iterator[tuple[Any, Any]]:
-    """Each range that was asked for, with its answer."""
+    """Yields each executed range request with its response."""
     if isinstance(request, Range):
         yield request, answer
     elif isinstance(request, rpc_pb2.TxnRequest):
@@ -66,7 +66,7 @@ def _ranges(request: Any, answer: Any) -> Iterator[tuple[Any, Any]]:
 
 
 def _same_without(met: Met, blur: Callable[[Any, Any, Any], None]) -> bool:
-    """Whether nothing else differs; `blur` gets each range with both answers, which it may change."""
+    """Whether the responses are equal after `blur` has edited both results of each range request."""
     request = met.operation.request if isinstance(met.operation, Compressed) else met.operation
     if not isinstance(request, (Range, rpc_pb2.TxnRequest)) or met.etcd.code != "OK" or met.ours.code != "OK":
         return False
@@ -87,7 +87,7 @@ _SORTED_BY = {
 
 
 def _equal_ones_anyhow(asked: Any, etcd: Any, ours: Any) -> None:
-    """Keys that are equal in what is sorted by may come in any order."""
+    """Ignores the order of keys that are equal in the sort target."""
     name = _SORTED_BY.get(asked.sort_target)
     if name and [getattr(kv, name) for kv in etcd.kvs] == [getattr(kv, name) for kv in ours.kvs]:
         del etcd.kvs[:], ours.kvs[:]
@@ -109,7 +109,7 @@ def _hash_of_a_compaction(met: Met) -> bool:
 
 
 def _open_deletion(request: Any) -> bool:
-    """Whether a transaction deletes up to the end of all keys."""
+    """Whether a transaction deletes up to the end of the key space."""
     return isinstance(request, rpc_pb2.TxnRequest) and any(
         op.request_delete_range.range_end == b"\0" or (op.HasField("request_txn") and _open_deletion(op.request_txn))
         for branch in (request.success, request.failure)
@@ -118,7 +118,7 @@ def _open_deletion(request: Any) -> bool:
 
 
 def _has_empty_range(request: Any) -> bool:
-    """Whether a range, deletion or comparison ends where it begins, or before."""
+    """Whether a range, deletion or comparison has an end that is not greater than its start."""
     if isinstance(request, rpc_pb2.TxnRequest):
         return any(map(_has_empty_range, request.compare)) or any(
             _has_empty_range(getattr(op, op.WhichOneof("request") or "request_range"))
@@ -228,12 +228,12 @@ KNOWN: Sequence[Known] = (
 
 
 def explanation(met: Met) -> Known | None:
-    """What explains a difference, if anything does."""
+    """Returns the known difference that explains a mismatch, if any."""
     return next((known for known in KNOWN if known.covers(met)), None)
 
 
 def parts(met: Met) -> Iterator[Met]:
-    """What was answered differently of an operation that is made of several requests; of others the whole."""
+    """Splits a compound operation into its mismatching requests. Yields any other operation whole."""
     requests = getattr(met.operation, "requests", None)
     if requests is None or len(met.etcd.messages) != len(met.ours.messages):
         yield met

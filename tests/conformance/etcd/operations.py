@@ -1,7 +1,7 @@
-"""Operations for both servers, drawn from a seed: good requests with every option, and bad ones.
+"""Generates operations for both servers from a seed: valid requests with every option, and invalid requests.
 
-Each operation has a random generator of its own, made of the run's seed and the operation's number, and a view of the
-present revisions. So any selection of a run's operations can be repeated by their numbers.
+Each operation has its own random generator, seeded with the run's seed and the operation's number, and a view of the
+current revisions. Any subset of a run's operations can therefore be replayed by number.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Op, Compare, Watch = rpc_pb2.RequestOp, rpc_pb2.Compare, rpc_pb2.WatchCreateRequ
 Permission = auth_pb2.Permission
 
 SENTINEL = b"~"
-"""What is put to see that a watch stream has told all that came before."""
+"""Key that is written to confirm that a watch stream has delivered all earlier events."""
 KEYS = (
     *(b"a", b"a/1", b"a/2", b"a/3", b"a/\xff", b"b", b"b/1", b"b/2", b"c", b"d", b"d/2", b"e\0", b"long" * 60),
     *(b"\0", b"\xff", b"\xff\xff"),
@@ -27,14 +27,14 @@ KEYS = (
 VALUES = (b"", b"0", b"1", b"two", b"\0\xff", b"x" * 300)
 LEASES = (1, 2, 3, 77, (1 << 63) - 1, -5)
 TTLS = (100, 300, 5000, 8_999_999_000)
-"""None ends in a run."""
+"""Long enough that no lease expires during a run."""
 USERS = ("root", "ann", "bob", "")
 ROLES = ("root", "reader", "writer", "")
 
 
 @dataclass(frozen=True)
 class View:
-    """What a generator may know of the servers."""
+    """The server state that a generator may use."""
 
     revision: int
     compacted: int
@@ -49,7 +49,7 @@ class Compressed:
 
 @dataclass(frozen=True)
 class ToItself:
-    """A request that names the member which it is sent to."""
+    """A request whose `field` is set to the ID of the member that receives it."""
 
     request: type[Message]
     field: str
@@ -57,7 +57,7 @@ class ToItself:
 
 @dataclass(frozen=True)
 class Raw:
-    """Bytes that may be no request."""
+    """A raw payload that need not be a valid request."""
 
     path: str
     payload: bytes
@@ -65,21 +65,21 @@ class Raw:
 
 @dataclass(frozen=True)
 class KeepAlive:
-    """One message on a stream of keep-alives."""
+    """One message on a keep-alive stream."""
 
     lease: int
 
 
 @dataclass(frozen=True)
 class PassingLease:
-    """A lease of which the server chooses the id, revoked at once."""
+    """Grants a lease with a server-chosen ID and revokes it immediately."""
 
     seconds: int
 
 
 @dataclass(frozen=True)
 class EndingLease:
-    """A lease with keys that nobody keeps alive, and what a watch tells of its end."""
+    """Lets a lease with keys expire, and collects the resulting watch events."""
 
     lease: int
 
@@ -88,14 +88,14 @@ class EndingLease:
 
 @dataclass(frozen=True)
 class PassingLearner:
-    """A member that is added, and removed at once."""
+    """Adds a learner and removes it immediately."""
 
     urls: tuple[str, ...]
 
 
 @dataclass(frozen=True)
 class Alarmed:
-    """Requests while an alarm stands."""
+    """Requests that are sent while an alarm is active."""
 
     alarm: int
     requests: tuple[Message, ...]
@@ -103,36 +103,36 @@ class Alarmed:
 
 @dataclass(frozen=True)
 class LoggedIn:
-    """Requests of several users while everybody has to log in. `ann` may do what is said here, `bob` may do nothing."""
+    """Requests from several users with auth enabled. `ann` has `permissions`, and `bob` has none."""
 
     permissions: tuple[Permission, ...]
     users: tuple[str, ...]
-    """Whose each request is; empty: nobody's."""
+    """The sender of each request. An empty name means unauthenticated."""
     requests: tuple[Message, ...]
 
 
 @dataclass(frozen=True)
 class Watching:
-    """A watch of what comes, on a stream that stays."""
+    """Creates a watch for future events on the long-lived stream."""
 
     create: Watch
 
 
 @dataclass(frozen=True)
 class Unwatch:
-    """The end of such a watch."""
+    """Cancels a watch on the long-lived stream."""
 
     watch_id: int
 
 
 @dataclass(frozen=True)
 class Told:
-    """What the watches of the stream that stays have told since the last time."""
+    """Collects the events that the long-lived stream has delivered since the last collection."""
 
 
 @dataclass(frozen=True)
 class History:
-    """Watches of what was, on a stream of their own."""
+    """Watches that start at past revisions, on a separate stream."""
 
     creates: tuple[Watch, ...]
 
@@ -155,7 +155,7 @@ def _prefix_end(key: bytes) -> bytes:
 
 
 def _interval(draw: random.Random, key: bytes) -> bytes:
-    """An end for an interval that begins with the key; mostly one that has keys in it."""
+    """Returns a range end for the key. Most of the resulting ranges contain keys."""
     kind = draw.random()
     if kind < 0.5:
         return _prefix_end(key)
@@ -167,7 +167,7 @@ def _key(draw: random.Random) -> bytes:
 
 
 def _revision(draw: random.Random, view: View) -> int:
-    """Mostly one that can be read; otherwise around the compacted one, or of the future."""
+    """Returns a revision that is usually readable, and otherwise near the compacted revision or in the future."""
     kind = draw.random()
     if kind < 0.8:
         return draw.randint(view.compacted, view.revision)
@@ -177,7 +177,7 @@ def _revision(draw: random.Random, view: View) -> int:
 
 
 def a_range(draw: random.Random, view: View) -> Range:
-    """No unknown sort order or target: etcd 3.5 ends at some of them (3.6 and RaftKV refuse them)."""
+    """Avoids unknown sort orders and targets, because some crash etcd 3.5. etcd 3.6 and RaftKV reject them."""
     request = Range(key=_key(draw))
     if draw.random() < 0.7:
         request.range_end = _interval(draw, request.key)
@@ -214,7 +214,7 @@ def a_put(draw: random.Random, key: bytes) -> Put:
 
 
 def a_large_put(draw: random.Random, _view: View) -> Put:
-    """Below the limit of a request, above it, and above that of a message."""
+    """Returns a put below the request size limit, above it, or above the gRPC message size limit."""
     return Put(key=b"large", value=bytes(draw.choice((1_400_000, 1_600_000, 2_200_000))))
 
 
@@ -228,7 +228,7 @@ def a_deletion(draw: random.Random, key: bytes, open_ends: float = 1) -> Delete:
 
 
 def a_comparison(draw: random.Random, view: View) -> Compare:
-    """Mostly of the kind that its target wants."""
+    """Returns a comparison whose operand usually matches its target."""
     request = Compare(key=_key(draw), result=draw.randint(0, 3), target=draw.randint(0, 4))
     target = request.target if draw.random() < 0.97 else draw.randint(0, 5)
     if target == Compare.VERSION:
@@ -249,7 +249,7 @@ def a_comparison(draw: random.Random, view: View) -> Compare:
 
 
 def _branch(draw: random.Random, view: View, keys: Iterator[bytes], depth: int) -> Iterator[Op]:
-    """Operations that mostly write different keys, as they must."""
+    """Yields operations that usually write distinct keys, as a transaction requires."""
     for _ in range(draw.choice((0, 1, 1, 2, 3))):
         kind = draw.random()
         key = next(keys, None) if draw.random() < 0.98 else _key(draw)
@@ -258,7 +258,7 @@ def _branch(draw: random.Random, view: View, keys: Iterator[bytes], depth: int) 
         elif kind < 0.7:
             yield Op(request_put=a_put(draw, key))
         elif kind < 0.85:
-            # etcd lets a put into what is deleted to the end of all keys, and a series ends there: not often.
+            # Rarely open-ended: etcd allows a put into such a deleted range, and that difference stops the series.
             yield Op(request_delete_range=a_deletion(draw, key, open_ends=0.02))
         elif kind < 0.99 and depth:
             yield Op(request_txn=_transaction(draw, view, keys, depth - 1))
@@ -273,7 +273,7 @@ def _transaction(draw: random.Random, view: View, keys: Iterator[bytes], depth: 
 
 
 def a_swap(draw: random.Random, view: View) -> Txn:
-    """What Kubernetes writes: a put if nobody has changed the key since, else the key is read."""
+    """Returns Kubernetes' write pattern: put the key if it is unchanged, and read it otherwise."""
     key = draw.choice(KEYS)
     seen = draw.choice((0, max(0, view.revision - draw.randint(0, 2 * len(KEYS)))))
     compare = Compare(key=key, target=Compare.MOD, result=Compare.EQUAL, mod_revision=seen)
@@ -299,7 +299,7 @@ def a_lease_call(draw: random.Random, _view: View) -> Operation:
     lease = draw.choice((*LEASES, 4))
     kind = draw.random()
     if kind < 0.35:
-        # Each lease has seconds of its own, so that their order does not hang on when they were granted.
+        # Each lease has a distinct TTL, so that the leases' order does not depend on when they were granted.
         seconds = draw.choice(TTLS) + 20 * (lease % 11)
         return rpc_pb2.LeaseGrantRequest(ID=lease, TTL=seconds if draw.random() < 0.95 else 9_000_000_001)
     if kind < 0.5:
@@ -343,8 +343,10 @@ def a_history(draw: random.Random, view: View) -> Operation:
 
 
 def _permission(draw: random.Random) -> Permission:
-    """For one range with each key: where there are several, etcd does not always find the one that is granted anew, and
-    keeps both."""
+    """Returns a permission, with only one possible range per key.
+
+    If a key has several ranges, etcd does not always find the permission that is granted again, and keeps both.
+    """
     key = _key(draw)
     end = (b"", _prefix_end(key), b"", b"\0")[len(key) % 4]
     return Permission(permType=draw.randint(0, 2), key=key, range_end=end)
@@ -398,14 +400,14 @@ def calls_of_users(draw: random.Random, view: View) -> Operation:
         *(lambda draw, _view: a_put(draw, _key(draw)), lambda draw, _view: a_deletion(draw, _key(draw))),
     )
     drawn = [draw.choice(makers)(draw, view) for _ in range(16)]
-    others = (rpc_pb2.AuthUserChangePasswordRequest, rpc_pb2.AuthUserAddRequest)  # root has to get in again
+    others = (rpc_pb2.AuthUserChangePasswordRequest, rpc_pb2.AuthUserAddRequest)  # root must still log in
     requests = tuple(one for one in drawn if isinstance(one, Message) and not isinstance(one, others))
     users = tuple(draw.choices(("root", "ann", "bob", ""), (2, 10, 2, 1), k=len(requests)))
     return LoggedIn(tuple(_permission(draw) for _ in range(3)), users, requests)
 
 
 def a_lock_or_election_call(draw: random.Random, view: View) -> Operation:
-    """Each lease has a name of its own: nobody waits for another."""
+    """Each lease uses its own lock or election name, so that no call blocks."""
     lease = draw.choice(LEASES)
     name = b"name/%d" % (lease % 11)
     key = b"%s/%x" % (name, lease & (1 << 64) - 1)
@@ -428,7 +430,7 @@ _PATHS = (
 
 
 def _urls(draw: random.Random) -> tuple[str, ...]:
-    """Nobody is there. A member's id is made of them and of the second, so they are always others."""
+    """Returns unused peer URLs. They are random, because a member ID derives from the URLs and the current second."""
     return tuple(f"http://127.0.0.1:{draw.randint(1, 60_000)}" for _ in range(draw.choice((1, 1, 2))))
 
 
@@ -477,6 +479,6 @@ _WEIGHTS = list(accumulate(weight for weight, _ in _KINDS))
 
 
 def operation(seed: int, number: int, view: View) -> Operation:
-    """The operation of that number in the run of that seed."""
+    """Returns operation `number` of the run with this seed."""
     draw = random.Random(seed << 32 | number)
     return draw.choices(_MAKERS, cum_weights=_WEIGHTS)[0](draw, view)

@@ -1,4 +1,4 @@
-"""What in two answers has to be the same, and where they differ."""
+"""Normalizes the responses of the two servers and finds their differences."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.conformance.etcd.servers import Answer
 
 LONGEST_SERIES_SECONDS = 90
 UNDECODABLE = "grpc: error unmarshalling request"
-"""What follows is Go's."""
+"""The rest of this error message is specific to Go."""
 
 
 class Difference(NamedTuple):
-    """A field, and what each server has there."""
+    """A field with its value on each server."""
 
     field: str
     etcd: Any
@@ -25,13 +25,13 @@ class Difference(NamedTuple):
 
 
 class Normal:
-    """Takes out of one server's answers what must differ: who answers, sizes, seconds that pass."""
+    """Removes the values that necessarily differ from one server's responses: identities, sizes and elapsed time."""
 
     def __init__(self) -> None:
         self._first_auth_revision: int | None = None
 
     def answer(self, answer: Answer) -> Answer:
-        """Changes the answer, and gives it back."""
+        """Normalizes the response in place and returns it."""
         if answer.text.startswith(UNDECODABLE):
             answer.text = UNDECODABLE
         for message in answer.messages:
@@ -50,7 +50,7 @@ class Normal:
     def _time_to_live(self, message: Any) -> None:
         if message.grantedTTL - LONGEST_SERIES_SECONDS <= message.TTL <= message.grantedTTL:
             message.TTL = message.grantedTTL
-        message.keys.sort()  # etcd has them in any order
+        message.keys.sort()  # etcd's order is unspecified
 
     def _members(self, message: Any) -> None:
         message.members.sort(key=lambda member: member.name)
@@ -64,7 +64,7 @@ class Normal:
             alarm.memberID = min(alarm.memberID, 1)
 
     def _status(self, message: Any) -> None:
-        """Of numbers that are each server's own it matters that they are there; versions have fields of their own."""
+        """Reduces server-specific numbers to zero or nonzero, and clears the version-dependent fields."""
         for name in ("version", "storageVersion", "dbSizeQuota"):
             message.ClearField(name)
         message.errors[:] = [re.sub(r"memberID:\d+", "memberID:1", text) for text in message.errors]
@@ -72,7 +72,7 @@ class Normal:
             setattr(message, name, min(getattr(message, name), 1))
 
     def _role(self, message: Any) -> None:
-        """etcd orders them by their keys only."""
+        """Sorts the permissions fully, because etcd sorts them only by key."""
         message.perm.sort(key=lambda permission: (permission.key, permission.range_end))
 
     def _authenticate(self, message: Any) -> None:
@@ -97,14 +97,17 @@ class Normal:
 
 
 class Hashes:
-    """Each server has its own; but where one has the same as before, the other must, too, until the next compaction."""
+    """Checks that the servers' hashes correspond.
+
+    The values differ, but between compactions one server must repeat a hash exactly when the other does.
+    """
 
     def __init__(self) -> None:
         self._ours: dict[tuple[int, int], int] = {}
         self._etcds: dict[tuple[int, int], int] = {}
 
     def settle(self, etcd: Answer, ours: Answer) -> None:
-        """Take the hashes out of two answers if they go together."""
+        """Clears the hashes in both responses if they are consistent with earlier pairs."""
         for theirs, own in zip(etcd.messages, ours.messages, strict=False):
             if not (isinstance(theirs, rpc_pb2.HashKVResponse) and isinstance(own, rpc_pb2.HashKVResponse)):
                 continue
@@ -118,7 +121,7 @@ class Hashes:
 
 
 def differences(etcd: Answer, ours: Answer) -> list[Difference]:
-    """Between two answers in their normal form; empty when they are equal."""
+    """Returns the differences between two normalized responses."""
     if etcd == ours:
         return []
     found = [

@@ -1,7 +1,7 @@
-"""RaftKV against etcd: the same operations to both, and each answer compared.
+"""Sends the same operations to RaftKV and etcd, and compares each response.
 
-Operations come in series. Each begins with no keys at an equal revision, so that a series, or some operations of it,
-can be repeated by their numbers.
+Operations run in series. Each series starts with no keys and at the same revision on both servers, so a series or a
+subset of it can be replayed by operation number.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.support.server.processes import NodeProcess, cluster, wait_until
 from tools.debian import PackageUnavailable, unpacked
 
 SERIES = 250
-"""Operations that begin together from nothing."""
+"""Number of operations in a series."""
 SKIPPED = 77
 FLAGS = ("--bcrypt-cost", "4")
 
@@ -38,21 +38,21 @@ class EtcdProcess(NodeProcess):
     """A member of the real etcd."""
 
     def command(self) -> list[str]:
-        """The same flags, another program."""
+        """Runs the etcd binary with the same flags."""
         etcd = unpacked(("etcd-server", "etcd-client")) / "etcd"
         return [str(etcd), *super().command()[2:], "--log-level", "error"]
 
 
 @dataclass(frozen=True)
 class Finding:
-    """An operation that was answered differently without an explanation, by its number."""
+    """An operation, by number, whose responses differ without a known reason."""
 
     number: int
     met: Met
 
 
 class Pair:
-    """Both servers, and what was found between them."""
+    """Both servers, and counts of the operations and known differences."""
 
     def __init__(self, etcd: Side, ours: Side) -> None:
         self._etcd, self._ours = etcd, ours
@@ -60,7 +60,7 @@ class Pair:
         self.known: Counter[str] = Counter()
 
     def _begin(self) -> View:
-        """No keys, and one revision for both."""
+        """Deletes all keys and brings both servers to the same revision."""
         sides = self._etcd, self._ours
         revisions = {side.clear() for side in sides}
         revision = max(revisions)
@@ -73,7 +73,7 @@ class Pair:
         return View(revision, revision)
 
     def series(self, seed: int, numbers: Iterable[int]) -> Finding | None:
-        """Performs operations up to the first that is answered differently without an explanation."""
+        """Runs operations until the first unexplained difference, which it returns."""
         view = self._begin()
         normal_etcd, normal_ours, hashes = Normal(), Normal(), Hashes()
         for number in numbers:
@@ -95,7 +95,7 @@ class Pair:
         return None
 
     def shrunk(self, seed: int, numbers: Sequence[int], finding: Finding) -> Sequence[int]:
-        """As few operations as show the same."""
+        """Returns a minimal subset of the operations that reproduces the finding."""
 
         def shows(tried: Sequence[int]) -> bool:
             found = self.series(seed, tried)
@@ -117,10 +117,10 @@ def _after(view: View, done: Operation, answer: Answer) -> View:
 
 @contextmanager
 def pair(folder: Path) -> Iterator[Pair]:
-    """Both servers, each a cluster of one on ports of its own.
+    """Starts both servers as single-member clusters on separate ports.
 
     Raises:
-        PackageUnavailable: when there is no etcd.
+        PackageUnavailable: etcd is not available.
     """
     unpacked(("etcd-server", "etcd-client"))
     with (
@@ -137,7 +137,7 @@ def pair(folder: Path) -> Iterator[Pair]:
 
 
 def told(seed: int, numbers: Sequence[int], finding: Finding) -> str:
-    """A finding for a person, with the command that repeats it."""
+    """Formats a finding, with the command that reproduces it."""
     lines = [f"{type(finding.met.operation).__name__} is answered differently:", f"  {finding.met.operation}".rstrip()]
     lines += [f"  {one.field}: etcd {one.etcd!r}, RaftKV {one.ours!r}" for one in finding.met.differences]
     lines.append(f"  repeat: make conformance SEED={seed} ONLY={','.join(map(str, numbers))}")
@@ -145,7 +145,7 @@ def told(seed: int, numbers: Sequence[int], finding: Finding) -> str:
 
 
 def compare(both: Pair, seed: int, operations: int, findings: int = 1) -> list[str]:
-    """Performs so many operations; what was found, each kind once, until there are enough."""
+    """Runs `operations` operations, or until `findings` distinct findings occur. Returns one report per finding."""
     found: dict[object, str] = {}
     first = 0
     while both.operations < operations and len(found) < findings:
@@ -193,7 +193,7 @@ def _main() -> int:
 
 
 def memory_folder() -> str | None:
-    """Where files cost least: neither server's disk is what is compared."""
+    """Returns a tmpfs directory if one is available, because disk performance is not being compared."""
     return "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 

@@ -1,4 +1,4 @@
-"""One server of the two that are compared: whatever is asked of it ends in an `Answer`."""
+"""Runs operations against one of the two compared servers. Every operation results in an `Answer`."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from tests.conformance.etcd.operations import (
 from tests.support.server.processes import channel
 
 SECONDS = 20
-"""For each answer; much longer than any takes."""
+"""Timeout for each response, far above any normal latency."""
 ASK_AGAIN_SECONDS = 0.01
-"""A server leaves a question for progress without an answer while a watch lags."""
+"""Retry interval for progress requests, which a server ignores while a watch lags."""
 SENTINEL_WATCH = 1000
-"""No drawn id is as high."""
+"""Higher than any generated watch ID."""
 PASSWORD = "secret"
 WatchRequest = rpc_pb2.WatchRequest
 Metadata = tuple[tuple[str, str], ...]
@@ -47,7 +47,7 @@ Metadata = tuple[tuple[str, str], ...]
 
 @dataclass
 class Answer:
-    """How a call ended."""
+    """The outcome of a call."""
 
     messages: list[Any] = field(default_factory=list)
     code: str = "OK"
@@ -55,12 +55,12 @@ class Answer:
 
     @staticmethod
     def of(error: grpc.RpcError) -> Answer:
-        """What a client is told instead of a message."""
+        """Converts a gRPC error."""
         return Answer(code=error.code().name, text=error.details() or "")
 
 
 class _Stream:
-    """A stream both ways, with its responses in a queue."""
+    """A bidirectional stream whose responses are queued."""
 
     def __init__(self, call: Any) -> None:
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
@@ -79,7 +79,7 @@ class _Stream:
         self._requests.put(request)
 
     def next(self, seconds: float = SECONDS) -> Any:
-        """The next response; `queue.Empty` when none comes."""
+        """Returns the next response. Raises `queue.Empty` on timeout."""
         response = self._responses.get(timeout=seconds)
         if isinstance(response, grpc.RpcError):
             raise response
@@ -91,7 +91,7 @@ class _Stream:
 
 
 class _Watches:
-    """A watch stream: answers to what it is asked, and the events of each watch in one response."""
+    """A watch stream that returns control responses, and merges each watch's events into one response."""
 
     def __init__(self, call: Any) -> None:
         self._stream = _Stream(call)
@@ -100,7 +100,7 @@ class _Watches:
         self._alive: set[int] = set()
 
     def next(self, seconds: float = SECONDS) -> Any:
-        """The next response without events; those with events are kept."""
+        """Returns the next response without events. Responses with events are accumulated."""
         deadline = monotonic() + seconds
         while True:
             response = self._stream.next(max(0, deadline - monotonic()))
@@ -109,7 +109,7 @@ class _Watches:
             self._keep(response)
 
     def _keep(self, response: Any) -> None:
-        """Join it to what the watch has told. A revision in two responses that are no fragments is marked as torn."""
+        """Appends a response to its watch's events. A revision split without fragmentation is marked as torn."""
         events = [event for event in response.events if event.kv.key != SENTINEL]
         told = self._told.setdefault(response.watch_id, rpc_pb2.WatchResponse(watch_id=response.watch_id))
         torn = told.events and events and told.events[-1].kv.mod_revision == events[0].kv.mod_revision
@@ -119,7 +119,7 @@ class _Watches:
         told.fragment = response.fragment
 
     def next_events(self) -> Any:
-        """The next response, which has events."""
+        """Returns the next response, which is expected to have events."""
         return self._stream.next()
 
     def create(self, request: Any) -> Any:
@@ -130,7 +130,7 @@ class _Watches:
         return created
 
     def cancel(self, watch_id: int) -> list[Any]:
-        """Of a watch that is not there nothing is answered."""
+        """Cancels a watch. The server does not respond if the watch does not exist."""
         self._stream.send(WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=watch_id)))
         if watch_id not in self._alive:
             return []
@@ -138,13 +138,13 @@ class _Watches:
         return [self.next()]
 
     def told(self) -> list[Any]:
-        """What was told, in the order of the watches, and what came without being asked for."""
+        """Returns and clears the accumulated events in watch ID order, followed by the unsolicited responses."""
         told, unasked = self._told, self._unasked
         self._told, self._unasked = {}, []
         return [*(told[watch_id] for watch_id in sorted(told) if told[watch_id].events), *unasked]
 
     def read_until(self, revision: int) -> None:
-        """Until a watch of the sentinel has told that revision."""
+        """Reads until the sentinel's watch has delivered `revision`."""
         while True:
             response = self._stream.next()
             if response.events:
@@ -155,7 +155,10 @@ class _Watches:
                 return
 
     def read_all(self) -> list[Any]:
-        """Until all watches are level; the responses without events, the last of which says so."""
+        """Reads until all watches have caught up.
+
+        Returns the responses without events. The last one is the progress notification.
+        """
         found = []
         deadline = monotonic() + SECONDS
         while monotonic() < deadline:
@@ -174,7 +177,7 @@ class _Watches:
 
 
 class Side:
-    """See the module's text."""
+    """A client for one of the two compared servers."""
 
     def __init__(self, endpoint: str) -> None:
         self._channel = channel(endpoint, ("grpc.max_receive_message_length", -1))
@@ -184,7 +187,7 @@ class Side:
         self._member_id = self._call(rpc_pb2.StatusRequest()).header.member_id
 
     def _unary_calls(self) -> Iterable[tuple[type[Message], Any]]:
-        """How each request is sent: a request's type belongs to one unary call only."""
+        """Yields each request type with its stub. A request type belongs to only one unary RPC."""
         for file in (rpc_pb2, health_pb2, lock_pb2, election_pb2):
             for service in file.DESCRIPTOR.services_by_name.values():
                 for method in service.methods:
@@ -196,7 +199,10 @@ class Side:
                         yield request, self._channel.unary_unary(path, request.SerializeToString, response.FromString)
 
     def ask(self, operation: Operation) -> Callable[[], Answer]:
-        """What waits for the answer. Only unary calls go on meanwhile; others have been answered."""
+        """Starts an operation and returns a function that waits for its result.
+
+        Only unary calls are asynchronous. Other operations complete before this method returns.
+        """
         if not isinstance(operation, Message):
             answer = self._answer(lambda: self._other(operation))
             return lambda: answer
@@ -204,7 +210,7 @@ class Side:
         return lambda: self._answer(lambda: Answer([asked.result()]))
 
     def perform(self, operation: Operation) -> Answer:
-        """Ask, and wait for the answer."""
+        """Runs an operation and waits for its result."""
         if isinstance(operation, Message):
             return self._answer(lambda: Answer([self._call(operation)]))
         return self._answer(lambda: self._other(operation))
@@ -277,13 +283,13 @@ class Side:
     # -- alarms -------------------------------------------------------------------------------------------------------
 
     def _alarmed(self, alarm: int, requests: Iterable[Message]) -> Answer:
-        """The answers; of an error its code and text."""
+        """Sends the requests while the alarm is active. An error is recorded as its code and text."""
         raised = self._call(rpc_pb2.AlarmRequest(action=1, alarm=alarm, memberID=self._member_id))
         answers = [self._told_of(request) for request in requests]
         return Answer([raised, *answers, self._disarm(alarm)])
 
     def _told_of(self, request: Message, metadata: Metadata = ()) -> Any:
-        """An answer, or code and text of an error."""
+        """Returns the response, or the code and text of the error."""
         answer = self._answer(lambda: Answer([self._call(request, metadata)]))
         return answer.messages[0] if answer.messages else (answer.code, answer.text)
 
@@ -293,8 +299,11 @@ class Side:
     # -- users --------------------------------------------------------------------------------------------------------
 
     def _logged_in(self, operation: LoggedIn) -> Answer:
-        """The answers. Users are made anew, for they may be there without a password. Open streams are closed before:
-        RaftKV ends them when users have to log in."""
+        """Sends the requests with auth enabled.
+
+        The users are re-created, because they may exist without a password. Open streams are closed first, because
+        RaftKV terminates them when auth is enabled.
+        """
         self._close_streams()
         for name in ("root", "ann", "bob"):
             self._told_of(rpc_pb2.AuthUserDeleteRequest(name=name))
@@ -342,7 +351,7 @@ class Side:
         return Answer([put, *self._watches.told()])
 
     def _unwatch(self, watch_id: int) -> Answer:
-        """Everything before is read first: what a cancelled watch had still to tell may be lost."""
+        """Reads all pending events before it cancels the watch, because cancellation may drop them."""
         watches = self._watching()
         told = self._told().messages
         return Answer([*told, *watches.cancel(watch_id)])
@@ -365,7 +374,7 @@ class Side:
 
     @property
     def is_published(self) -> bool:
-        """Whether the member has told the cluster where clients reach it: a moment after it serves them."""
+        """Whether the member has published its client URLs, which happens shortly after it starts serving."""
         return bool(self._call(rpc_pb2.MemberListRequest()).members[0].clientURLs)
 
     # -- a fresh start ------------------------------------------------------------------------------------------------
@@ -374,7 +383,7 @@ class Side:
         return self._calls[type(request)](request, timeout=SECONDS, metadata=metadata)
 
     def clear(self) -> int:
-        """Without alarms, keys, leases, accounts and streams; the revision."""
+        """Removes all alarms, keys, leases, users, roles and streams. Returns the revision."""
         self._close_streams()
         for raised in self._call(rpc_pb2.AlarmRequest()).alarms:
             self._disarm(raised.alarm)
@@ -387,13 +396,13 @@ class Side:
         return int(self._call(rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0")).header.revision)
 
     def advance(self, revision: int) -> None:
-        """To that revision, without a key; it is at least two ahead."""
+        """Advances to `revision` without leaving a key. It must be at least two above the current revision."""
         while self._call(rpc_pb2.PutRequest(key=SENTINEL)).header.revision < revision - 1:
             pass
         self._call(rpc_pb2.DeleteRangeRequest(key=SENTINEL))
 
     def compact(self, revision: int) -> None:
-        """Forget everything before; nothing happens when that was done."""
+        """Compacts to `revision`. Does nothing if that revision is already compacted."""
         self.perform(rpc_pb2.CompactionRequest(revision=revision))
 
     def _close_streams(self) -> None:

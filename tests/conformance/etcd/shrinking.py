@@ -1,4 +1,4 @@
-"""Makes a series of operations as short as what it shows allows."""
+"""Shrinks a series of operations to a minimal reproduction."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 
 
 def fewest(numbers: Sequence[int], shows: Callable[[Sequence[int]], bool]) -> Sequence[int]:
-    """A part of the numbers that still shows it, and of which none can be left out; the last always stays.
+    """Returns a subset of `numbers` that still satisfies `shows` and from which no number can be removed.
 
-    Halves are left out first, then ever smaller pieces.
+    The last number is always kept. Halves are removed first, then smaller and smaller chunks.
     """
     kept = list(numbers)
     size = len(kept) // 2

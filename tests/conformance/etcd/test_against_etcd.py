@@ -1,4 +1,4 @@
-"""RaftKV answers as etcd does, for some thousand operations; `make conformance` for many more."""
+"""Compares RaftKV's responses with etcd's for a few thousand operations. `make conformance` runs many more."""
 
 from __future__ import annotations
 

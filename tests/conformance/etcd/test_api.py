@@ -1,4 +1,4 @@
-"""etcd's API by grpcio: exact error texts and codes, what a response carries, watches, and what is refused when."""
+"""etcd's API through grpcio: exact error texts and codes, response fields, watches, and rejected requests."""
 
 from __future__ import annotations
 

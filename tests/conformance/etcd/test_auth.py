@@ -1,4 +1,4 @@
-"""Users, roles and permissions while nobody has to log in, by grpcio and by Debian's etcdctl."""
+"""Users, roles and permissions with auth disabled, through grpcio and Debian's etcdctl."""
 
 from __future__ import annotations
 

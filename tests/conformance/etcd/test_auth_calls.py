@@ -1,4 +1,4 @@
-"""Where users have to log in: the answers of etcd, call by call, and Debian's etcdctl."""
+"""Behaviour with auth enabled: a call-by-call comparison with etcd's responses, and Debian's etcdctl."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Debian's etcdctl against a cluster started by hand: the commands that people use first."""
+"""The most common commands of Debian's etcdctl against a standalone cluster."""
 
 from __future__ import annotations
 

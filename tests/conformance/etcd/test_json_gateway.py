@@ -1,8 +1,8 @@
-"""The JSON gateway against what etcd 3.5.30 was recorded to answer, exchange by exchange, and as its clients use it.
+"""The JSON gateway, compared with a recording of etcd 3.5.30 and exercised as its clients use it.
 
-`json-gateway-3.5.30.txt` has requests, each with etcd's answer to the letter. They are sent in their order to a member,
-and its answers compared, but for numbers that belong to one cluster or one lease. Revisions count from the first put.
-What differs stands in `DIFFERENCES`, with its reason; nothing else does.
+`json-gateway-3.5.30.txt` contains requests with etcd's verbatim responses. The requests are sent to a member in order,
+and the responses are compared, except for numbers that are specific to a cluster or a lease. Revisions are relative to
+the first put. `DIFFERENCES` lists exactly the differences that exist, each with its reason.
 """
 
 from __future__ import annotations

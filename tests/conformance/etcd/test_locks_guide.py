@@ -1,4 +1,4 @@
-"""The examples of docs/locks.md, as they stand there."""
+"""Runs the examples of docs/locks.md as written."""
 
 from __future__ import annotations
 

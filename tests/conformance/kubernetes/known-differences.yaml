@@ -1,5 +1,5 @@
-# What differs from the recorded server, each with its reason. ``label`` and ``field`` may contain ``*``.
-# Nothing may be listed for custom resources, the immutability of StatefulSets, and RBAC: the tool refuses such entries.
+# Known differences from the recorded server, each with its reason. ``label`` and ``field`` may contain ``*``.
+# replay.py rejects entries for custom resources, StatefulSet immutability and RBAC.
 
 - label: api v1 resources
   field: body.resources.componentstatuses

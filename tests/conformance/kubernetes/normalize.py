@@ -1,7 +1,8 @@
-"""Bring recorded and own answers into a form in which only real differences are left.
+"""Normalizes recorded and live responses, so that only real differences remain.
 
-Two answers of the same API must differ in uids, resourceVersions, times and ages, managedFields' times (and therefore
-their order), generated names, addresses and continue tokens; descriptions do not count. All else is compared.
+Two responses necessarily differ in UIDs, resourceVersions, timestamps and ages, the timestamps (and therefore the
+order) of managedFields, generated names, addresses and continue tokens. Descriptions are ignored. Everything else is
+compared.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _VERSIONS = [
 
 
 def text(value: str) -> str:
-    """A string without what must differ."""
+    """Replaces the variable parts of a string with placeholders."""
     if value in _FIXED_TIMES:
         return value
     value = _UID.sub("<uid>", value)
@@ -40,7 +41,7 @@ def text(value: str) -> str:
 
 
 def answer(value: Any, key: str = "") -> Any:
-    """An answer's body without what must differ."""
+    """Normalizes a response body."""
     match value:
         case dict():
             out = {}
@@ -53,7 +54,7 @@ def answer(value: Any, key: str = "") -> Any:
             entries = [answer({k: v for k, v in e.items() if k != "time"}) for e in value]
             return sorted(entries, key=lambda e: (e["operation"], e["manager"], e.get("subresource", "")))
         case list() if key == "resources" and all(isinstance(e, dict) and "name" in e for e in value):
-            # Discovery's entries are found by name; their order means nothing.
+            # Discovery entries are looked up by name, so their order is irrelevant.
             return {e["name"]: answer(e) for e in value}
         case list() if key == "cells":
             return ["<age>" if isinstance(c, str) and _AGE.match(c) else answer(c) for c in value]
@@ -77,7 +78,7 @@ def _entry(name: str, value: Any) -> Any:
 
 
 def differences(expected: Any, found: Any, path: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """(path, expected, found) of each difference; a missing member is ``<absent>``."""
+    """Yields (path, expected, found) for each difference. A missing field is ``<absent>``."""
     if isinstance(expected, dict) and isinstance(found, dict):
         for key in sorted(expected.keys() | found.keys()):
             below = f"{path}.{key}" if path else key
@@ -111,7 +112,7 @@ _COMMAND_TEXT = [
 
 
 def command_text(value: str) -> str:
-    """A command's output without what must differ."""
+    """Normalizes a command's output."""
     value = text(value)
     for pattern, replacement in _COMMAND_TEXT:
         value = pattern.sub(replacement, value)

@@ -1,12 +1,12 @@
-"""Replay a recording of a real Kubernetes API server against the playground's, and tell the differences.
+"""Replays a recording of a real Kubernetes API server against the playground's, and reports the differences.
 
-``make conformance-k8s RECORDING=DIR`` starts a server (and the controllers, see ``--without-controllers``), sends
-all recorded requests in order, then runs the recorded kubectl commands, and compares every answer as a whole after
-the normalisation in ``normalize.py``. Differences that ``known-differences.yaml`` lists, each with its reason, are
-counted; any other is printed and makes the exit code 1.
+``make conformance-k8s RECORDING=DIR`` starts a server (and the controllers, see ``--without-controllers``), sends all
+recorded requests in order, and then runs the recorded kubectl commands. Each response is compared in full after
+normalization (``normalize.py``). Differences that ``known-differences.yaml`` lists are only counted. Any other
+difference is printed and sets the exit code to 1.
 
-Reading requests that follow a pause in the recording depend on controllers: they are repeated until they agree or
-the patience (the recorded pause and a margin) is over.
+A read that follows a pause in the recording depends on controllers. It is retried until the responses match or a
+timeout (the recorded pause plus a margin) expires.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ from tests.conformance.kubernetes import normalize as normal
 HERE = Path(__file__).parent
 CONTROLLERS = "raftkv_playground.controllers.manager"
 GONE_POD = ("delete graceful", "terminating", "delete force")
-# The recorded cluster lost its only node between these two requests (see the README of the recording): the pod on it
-# was there for one status update, and then collected.
+# The recorded cluster lost its only node between these two requests (see the recording's README). The node's pod
+# existed for one more status update and was then garbage collected.
 NODE_NEEDED_BY, NODE_GONE_AFTER = "pod for eviction", "pod running ready"
 NODE = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": True}}
 NODES_POD = "/api/v1/namespaces/conf/pods/q"
@@ -70,7 +70,7 @@ class Difference:
 
 @dataclass
 class Known:
-    """One listed difference: a label and a path, both with ``*``, and why it is so."""
+    """A listed difference: a label and a field path, both of which may contain ``*``, and the reason."""
 
     label: str
     field: str
@@ -93,7 +93,7 @@ def load_known(path: Path) -> list[Known]:
 
 
 def strict_labels(requests: list[dict[str, Any]]) -> set[str]:
-    """Labels for which nothing may be listed: custom resources, immutability of StatefulSets, RBAC."""
+    """Returns the labels for which no difference may be listed: custom resources, StatefulSet immutability, RBAC."""
     return {
         r["label"]
         for r in requests
@@ -121,8 +121,8 @@ class Replay:
             patience, pause = 0.0, 0.0
             for request in requests:
                 if request["method"] != "GET" or request["stream_seconds"]:
-                    # What was waited for in the recording is waited for here before the next change, unless that
-                    # is about something being under way (a namespace that ends), which is quicker here.
+                    # Repeat the recorded pause before the next change. Skip it if the request expects an operation in
+                    # progress (a terminating namespace), which finishes sooner here.
                     patience = 0.0
                     under_way = "is being terminated" in json.dumps(request["answer"])
                     if self.waits and not under_way:
@@ -147,8 +147,10 @@ class Replay:
             return response.status
 
     async def _lose_node(self, session: aiohttp.ClientSession) -> None:
-        """Remove the recording's node, and wait for the pod garbage collector to take its pod (which looks at a pod
-        when something about it changes, or after a grace period)."""
+        """Deletes the recording's node, and waits for the pod garbage collector to delete its pod.
+
+        The collector examines a pod when the pod changes, or after a grace period.
+        """
         await self._admin(session, "DELETE", "/api/v1/nodes/n1")
         deadline = time.monotonic() + NODE_LOSS_SECONDS
         while await self._admin(session, "GET", NODES_POD) == 200 and time.monotonic() < deadline:
@@ -238,7 +240,7 @@ def compare(request: dict[str, Any], answer: dict[str, Any]) -> Iterator[Differe
 
 
 def find_kubectl() -> str | None:
-    """The kubectl to run: ``$KUBECTL``, one of the recorded version beside the machine's, or the machine's."""
+    """Returns ``$KUBECTL``, else the recorded version if it is next to the system kubectl, else the system kubectl."""
     if chosen := os.environ.get("KUBECTL"):
         return chosen
     plain = shutil.which("kubectl")
@@ -254,7 +256,7 @@ def run_commands(recording: Path, kubeconfig: Path, kubectl: str) -> list[Differ
         work = Path(directory) / "manifests"
         shutil.copytree(recording / "manifests", work)
         work.chmod(0o700)
-        # kubectl names itself as the field manager by the name that it was called by.
+        # kubectl uses the name by which it was invoked as its field manager.
         program = Path(directory) / "kubectl"
         program.symlink_to(kubectl)
         environment = {**os.environ, "KUBECONFIG": str(kubeconfig), "HOME": directory, "LC_ALL": "C"}
@@ -285,7 +287,7 @@ def run_commands(recording: Path, kubeconfig: Path, kubectl: str) -> list[Differ
 
 @contextmanager
 def playground(directory: Path, *, controllers: bool) -> Iterator[Path]:
-    """A server (and controllers) in processes of their own; yields the state directory."""
+    """Runs an API server, and optionally the controllers, as subprocesses. Yields the state directory."""
     processes: list[subprocess.Popen[str]] = []
     state = directory / "state"
     identities = ["oper=user:oper", "controllers=masters:system:kube-controller-manager"]
@@ -312,7 +314,7 @@ def playground(directory: Path, *, controllers: bool) -> Iterator[Path]:
 
 
 def start_controllers(directory: Path, state: Path) -> subprocess.Popen[str]:
-    """The playground's controllers under an identity of their own."""
+    """Starts the playground's controllers under their own identity."""
     config = yaml.safe_load((state / "kubeconfig").read_text())
     config["users"][0]["user"]["token"] = (state / "tokens" / "controllers").read_text()
     own = directory / "controllers.kubeconfig"
@@ -327,7 +329,7 @@ def has_controllers() -> bool:
 
 
 def controlled_labels(requests: list[dict[str, Any]]) -> set[str]:
-    """Labels whose answers show what controllers did; without controllers they are not compared."""
+    """Returns the labels whose responses depend on controllers. They are not compared without controllers."""
     traces = ("kube-controller-manager", "kube-scheduler", "Unschedulable")
     seen = {r["label"] for r in requests if any(t in json.dumps(r["answer"]) for t in traces)}
     return seen | {"sts scale", "owned collected", "evict blocked", "namespace gone"} | {f"pod {x}" for x in GONE_POD}

@@ -1,4 +1,4 @@
-"""The API server against the recording of a real one, where the recording is at hand."""
+"""Compares the playground's API server with the recording of a real one, if the recording is available."""
 
 from __future__ import annotations
 

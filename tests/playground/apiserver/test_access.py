@@ -1,4 +1,4 @@
-"""Who may do what: tokens, roles, bindings, reviews."""
+"""Authentication and authorization: tokens, roles, bindings and access reviews."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The life of built-in objects over HTTPS: what a strict server allows and refuses."""
+"""The lifecycle of built-in objects over HTTPS, and the requests that a strict server accepts and rejects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The plain patches, and the forms of values."""
+"""Plain patches and value formats."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Forms of requests: protobuf bodies, bad JSON, impersonation, tables."""
+"""Request formats: protobuf bodies, invalid JSON, impersonation and tables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists and watches, and what others answer: logs and proxies."""
+"""Lists, watches, and the requests that other components serve: logs and proxies."""
 
 from __future__ import annotations
 

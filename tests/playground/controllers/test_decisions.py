@@ -1,4 +1,4 @@
-"""Pure decisions of the smaller controllers: garbage, endpoints, claims, Deployments, budgets, and the work queue."""
+"""Pure logic of the smaller controllers: garbage collection, endpoints, claims, Deployments, budgets, work queue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Taints that a node's state puts on it, and for how long pods bear them."""
+"""Taints that result from a node's state, and how long pods tolerate them."""
 
 from __future__ import annotations
 

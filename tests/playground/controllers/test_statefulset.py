@@ -1,4 +1,4 @@
-"""The StatefulSet controller's decisions, as stories of objects in and actions out."""
+"""The StatefulSet controller's decisions, as scenarios with objects as input and actions as output."""
 
 from __future__ import annotations
 

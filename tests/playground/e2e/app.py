@@ -1,8 +1,8 @@
-"""A small program that plays a container: it serves HTTP, keeps a file, and ends as it is told.
+"""A small stand-in for a container: it serves HTTP, maintains a file, and exits on request.
 
-GET /            its name and how often it was started (counted in FILE, if given)
-GET /exit/N      end with code N
-GET /ready/0|1   answer /readyz accordingly from now on
+GET /            returns the pod's name and its number of starts (counted in FILE, if given)
+GET /exit/N      exits with code N
+GET /ready/0|1   makes /readyz fail or succeed from now on
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]
 
 @pytest.fixture
 def fresh(tmp_path: Path) -> Iterator[Playground]:
-    """A playground of its own, for a test that breaks it."""
+    """A dedicated playground for a test that breaks it."""
     if shutil.which("kubectl") is None:
         pytest.skip("kubectl is not installed (make packages)")
     running = Playground(tmp_path)

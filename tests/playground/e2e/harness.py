@@ -19,11 +19,11 @@ import yaml
 
 APP = Path(__file__).with_name("app.py")
 PATIENCE_SECONDS = 60.0
-"""How long anything is waited for before a test fails; generous, since the machine may be busy."""
+"""Timeout for every wait. It is generous, because the machine may be busy."""
 
 
 def eventually(what: str, check: Callable[[], Any]) -> Any:
-    """The first true value of ``check``; an exception or a false value is tried again."""
+    """Retries ``check`` after an exception or a false value, and returns its first true value."""
     deadline, last = time.monotonic() + PATIENCE_SECONDS, None
     while time.monotonic() < deadline:
         try:
@@ -77,11 +77,11 @@ class Playground:
         return found
 
     def pid_of(self, pod: str) -> int:
-        """The process of a pod's first container."""
+        """Returns the process ID of a pod's first container."""
         return int(self.get("pod", pod)["status"]["containerStatuses"][0]["containerID"].removeprefix("process://"))
 
     def marked_pids(self) -> list[int]:
-        """All processes of this playground: those that have its marker (the API server has it, too)."""
+        """Returns the IDs of all processes with this playground's marker, including the API server."""
         from raftkv_playground.janitor import MARKER, marked_pids
 
         assert self.state is not None

@@ -1,4 +1,4 @@
-"""The command itself: wrong use, and a folder that is in use, each with one clear sentence."""
+"""The `playground` command reports invalid usage and a directory that is in use with one clear sentence each."""
 
 from __future__ import annotations
 

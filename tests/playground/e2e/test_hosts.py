@@ -1,4 +1,4 @@
-"""A host loses its power and comes back; disks that stay on their host."""
+"""Hosts that lose power and restart, and node-local volumes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A StatefulSet's whole life by kubectl, pods' restarts, moves between nodes, and the end of it all."""
+"""A StatefulSet's lifecycle through kubectl, pod restarts, moves between nodes, and shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kubelet's pure parts: images, rewriting, plans, status, names, probes' thresholds."""
+"""The kubelet's pure logic: images, rewriting, plans, status, names and probe thresholds."""
 
 from __future__ import annotations
 

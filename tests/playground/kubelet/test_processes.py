@@ -1,4 +1,4 @@
-"""Processes and probes for real: ends, signals, parents that die, and what probes make of servers."""
+"""Real processes and probes: exits, signals, parents that die, and probe results."""
 
 from __future__ import annotations
 

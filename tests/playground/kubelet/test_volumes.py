@@ -1,4 +1,4 @@
-"""Volumes as directories, with an API in a dictionary."""
+"""Volumes as directories, with a dictionary in place of the API server."""
 
 from __future__ import annotations
 

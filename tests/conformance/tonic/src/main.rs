@@ -1,5 +1,5 @@
-//! A tonic client against a member of a cluster: what a Rust program would do, on another HTTP/2 implementation than
-//! the engine's. Exits with 0 if every step holds, else with the first that does not.
+//! Tests a member with a tonic client, as a Rust program would use it, on an HTTP/2 implementation other than the
+//! engine's. Exits with 0 if every step succeeds, and otherwise fails at the first step that does not.
 //!
 //!     raftkv-tonic-conformance http://127.0.0.1:2379
 
@@ -209,7 +209,7 @@ async fn watch(channel: &Channel) -> Outcome {
 }
 
 async fn deadline(channel: &Channel) -> Outcome {
-    // A watch that nobody feeds never answers after `created`; its deadline ends it.
+    // A watch without events sends nothing after `created`, so its deadline expires.
     let requests = tokio_stream::pending::<WatchRequest>();
     let mut request = Request::new(requests);
     request.set_timeout(Duration::from_millis(300));
