@@ -89,7 +89,7 @@ class ReusedReadContext(Raft):
 class ResentForward(Raft):
     """A leader takes a forwarded proposal as often as it arrives."""
 
-    def _seen_forward(self, message: Message) -> bool:
+    def _is_duplicate_forward(self, message: Message) -> bool:
         return False
 
 
