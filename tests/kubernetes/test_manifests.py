@@ -146,7 +146,7 @@ def test_backups_and_schedules_are_taken_or_refused_with_their_sentence(served: 
     assert said("RaftKVBackup", spec) == ""
     assert said("RaftKVBackupSchedule", {**spec, "schedule": "*/5 0-4 * * MON", "archive": {}}) == ""
     assert "exactly one of s3 and volume" in said("RaftKVBackup", {"cluster": "demo", "to": {}})
-    assert "path must not have '..'" in said(
+    assert "path must not contain '..'" in said(
         "RaftKVBackup", {**spec, "to": {"volume": {"claimName": "a", "path": ".."}}}
     )
     assert "at least one of schedule and archive" in said("RaftKVBackupSchedule", spec)

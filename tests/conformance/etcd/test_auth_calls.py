@@ -104,7 +104,7 @@ def test_the_manual_does_what_it_says(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr", flags) as one:
         page = (Path(__file__).parents[3] / "docs" / "auth.md").read_text()
         page = page.replace("127.0.0.1:2379", one.members[0].endpoint)
-        beginning = page.partition("\n## Who may do what")[0]
+        beginning = page.partition("\n## Required permissions")[0]
         blocks = re.findall(r"```console\n(.*?)```", beginning, re.DOTALL)
         *lines, disable = [line[2:] for block in blocks for line in block.splitlines()]
         programs = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
