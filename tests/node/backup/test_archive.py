@@ -173,7 +173,7 @@ def test_any_revision_and_moment_comes_back(s3: S3Server, tmp_path: Path) -> Non
     with _restored(place, Point()) as state:
         assert state.revision == writer.revision
     with pytest.raises(
-        PointNotCovered, match=rf"does not reach back to revision 2; it has revisions \d+ to {writer.revision}"
+        PointNotCovered, match=rf"does not reach back to revision 2; the archive has revisions \d+ to {writer.revision}"
     ):
         _restored(place, Point(revision=2)).__enter__()
     with pytest.raises(PointNotCovered, match="does not reach revision 9999"):
@@ -241,7 +241,7 @@ def test_what_the_log_had_forgotten_is_a_gap_and_a_user_may_archive(tmp_path: Pa
         assert told['raftkv_archive_failures_total{of="storage"}'] == "0.0"
         archive.end(signal.SIGTERM)
     with pytest.raises(
-        PointNotCovered, match=rf"its log ends at revision {last}; it has revisions \d+ to {last} .*; rev"
+        PointNotCovered, match=rf"its log ends at revision {last}; the archive has revisions \d+ to {last} .*; rev"
     ):
         _restored(place, Point(revision=last + 1)).__enter__()
     for revision in (last, writer.revision):

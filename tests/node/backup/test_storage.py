@@ -142,7 +142,7 @@ def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatc
     with pytest.raises(StorageError, match="check AWS_SECRET_ACCESS_KEY"):
         list(open_storage(place).list())
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "another")
-    with pytest.raises(StorageError, match="set AWS_ACCESS_KEY_ID"):
+    with pytest.raises(StorageError, match="check AWS_ACCESS_KEY_ID"):
         open_storage(place).put_bytes("a", b"")
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
@@ -171,5 +171,5 @@ def test_a_folder_that_cannot_be_used_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match="file"):
         open_storage(str(tmp_path / "file" / "x")).put_bytes("a", b"")
-    with pytest.raises(StorageError, match="has no file name"):
+    with pytest.raises(StorageError, match="is not a valid file name"):
         open_storage(str(tmp_path)).put_bytes("../a", b"")

@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from queue import Full
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,6 +16,7 @@ import pytest
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.fairness import jobs as jobs_module
 from raftkv_node.server.member import member as member_module
 from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.store.budget import SLICE_KEYS
@@ -44,6 +44,7 @@ class Server:
         self.lone, self.member, self.answers = lone, lone.member, lone.engine.answers
         self.jobs: list[Callable[[], None]] = []
         monkeypatch.setattr(lone.workers, "submit", self.jobs.append)
+        monkeypatch.setattr(lone.member.scheduler.jobs, "_submit", self.jobs.append)
         lone.engine.answers_queued_bytes = lambda: 0
         for lease in (LARGE_LEASE, OTHER_LEASE):
             self.wait_for(self.call(Method.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600)))
@@ -124,10 +125,7 @@ def test_later_writes_do_not_wait_for_the_ranges_of_a_transaction(server: Server
 def test_an_applied_write_without_a_worker_gets_an_error_of_unknown_outcome(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def reject(_job: object) -> None:
-        raise Full
-
-    monkeypatch.setattr(server.lone.workers, "submit", reject)
+    monkeypatch.setattr(jobs_module, "MAX_QUEUED_JOBS", 0)
     txn = server.call(Method.TXN, SORTED_RANGES)
     server.wait_for(server.call(Method.PUT, Put(key=b"later")))
     assert server.lone.engine.errors == {txn: TIMEOUT.message}

@@ -16,7 +16,8 @@ KEYS = 100
 WITHOUT_CACHE = f"""#!{sys.executable}
 import sys
 from raftkv_node.store.store import Store
-Store.open.__func__.__kwdefaults__["value_cache_bytes"] = 0
+open_store = Store.open
+Store.open = lambda *arguments, **options: open_store(*arguments, **options | dict(value_cache_bytes=0))
 from raftkv_node.cli import main
 sys.exit(main())
 """
