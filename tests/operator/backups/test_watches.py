@@ -34,7 +34,10 @@ def test_backups_are_looked_after_on_an_api_server(api: Api, start: Callable[...
     for one, more in ((BACKUPS, {"deletionPolicy": "Delete"}), (SCHEDULES, {"schedule": "@daily"})):
         body = {"metadata": {"name": "nightly"}, "spec": {"cluster": "demo", "to": TO, **more}}
         api.ask(lambda client, one=one, body=body: client.create(resource(one), body, "default"))
-        until(f"a word on {one.plural}", lambda one=one: "no RaftKVCluster demo" in status(one).get("message", ""))
+        until(
+            f"the status of {one.plural}",
+            lambda one=one: "RaftKVCluster demo does not exist" in status(one).get("message", ""),
+        )
     api.ask(lambda client: client.delete(resource(BACKUPS), "nightly", "default"))
     until("it goes", lambda: not api.ask(lambda client: client.list(resource(BACKUPS), "default"))[0])
     assert operator.stop() == 0
