@@ -485,8 +485,9 @@ def test_a_watch_that_shows_no_shared_object_costs_no_requests_at_rest() -> None
 
 
 def test_an_hour_of_rest_costs_a_cluster_few_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Counts, not times: the clock is a number. One full read is eight requests."""
+    """A full read happens every ten minutes. Its jitter is disabled, because it can add a seventh read to the hour."""
     now = [1000.0]
+    monkeypatch.setattr(loop_module, "random", SimpleNamespace(uniform=lambda _low, high: high))
     monkeypatch.setattr(loop_module, "time", SimpleNamespace(monotonic=lambda: now[0]))
     world = settled(3)
     cache = Cache(lambda _: None)
