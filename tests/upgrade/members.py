@@ -27,6 +27,7 @@ CALL_SECONDS = 10.0
 REFUSALS = (65, 67, 73)
 """Exit codes for files from a newer release. 0.1.0 reports them as missing or damaged, and later releases as newer."""
 TURNED_AWAY = "peer refuses this member"
+"""The log message of 0.1.0 and 0.2.0. Later releases log "peer rejected this member"."""
 
 
 def level_of(version: str) -> int:

@@ -271,7 +271,7 @@ def test_a_member_is_added_started_promoted_and_removed(tmp_path: Path) -> None:
         identifier = next(one["ID"] for one in members if one["peerURLs"] == [joiner.peer_url])
         read = run(made, "get", "before", "--print-value-only", endpoints=joiner.endpoint)
         assert read == "joining\n"
-        assert "Removed member" not in run(made, "member", "remove", "99", check=False)
+        assert "removed from cluster" not in run(made, "member", "remove", "99", check=False)
         removed = run(made, "member", "remove", f"{identifier:x}", endpoints=first.endpoint)
         assert f"Member {identifier:16x} removed" in removed  # etcdctl pads short IDs
         assert len(as_json(made, "member", "list", endpoints=first.endpoint)["members"]) == 1

@@ -80,7 +80,8 @@ def test_j10_announces_no_pause_if_the_quorum_survives_the_restart():
     world.drain(world.host_of("demo-5"))
     world.apply({"replicas": 5, **PREFERRED})
     assert _run(world, 20) == {"RestartBlocked"}
-    assert "pauses" not in world.status["message"]
+    assert "briefly unavailable" not in world.status["message"]
+    assert "briefly reduces fault tolerance" in world.status["message"]
     word = world.status["message"].partition("raftkv.dev/restart=")[2].split()[0]
     world.cluster["metadata"]["annotations"] = {"raftkv.dev/restart": word}
     _run(world, 60)
