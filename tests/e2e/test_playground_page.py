@@ -42,9 +42,6 @@ async def _hurt_and_look(address: str, folder: Path) -> None:
     async with browser(folder) as tab:
         await tab.open(address)
         await _goes_on(tab)
-        if picture := os.environ.get("PICTURE"):
-            await asyncio.sleep(20)
-            await tab.picture(Path(picture))
         await tab.ask("document.querySelector('.member.leads button').click()")
         await tab.until(_MEMBERS.format(".gone"), SECONDS)
         await _goes_on(tab)
@@ -56,6 +53,9 @@ async def _hurt_and_look(address: str, folder: Path) -> None:
         await tab.until(_MEMBERS.format(".gone"), SECONDS)
         await _goes_on(tab)
         assert await tab.ask("document.getElementById('lost').textContent") == "0"
+        if picture := os.environ.get("PICTURE"):
+            await asyncio.sleep(20)
+            await tab.picture(Path(picture))
 
 
 def test_what_the_page_kills_comes_back_and_nothing_acknowledged_is_lost(live_cluster: Kubectl, tmp_path: Path) -> None:
