@@ -1,8 +1,8 @@
 """Compares puts on clusters that run at the same time: etcd without fsync, interpreted RaftKV and compiled RaftKV.
 
     make compiled && python benchmarks/compare_builds.py [--rounds 20]
-    python benchmarks/compare_builds.py --kinds 0.1.0,interpreted,0.1.0 [--in-flight 1000]
-    python benchmarks/compare_builds.py --kinds /tmp/before,compiled,/tmp/before --renewals --in-flight 1000
+    python -m benchmarks.compare_builds --kinds 0.1.0,interpreted,0.1.0 [--in-flight 1000]
+    python -m benchmarks.compare_builds --kinds /tmp/before,compiled,/tmp/before --renewals --in-flight 1000
 
 An earlier release is built from git history without compilation, so compare it with the current interpreted modules. A
 directory must be a copy of `build/compiled`. `--renewals` sends compare-and-put requests, as Kubernetes does.

@@ -3,7 +3,7 @@
 There is no Raft, store or log, and one process instead of five. The gap between this baseline and a member's cost shows
 where to optimize next. ``make bench`` prints the baseline below its table.
 
-    python benchmarks/engine_baseline.py
+    python -m benchmarks.engine_baseline
 """
 
 from __future__ import annotations

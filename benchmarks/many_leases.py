@@ -1,6 +1,6 @@
 """Measures the cost of a million leases: memory, a member restart, a leader change, and keep-alives.
 
-    python benchmarks/many_leases.py [--leases 1000000] [--keep-alives 1000000] [--members 3]
+    python -m benchmarks.many_leases [--leases 1000000] [--keep-alives 1000000] [--members 3]
 
 Keep-alives add no log entries. Three RaftKV members run on this machine with log buffers on tmpfs. They share the CPUs
 with the load generator.

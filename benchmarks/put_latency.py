@@ -1,6 +1,6 @@
 """Breaks down a put's latency into the stages that the leader measures, and reports the members' CPU time.
 
-    python benchmarks/put_latency.py [--size 5] [--folder /dev/shm]
+    python -m benchmarks.put_latency [--size 5] [--folder /dev/shm]
 
 Five members run with log buffers on tmpfs. The load is one client, then 100 and 1,000 puts in flight, from the same
 machine. The client's latency exceeds the sum of the stages by the time spent in sockets, wake-ups and waiting for a

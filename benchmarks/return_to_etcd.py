@@ -1,6 +1,6 @@
 """Measures the write downtime of a migration from RaftKV to etcd.
 
-    python benchmarks/return_to_etcd.py [--keys 1000000] [--size 256] [--folder /var/tmp]
+    python -m benchmarks.return_to_etcd [--keys 1000000] [--size 256] [--folder /var/tmp]
 
 The result is the time from just before the last snapshot until etcd serves its data, all on one host. It excludes
 copying the file between hosts.

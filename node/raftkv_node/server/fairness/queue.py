@@ -4,7 +4,7 @@ Each client has a FIFO queue and a usage, which is the cost charged to it divide
 to the waiting client with the lowest usage. The cost is charged after an item is taken, so it can be a measured time.
 
 A client that starts to wait is raised to the usage of the client that was served last. It therefore earns no credit
-while it is idle, and a client that was alone owes nothing for the capacity that nobody else wanted.
+while it is idle, and a client that was alone owes nothing for the capacity that no other client used.
 """
 
 from __future__ import annotations
