@@ -28,7 +28,7 @@ def test_it():
 """
 
 
-def run(directory, source, name="tests/test_sample.py", **variables):
+def run(directory, source, name="tests/test_sample.py", options=(), **variables):
     path = directory / name
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"import pytest\n{source}")
@@ -36,6 +36,7 @@ def run(directory, source, name="tests/test_sample.py", **variables):
     environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **variables}
     environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.run_policy", "-p", "rerunfailures"]
+    command += options
     done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
     return done.stdout.splitlines()[-1].partition(" in ")[0]
 
@@ -111,3 +112,33 @@ def test_a_failed_suite_fails_the_level_and_the_later_suites_still_run(capfd):
 def test_a_suite_without_its_prerequisites_is_not_reported_as_passed(capfd):
     assert suites.run({"dax": ["sh", "-c", 'echo skipped >>"$SKIP_NOTE"']}) == 0
     assert capfd.readouterr().out.splitlines()[-2].split()[:2] == ["dax", "skipped"]
+
+
+@pytest.mark.parametrize("options", [(), ("-p", "xdist", "-n", "1")])
+def test_each_failure_is_listed_once_on_one_line(tmp_path, options):
+    source = (
+        "def test_call(): raise ValueError('two\\n lines')\n"
+        "@pytest.fixture\n"
+        "def broken(): raise OSError('no disk')\n"
+        "def test_setup(broken): ...\n"
+        "def test_children_do_not_report(): assert 'FAILURE_LIST' not in __import__('os').environ"
+    )
+    listed = tmp_path / "failures"
+    assert run(tmp_path, source, options=options, FAILURE_LIST=str(listed)).startswith("1 failed, 1 passed")
+    assert listed.read_text().splitlines() == [
+        "tests/test_sample.py::test_call - test_sample.py:2: ValueError: two lines",
+        "tests/test_sample.py::test_setup - test_sample.py:4: OSError: no disk",
+    ]
+
+
+def test_a_failed_import_is_listed(tmp_path):
+    listed = tmp_path / "failures"
+    run(tmp_path, "import not_installed", FAILURE_LIST=str(listed))
+    assert re.fullmatch(r"tests/test_sample.py - .* No module named 'not_installed'\n", listed.read_text())
+
+
+def test_the_failures_of_every_suite_are_printed_just_before_the_table(capfd):
+    script = 'seq {} >>"$FAILURE_LIST"; exit 1'
+    suites.run({"many": ["sh", "-c", script.format(100)], "one": ["sh", "-c", script.format(1)]})
+    lines = capfd.readouterr().out.splitlines()
+    assert lines[-7:-4] == ["many: FAILED 9", "many: and 91 more", "one: FAILED 1"]

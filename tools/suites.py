@@ -1,6 +1,7 @@
 """Runs the suites of one test level and prints a summary table: `make check`, `make test` or `make test-all`.
 
-Each suite is a call of make. Only a failed build stops the run, so one run reports every failed suite.
+Each suite is a call of make. Only a failed build stops the run, so one run reports every failed suite. The failed
+tests are listed just before the table, because CI systems often keep only the end of the output.
 """
 
 from __future__ import annotations
@@ -16,6 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
+MAX_FAILURE_LINES = 18
+"""Maximum number of failed tests that are listed. The failed suites share it equally."""
+MAX_FAILURE_CHARACTERS = 600
 
 
 @dataclass(frozen=True)
@@ -77,24 +81,43 @@ def _clock(seconds: float) -> str:
     return f"{int(seconds) // 60}:{int(seconds) % 60:02}"
 
 
-def _result(command: list[str]) -> str:
-    """make cannot pass on a script's exit code, so a rule that lacks a prerequisite writes to the file `SKIP_NOTE`."""
-    with tempfile.NamedTemporaryFile("r") as note:
-        code = subprocess.run(command, cwd=ROOT, env=os.environ | {"SKIP_NOTE": note.name}, check=False).returncode
-        return "FAILED" if code else "skipped" if note.read() else "passed"
+def _result(command: list[str]) -> tuple[str, list[str]]:
+    """Runs a suite. Returns its result and one line for each failed test.
+
+    make cannot pass on a script's exit code, so a rule that lacks a prerequisite writes to the file `SKIP_NOTE`.
+    `tests/support/run_policy.py` writes the failed tests to the file `FAILURE_LIST`.
+    """
+    with tempfile.NamedTemporaryFile("r") as note, tempfile.NamedTemporaryFile("r") as failures:
+        environment = os.environ | {"SKIP_NOTE": note.name, "FAILURE_LIST": failures.name}
+        if subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode:
+            return "FAILED", failures.read().splitlines()
+        return "skipped" if note.read() else "passed", []
+
+
+def _print_failures(failures: dict[str, list[str]]) -> None:
+    for name, lines in failures.items():
+        share = max(1, MAX_FAILURE_LINES // len(failures))
+        for line in lines[:share]:
+            print(f"{name}: FAILED {line[:MAX_FAILURE_CHARACTERS]}")
+        if len(lines) > share:
+            print(f"{name}: and {len(lines) - share} more")
 
 
 def run(commands: dict[str, list[str]]) -> int:
-    """Runs each command, prints the table, and returns 1 if any command failed."""
+    """Runs each command, prints the failed tests and the table, and returns 1 if any command failed."""
     started, rows, failed = time.monotonic(), [], False
+    failures: dict[str, list[str]] = {}
     for name, command in commands.items():
         before = time.monotonic()
         print(f"\n[{_clock(before - started)}] {name}: {shlex.join(command)}", flush=True)
-        result = "not run" if ("build", "FAILED") in (row[:2] for row in rows) else _result(command)
+        result, lines = ("not run", []) if ("build", "FAILED") in (row[:2] for row in rows) else _result(command)
+        if lines:
+            failures[name] = lines
         failed |= result == "FAILED"
         rows.append((name, result, _clock(time.monotonic() - before)))
     rows.append(("total", "FAILED" if failed else "passed", _clock(time.monotonic() - started)))
     print()
+    _print_failures(failures)
     for name, result, duration in [("suite", "result", "time"), *rows]:
         print(f"{name:<14}{result:<8}{duration:>7}")
     return int(failed)

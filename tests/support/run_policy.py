@@ -4,6 +4,7 @@
 - With `CI=true`, a skipped test fails unless `ALLOWED_SKIPS` lists the reason. A missing program therefore fails the
   run instead of shrinking it.
 - With `CI=true`, the tests in `TIMING_TESTS` are retried once. No other test is ever retried.
+- If `FAILURE_LIST` names a file, one line for each failure is appended to it. `tools/suites.py` prints these lines.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Generator
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from pathlib import Path
 
 import pytest
 
@@ -81,6 +84,31 @@ NEVER_RETRIED = ("Contradiction", "Violation", "ViolationError", "LostWritesErro
 
 def in_ci() -> bool:
     return os.environ.get("CI", "").lower() in ("true", "1")
+
+
+@dataclass(frozen=True)
+class FailureList:
+    """A plugin that appends the ID, the error and the error's location of each failed test to a file."""
+
+    path: Path
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport | pytest.CollectReport) -> None:
+        if not report.failed:
+            return
+        crash = getattr(report.longrepr, "reprcrash", None)
+        # Without a crash entry, as for a failed import, the error is at the end of the text.
+        error = f"{Path(crash.path).name}:{crash.lineno}: {crash.message}" if crash else report.longreprtext[-200:]
+        with self.path.open("a", errors="backslashreplace") as file:
+            print(report.nodeid, "-", *error.split(), file=file)
+
+    pytest_collectreport = pytest_runtest_logreport
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    # Child processes must not inherit the variable. xdist's workers already report to this process, and some tests
+    # run pytest on samples that are meant to fail.
+    if path := os.environ.pop("FAILURE_LIST", ""):
+        config.pluginmanager.register(FailureList(Path(path)))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
