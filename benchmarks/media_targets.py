@@ -7,18 +7,28 @@ disk is the machine's own.
 from __future__ import annotations
 
 import tempfile
+import threading
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+
+from raftkv_node.bench import workloads
 
 from benchmarks import stages
 from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster
 from benchmarks.slow_disk import SlowDisk
-from benchmarks.stages import Figures, Wanted
+from benchmarks.stages import Figures, Session, Wanted
 from benchmarks.target_types import Column, Row, Setup, Stage
 
 _FLUSH_MILLISECONDS = 5
 _MEMBERS = 5
+_STAGE = "media"
+_KEYS = 20_000
+_WARM_UP_PUTS = 100
+_SINGLE_PUTS = 1_000
+_RATE_SECONDS = 4.0
+_BASELINE_SECONDS = 4.0
 # A local disk uses at least 4 KiB of the buffer for each sync, so it needs a larger buffer to absorb a stall.
 LOCAL_DISK = ("--adr-medium=local-disk", "--adr-size=256Mi")
 MEMORY = ("--adr-medium=memory",)
@@ -39,14 +49,59 @@ class EtcdWithFastLog(EtcdCluster):
         self._logs.cleanup()
 
 
-def stall_of_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
-    """Returns the stage `stages.stall` for data volumes that are already slow before they stall."""
+def on_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
+    """Returns the stage that measures one client, 100 puts in flight and a stall, all with slow flushes."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
+        stalls = wanted.any(["stall-p99", "catch-up-p99"])
+        if stalls:
+            stages.look_at_fresh(cluster)
+        session = Session(cluster, wanted)
         with disk.flushes_take(_FLUSH_MILLISECONDS):
-            return stages.stall(disk)(cluster, wanted)
+            # One client comes first, so that its figure contains no background work from other loads.
+            session.puts(1, _WARM_UP_PUTS, seed=7)
+            found = {"one-client": session.puts(1, _SINGLE_PUTS, seed=17).mean_us / 1e6}
+            session.fill(_KEYS)
+            # The rates differ tenfold. With a fixed number of puts, some clusters would hardly drain at all.
+            estimate = session.puts(100, _KEYS // 4, seed=11).per_second
+            found["puts-100"] = session.puts(100, int(estimate * _RATE_SECONDS), seed=13).per_second
+            if stalls:
+                session.settle()  # background work from the preceding puts would inflate the baseline
+                found |= through_stall(session, disk, found["puts-100"] / 2)
+        return found
 
     return measure
+
+
+def through_stall(session: Session, disk: SlowDisk, rate: float) -> Figures:
+    """Measures the p99 of an open loop before, during and after a stall of all data volumes.
+
+    Each period is a load of its own, so that puts outside the stall do not dilute its percentile.
+    """
+
+    def p99_seconds(seconds: float, seed: int) -> float:
+        calls = int(rate * seconds / session.wanted.scale)
+        return session.load(workloads.put(), 1000, calls, seed=seed, rate=rate).p99_us / 1e6
+
+    before = p99_seconds(_BASELINE_SECONDS, 47)
+    with ExitStack() as stall:
+        stall.enter_context(disk.stalled())
+        # A timer ends the stall, because etcd's puts may wait for that.
+        timer = threading.Timer(stages.STALL_SECONDS, stall.close)
+        timer.start()
+        try:
+            during = p99_seconds(stages.STALL_SECONDS, 53)
+        finally:
+            timer.join()
+    after = p99_seconds(stages.STALL_SECONDS, 59)
+    return {
+        "stall-rate": rate,
+        "stall-p99-before": before,
+        "stall-p99-during": during,
+        "stall-p99-after": after,
+        "stall-p99": during / before,
+        "catch-up-p99": after / before,
+    }
 
 
 def _fast_disk(setup: Setup) -> Path:
@@ -72,23 +127,26 @@ MEDIA_COLUMNS: dict[str, Column] = {
 }
 
 MEDIA_STAGES: dict[str, Stage] = {
-    "stall-5ms": Stage(lambda setup: stall_of_slow_volumes(setup.slow_disk()), slow=True),
+    _STAGE: Stage(lambda setup: on_slow_volumes(setup.slow_disk()), slow=True),
 }
 
 
 def _rate(name: str, title: str, subject: str, base: str, target: float) -> Row:
-    return Row(
-        name, f"puts/s, 100 in flight: {title}", "slow-5ms", "puts-100", "/s", subject, base, target, True, False
-    )
+    return Row(name, f"puts/s, 100 in flight: {title}", _STAGE, "puts-100", "/s", subject, base, target, True, False)
 
 
 def _latency(name: str, title: str, subject: str, base: str, target: float) -> Row:
-    return Row(name, f"one client's put: {title}", "slow-5ms", "one-client", "ms", subject, base, target, False, False)
+    return Row(name, f"one client's put: {title}", _STAGE, "one-client", "ms", subject, base, target, False, False)
 
 
 def _stall(name: str, medium: str, subject: str) -> Row:
-    title = f"p99 with a 2 s stall of all data volumes at half load, over p99 before: {medium}"
-    return Row(name, title, "stall-5ms", "stall-p99", "x", subject, None, 2.0, False, False, beside="etcd-wal-slow")
+    title = f"p99 during a 2 s stall of all data volumes at half load, over p99 before: {medium}"
+    return Row(name, title, _STAGE, "stall-p99", "x", subject, None, 2.0, False, False, beside="etcd-wal-slow")
+
+
+def _catch_up(name: str, medium: str, subject: str) -> Row:
+    title = f"p99 in the 2 s after that stall, over p99 before: {medium}"
+    return replace(_stall(name, medium, subject), title=title, figure="catch-up-p99", has_target=False)
 
 
 _FAST_DISK_MODE = "local disk over disk mode on the fast disk"
@@ -103,7 +161,9 @@ MEDIA_ROWS: list[Row] = [
     replace(_latency("local-wal-one", _FAST_LOG, "local-slow", "etcd-wal-slow", 1.0), has_target=False),
     replace(_rate("local-wal-100", _FAST_LOG, "local-slow", "etcd-wal-slow", 1.0), has_target=False),
     _stall("local-stall", "local disk", "local-slow"),
+    _catch_up("local-catch-up", "local disk", "local-slow"),
     _stall("memory-stall", "memory", "memory-slow"),
+    _catch_up("memory-catch-up", "memory", "memory-slow"),
     replace(_latency("memory-one", _TMPFS, "memory-slow", "adr-slow", 1.1), note=_EQUAL),
     replace(_rate("memory-100", _TMPFS, "memory-slow", "adr-slow", 0.9), note=_EQUAL),
 ]

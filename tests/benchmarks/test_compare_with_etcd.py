@@ -312,7 +312,7 @@ def test_rows_are_chosen_by_name() -> None:
     assert [row.name for row in chosen("one-client, puts-1000")] == ["one-client", "puts-1000"]
     assert chosen("all") == ROWS
     assert {row.stage for row in chosen("large,pod-puts")} == set(LARGE_STAGES)
-    assert {row.stage for row in chosen("media")} == {"slow-5ms", *MEDIA_STAGES}
+    assert {row.stage for row in chosen("media")} == {*MEDIA_STAGES}
     assert all(row.by_default for row in chosen(""))
     with pytest.raises(ValueError, match="no row is called 'puts-9'"):
         chosen("puts-9")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from benchmarks import media_targets, stages
-from benchmarks.media_targets import MEDIA_COLUMNS, stall_of_slow_volumes
+from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, on_slow_volumes
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Setup
 from tests.support.server.etcd_process import etcd_programs
@@ -48,15 +48,44 @@ def test_a_member_starts_with_the_medium_of_its_column(column: str, medium: str,
         assert f"--adr-medium={medium}" in process.args
 
 
-def test_flushes_are_slow_throughout_the_stall_stage(monkeypatch: pytest.MonkeyPatch) -> None:
-    delays: list[int] = []
+class FakeDisk:
+    """Records which faults are active."""
+
+    def __init__(self) -> None:
+        self.flush_milliseconds = 0
+        self.is_stalled = False
 
     @contextmanager
-    def flushes_take(milliseconds: int) -> Iterator[None]:
-        delays.append(milliseconds)
+    def flushes_take(self, milliseconds: int) -> Iterator[None]:
+        self.flush_milliseconds = milliseconds
         yield
-        delays.pop()
+        self.flush_milliseconds = 0
 
-    monkeypatch.setattr(stages, "stall", lambda disk: lambda cluster, wanted: {"delay": sum(delays)})
-    disk: Any = SimpleNamespace(flushes_take=flushes_take)
-    assert stall_of_slow_volumes(disk)(disk, Wanted(frozenset())) == {"delay": 5}
+    @contextmanager
+    def stalled(self) -> Iterator[None]:
+        self.is_stalled = True
+        yield
+        self.is_stalled = False
+
+
+def test_flushes_are_slow_for_every_load_and_the_stall_has_a_load_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk: Any = FakeDisk()
+    cluster: Any = SimpleNamespace(target=lambda leader_only: None)
+    open_loops: list[tuple[float, int, bool]] = []
+
+    def run_plan(*_: object, requests: int, rate: float | None = None, **__: object) -> SimpleNamespace:
+        assert disk.flush_milliseconds == 5
+        if rate is not None:
+            open_loops.append((rate, requests, disk.is_stalled))
+        return SimpleNamespace(mean_us=500.0, per_second=1000.0, p99_us=3000.0 if disk.is_stalled else 1000.0)
+
+    monkeypatch.setattr(stages, "run_plan", run_plan)
+    monkeypatch.setattr(stages, "look_at_fresh", lambda cluster: None)
+    monkeypatch.setattr(stages, "wait_for_rest", lambda cluster, seconds: True)
+    timer = SimpleNamespace(Timer=lambda seconds, expire: SimpleNamespace(start=lambda: None, join=expire))
+    monkeypatch.setattr(media_targets, "threading", timer)
+    found = on_slow_volumes(disk)(cluster, Wanted(frozenset(row.figure for row in MEDIA_ROWS)))
+    assert open_loops == [(500.0, 2000, False), (500.0, 1000, True), (500.0, 1000, False)]
+    assert {row.figure: found[row.figure] for row in MEDIA_ROWS} == pytest.approx(
+        {"one-client": 0.0005, "puts-100": 1000.0, "stall-p99": 3.0, "catch-up-p99": 1.0}
+    )
