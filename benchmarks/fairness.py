@@ -1,18 +1,24 @@
 """Measures how a flooding user affects another user's writes, on etcd and on RaftKV in the same run.
 
-    python -m benchmarks.fairness [--floods puts,ranges,replays] [--via leader,follower] [--seconds 10] [--size 3]
+    python -m benchmarks.fairness [--floods puts,ranges,replays] [--via leader,follower] [--seconds 8] [--size 3]
 
-One user writes 100 times a second to the leader. The other user floods the leader or a follower. Each row measures a
-fresh cluster three times: with only the writer, with only the flood, and with both. A row meets the target if the
-writer sees no error, its p99 stays within three times the quiet value, and the flood keeps half of its solo rate.
+One user writes 100 times a second to the leader. The other user floods the leader or a follower. Each flood and server
+gets a fresh cluster, which is measured with only the writer, with only the flood, and with both. A row meets the target
+if the writer sees no error, its p99 stays within three times the quiet value, and the flood keeps half its solo rate.
+
+The flood comes from a separate process with the scheduling policy SCHED_IDLE, so it only uses CPU time that neither the
+members nor the writer want. Nothing is pinned. The members still compete with each other for this machine's CPUs.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
+import multiprocessing
+import os
 import time
-from collections.abc import Callable, Generator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Generator, Iterator, Sequence
+from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -24,12 +30,13 @@ from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.target import Target, parse_endpoints
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.etcd_binary import etcd_directory
 
 MAX_P99_RATIO = 3.0
 MIN_FLOOD_SHARE = 0.5
 WRITES_PER_SECOND = 100
-WARM_UP_SECONDS = 0.5
-"""Time for which the flood runs before the writer starts."""
+SETTLING_SECONDS = 1.0
+"""Time in which the members finish storing the initial keys, before the quiet latency is measured."""
 TIMEOUT_SECONDS = 60.0
 PASSWORD = "benchmark"
 WRITER = Shape(b"/writer/", 32, 256)
@@ -97,11 +104,21 @@ FLOODS: dict[str, tuple[Flood, str]] = {
 }
 
 
-def write_steadily(target: Target, seconds: float, shape: Shape = WRITER) -> tuple[float, int]:
-    """Writes at a fixed rate. Returns the p99 latency in milliseconds, and the number of errors."""
+@dataclass(frozen=True)
+class Latency:
+    """The writer's measurements in one phase."""
+
+    p50_ms: float
+    p99_ms: float
+    errors: int
+
+
+def write_steadily(target: Target, seconds: float) -> Latency:
+    """Writes at a fixed rate."""
     size = runner.Size(200, 1, None, seconds, WRITES_PER_SECOND, key_space=1000, call_timeout_seconds=TIMEOUT_SECONDS)
-    outcome = runner.run(target, workloads.put(), size, shape)
-    return outcome.all_latencies().percentile(99) / 1e6, outcome.errors
+    outcome = runner.run(target, workloads.put(), size, WRITER)
+    latencies = outcome.all_latencies()
+    return Latency(latencies.percentile(50) / 1e6, latencies.percentile(99) / 1e6, outcome.errors)
 
 
 def enable_auth(target: Target, shapes: dict[str, Shape]) -> None:
@@ -123,41 +140,67 @@ def enable_auth(target: Target, shapes: dict[str, Shape]) -> None:
 class Result:
     """The measurements of one row."""
 
-    quiet_p99_ms: float
-    flooded_p99_ms: float
-    writer_errors: int
+    via: str
+    quiet: Latency
+    flooded: Latency
     solo_rate: float
     shared_rate: float
+
+    @property
+    def writer_errors(self) -> int:
+        return self.quiet.errors + self.flooded.errors
 
     @property
     def meets_target(self) -> bool:
         return (
             not self.writer_errors
-            and self.flooded_p99_ms <= MAX_P99_RATIO * self.quiet_p99_ms
+            and self.flooded.p99_ms <= MAX_P99_RATIO * self.quiet.p99_ms
             and self.shared_rate >= MIN_FLOOD_SHARE * self.solo_rate > 0
         )
 
 
-def measure(cluster: Cluster, flood: Flood, keys: int, seconds: float, *, via_follower: bool, auth: bool) -> Result:
-    """Measures one row on a fresh cluster."""
+def idle_process() -> Executor:
+    """Starts the process that generates floods. Its threads inherit its scheduling policy."""
+    process = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+    process.submit(_use_only_idle_time).result()
+    return process
+
+
+def _use_only_idle_time() -> None:
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+
+
+def measure(
+    cluster: Cluster, generator: Executor, flood: Flood, vias: Sequence[str], keys: int, seconds: float, *, auth: bool
+) -> Iterator[Result]:
+    """Measures one flood on a fresh cluster, through each of `vias`. The flood runs in `generator`."""
     leader = cluster.leader()
     writer = flooder = cluster.target(leader_only=True)
-    if via_follower:
-        follower = next(member for member in cluster.members if member is not leader)
-        flooder = replace(writer, endpoints=parse_endpoints(follower.endpoint)[0])
     runner.fill(writer, runner.Size(key_space=keys, call_timeout_seconds=TIMEOUT_SECONDS), FLOOD)
     if auth:
         enable_auth(writer, {"writer": WRITER, "flooder": FLOOD})
-        cluster.wait_healthy()
         writer, flooder = writer.logged_in("writer", PASSWORD), flooder.logged_in("flooder", PASSWORD)
-    time.sleep(WARM_UP_SECONDS)
-    quiet_p99_ms, quiet_errors = write_steadily(writer, seconds)
-    solo_rate = flood(flooder, keys, seconds + WARM_UP_SECONDS)
-    with ThreadPoolExecutor(1) as threads:
-        shared_rate = threads.submit(flood, flooder, keys, seconds + WARM_UP_SECONDS)
-        time.sleep(WARM_UP_SECONDS)
-        flooded_p99_ms, errors = write_steadily(writer, seconds)
-    return Result(quiet_p99_ms, flooded_p99_ms, quiet_errors + errors, solo_rate, shared_rate.result())
+    cluster.wait_healthy()
+    time.sleep(SETTLING_SECONDS)
+    quiet = write_steadily(writer, seconds)
+    for via in vias:
+        member = next(member for member in cluster.members if (member is leader) == (via == "leader"))
+        flooder = replace(flooder, endpoints=parse_endpoints(member.endpoint)[0])
+        solo_rate = generator.submit(flood, flooder, keys, seconds / 2).result()
+        shared_rate = generator.submit(flood, flooder, keys, seconds)
+        flooded = write_steadily(writer, seconds)
+        yield Result(via, quiet, flooded, solo_rate, shared_rate.result())
+
+
+def row(name: str, server: str, result: Result) -> str:
+    """Returns a result as a row of the table."""
+    quiet, flooded, unit = result.quiet, result.flooded, FLOODS[name][1]
+    return (
+        f"| {name} | {result.via} | {server} | {quiet.p50_ms:.1f} / {quiet.p99_ms:.1f} "
+        f"| {flooded.p50_ms:.1f} / {flooded.p99_ms:.1f} | {flooded.p99_ms / quiet.p99_ms:.1f} | {result.writer_errors} "
+        f"| {result.solo_rate:,.1f} {unit} | {result.shared_rate:,.1f} {unit} "
+        f"| {'met' if result.meets_target else 'missed'} |"
+    )
 
 
 def main() -> None:
@@ -166,45 +209,39 @@ def main() -> None:
     parser.add_argument("--floods", default=",".join(FLOODS))
     parser.add_argument("--via", default="leader,follower", help="the members to flood")
     parser.add_argument("--servers", default="etcd,RaftKV")
-    parser.add_argument("--seconds", type=float, default=10.0, help="duration of each measurement")
+    parser.add_argument("--seconds", type=float, default=8.0, help="duration of a phase with the writer")
     parser.add_argument("--keys", type=int, default=50_000, help="keys that a range or a replay reads")
     parser.add_argument("--size", type=int, default=3, help="number of members")
     parser.add_argument("--no-auth", action="store_true", help="distinguish the clients only by their connections")
-    parser.add_argument("--etcd", type=Path, default=Path("/usr/bin"), help="directory of the etcd binary")
     parser.add_argument("--directory", type=Path, help="directory for the members' data")
     parser.add_argument("--adr-directory", type=Path, help="directory for RaftKV's log buffers (default: disk mode)")
     parser.add_argument("--program", type=Path, help="the raftkv binary, for example of a compiled build")
     options = parser.parse_args()
-    if options.size < 2 and "follower" in options.via:
+    floods, vias, names = options.floods.split(","), options.via.split(","), options.servers.split(",")
+    if unknown := {*floods} - {*FLOODS} | {*vias} - {"leader", "follower"} | {*names} - {"etcd", "RaftKV"}:
+        parser.error(f"unknown flood, member or server: {', '.join(sorted(unknown))}")
+    if options.size < 2 and "follower" in vias:
         parser.error("a flood through a follower requires at least two members")
     end_as_interrupted()
+    if "etcd" in names:
+        etcd_directory()  # prints the version before the table
     servers: dict[str, Callable[[], Cluster]] = {
-        "etcd": lambda: EtcdCluster(options.size, options.etcd, options.directory, SERVER_FLAGS),
+        "etcd": lambda: EtcdCluster(options.size, etcd_directory(), options.directory, SERVER_FLAGS),
         "RaftKV": lambda: RaftKVCluster(
             options.size, options.directory, options.adr_directory, SERVER_FLAGS, program=options.program
         ),
     }
-    print("| flood | via | server | quiet p99, ms | flooded p99, ms | errors | solo flood | shared flood | target |")
-    print("| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | --- |")
-    for name in options.floods.split(","):
-        flood, unit = FLOODS[name]
-        for via in options.via.split(","):
-            for server in options.servers.split(","):
-                with servers[server]() as cluster:
-                    result = measure(
-                        cluster,
-                        flood,
-                        options.keys,
-                        options.seconds,
-                        via_follower=via == "follower",
-                        auth=not options.no_auth,
-                    )
-                print(
-                    f"| {name} | {via} | {server} | {result.quiet_p99_ms:.1f} | {result.flooded_p99_ms:.1f} "
-                    f"| {result.writer_errors} | {result.solo_rate:,.1f} {unit} | {result.shared_rate:,.1f} {unit} "
-                    f"| {'met' if result.meets_target else 'missed'} |",
-                    flush=True,
-                )
+    print(
+        "| flood | via | server | quiet p50 / p99, ms | flooded p50 / p99, ms | p99 ratio | errors "
+        "| solo flood | shared flood | target |\n| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | ---: | --- |"
+    )
+    with idle_process() as generator:
+        for name, server in itertools.product(floods, names):
+            with servers[server]() as cluster:
+                for result in measure(
+                    cluster, generator, FLOODS[name][0], vias, options.keys, options.seconds, auth=not options.no_auth
+                ):
+                    print(row(name, server, result), flush=True)
 
 
 if __name__ == "__main__":

@@ -25,6 +25,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 
 from tests.kubernetes.control_plane import START_SECONDS, ApiServer, running
 from tests.support.engine.certificates import Authority
+from tests.support.machine import free_ports
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, cluster
 from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_user, enable, grant
 
@@ -51,11 +52,24 @@ def prefix_end(tenant: str) -> bytes:
 
 
 class AuditedMember(NodeProcess):
-    """A member that records the writes of the tenant that fills its quota."""
+    """A RaftKV member that records the writes of the tenant that fills its quota."""
 
     def command(self) -> list[str]:
         audit = (f"--audit-log-path={self.folder / 'audit.log'}", f"--audit-write-prefixes={prefix(FILLER).decode()}")
-        return [*super().command(), *audit]
+        return [*super().command(), "--client-tls=both", *audit]
+
+
+class EtcdMember(NodeProcess):
+    """An etcd member, for comparison. It needs a second client port, because it serves TLS or plaintext on each."""
+
+    def __init__(self, binary: Path, name: str, folder: Path, client_port: int, peer_port: int) -> None:
+        super().__init__(name, folder, client_port, peer_port)
+        self._binary = binary
+        self.tls_endpoint = f"127.0.0.1:{free_ports(1)[0]}"
+
+    def command(self) -> list[str]:
+        urls = f"--listen-client-urls=http://{self.endpoint},https://{self.tls_endpoint}"
+        return [str(self._binary), *super().command()[2:], urls, "--log-level=error"]
 
 
 @dataclass
@@ -82,6 +96,8 @@ class Tenants:
 
     def __init__(self, members: Cluster, root: Client, api: ApiServer) -> None:
         self.cluster, self.root, self.api = members, root, api
+        self.flood_wrapper: Sequence[str] = ()
+        """A command that runs the flooder's load generator, for example with a lower priority."""
         spread = zip(TENANTS, itertools.cycle(members.members))
         self.clients = {tenant: Client(member).log_in(tenant) for tenant, member in spread}
         self.writes = {tenant: Writes() for tenant in (KUBERNETES, FILLER, *STEADY)}
@@ -141,7 +157,8 @@ class Tenants:
     def _command(self, tenant: str, *arguments: str) -> list[str]:
         endpoints = ",".join(member.endpoint for member in self.cluster.members)
         identity = (f"--user={tenant}:pw", f"--key-prefix={prefix(tenant).decode()}")
-        return [RAFTKV, "bench", *arguments, f"--endpoints={endpoints}", *identity, "--json"]
+        wrapper = self.flood_wrapper if tenant == FLOODER else ()
+        return [*wrapper, RAFTKV, "bench", *arguments, f"--endpoints={endpoints}", *identity, "--json"]
 
     def _bench(self, tenant: str, *arguments: str) -> dict[str, Any]:
         result = subprocess.run(self._command(tenant, *arguments), capture_output=True, text=True, check=False)
@@ -176,28 +193,33 @@ def _repeating(actions: Sequence[Callable[[], None]]) -> Iterator[None]:
 
 
 @contextmanager
-def hosted_tenants(folder: Path, member_flags: Sequence[str] = ()) -> Iterator[Tenants]:
-    """Starts three members and the API server, and creates the users and quotas."""
+def hosted_tenants(folder: Path, mode: str = "adr", etcd: Path | None = None) -> Iterator[Tenants]:
+    """Starts three members and the API server, and creates the users and quotas.
+
+    If `etcd` is set, the members run that binary and have no quotas. `mode` must then be "disk".
+    """
     authority = Authority(folder)
     server, client = authority.pair("server"), authority.pair(KUBERNETES)
     # An API server cannot log in with a password, so its certificate identifies it. The other tenants use plaintext.
-    tls = ("--client-tls=both", "--client-cert-auth", f"--trusted-ca-file={authority.file}")
-    flags = (*tls, f"--cert-file={server.cert}", f"--key-file={server.key}", "--bcrypt-cost=4", *member_flags)
-    with cluster(folder, 3, "adr", flags, AuditedMember) as members:
+    tls = ("--client-cert-auth", f"--trusted-ca-file={authority.file}")
+    flags = (*tls, f"--cert-file={server.cert}", f"--key-file={server.key}", "--bcrypt-cost=4")
+    with cluster(folder, 3, mode, flags, partial(EtcdMember, etcd) if etcd else AuditedMember) as members:
         root = enable(members.members[0])
         admin = admin_pb2_grpc.AdminStub(root.channel)
         for tenant in TENANTS:
             add_user(root, tenant, (READWRITE, prefix(tenant), prefix_end(tenant)))
-            max_keys = FILLER_MAX_KEYS if tenant == FILLER else MAX_KEYS
-            quota = admin_pb2.Quota(prefix=prefix(tenant), max_bytes=MAX_BYTES, max_keys=max_keys)
-            admin.SetQuota(quota, timeout=SECONDS, metadata=root.metadata)
+            if etcd is None:
+                max_keys = FILLER_MAX_KEYS if tenant == FILLER else MAX_KEYS
+                quota = admin_pb2.Quota(prefix=prefix(tenant), max_bytes=MAX_BYTES, max_keys=max_keys)
+                admin.SetQuota(quota, timeout=SECONDS, metadata=root.metadata)
         grant(root, KUBERNETES, READ, b"compact_rev_key")  # the API server reads this key outside its prefix
         storage = (
             f"--etcd-prefix={prefix(KUBERNETES).decode().rstrip('/')}",
             "--etcd-compaction-interval=0",  # compaction affects all tenants, and requires the root role
             *(f"--etcd-cafile={authority.file}", f"--etcd-certfile={client.cert}", f"--etcd-keyfile={client.key}"),
         )
-        api = ApiServer(folder / "api", [f"https://{member.endpoint}" for member in members.members], storage)
+        endpoints = [one.tls_endpoint if isinstance(one, EtcdMember) else one.endpoint for one in members.members]
+        api = ApiServer(folder / "api", [f"https://{endpoint}" for endpoint in endpoints], storage)
         with running(api):
             api.wait_ready()
             yield Tenants(members, root, api)
