@@ -19,7 +19,7 @@ import shutil
 import signal
 import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -35,6 +35,7 @@ from raftkv_node.adr import (
     EXIT_UNUSABLE,
     Environment,
     Files,
+    Log,
     LogError,
     LogFailed,
     Newer,
@@ -70,6 +71,7 @@ from raftkv_node.server.datadir.identity import (
     load_or_format,
     save,
 )
+from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.node.node import Node
@@ -150,9 +152,9 @@ def _main(arguments: Sequence[str]) -> int:
         config = replace(config, memory_limit=cgroup_memory_limit())
     keep_free_blocks(MemoryBudget.for_limit(config.memory_limit).kept_free_bytes)
     raise_limit()
-    pending_signals = _defer_sigterm(config)
+    deferred = _DeferredSigterm(logger) if config.adr_medium == "memory" else None
     try:
-        node = _start(config, logger)
+        node = _start(config, logger, deferred)
     except (StartError, LogError, IdentityError) as error:
         return _fail_start(str(error), error.exit_code, config)
     except ConfigError as error:
@@ -175,18 +177,51 @@ def _main(arguments: Sequence[str]) -> int:
         return 0
     # Logged only after a successful start, so that a failed start prints a single sentence.
     logger.info("started", version=__version__, compiled=compiled(), **settings.texts())
-    return _run(node, logger, pending_signals)
+    return _run(node, logger, deferred.pending if deferred is not None else ())
 
 
-def _defer_sigterm(config: NodeConfig) -> list[int]:
-    """Defers SIGTERM until the event loop runs if the log buffer is in memory. Returns the list that records it.
+class _DeferredSigterm(MemberEnvironment):
+    """Handles SIGTERM during the start of a member whose log buffer is in memory.
 
     That buffer is deleted with its pod, so a member that is evicted during its start must still shut down cleanly (D9).
+    The signal is normally deferred until the event loop runs. Loading a large database takes longer than a pod's grace
+    period, so during that step the member closes its log and exits at once. The store has not been written to.
     """
-    pending: list[int] = []
-    if config.adr_medium == "memory":
-        signal.signal(signal.SIGTERM, lambda number, _frame: pending.append(number))
-    return pending
+
+    def __init__(self, logger: Logger) -> None:
+        super().__init__()
+        self._logger = logger
+        self._idle_log: Log | None = None
+        self.pending: list[int] = []
+        """The signals that the event loop has to handle."""
+        signal.signal(signal.SIGTERM, self._handle)
+
+    def _handle(self, number: int, _frame: object) -> None:
+        self.pending.append(number)
+        self._exit_if_loading()
+
+    @contextlib.contextmanager
+    def loading_store(self, log: Log) -> Iterator[None]:
+        self._idle_log = log
+        try:
+            self._exit_if_loading()
+            yield
+        finally:
+            self._idle_log = None
+
+    def _exit_if_loading(self) -> None:
+        log = self._idle_log
+        if log is None or not self.pending:
+            return
+        self._idle_log = None  # A second signal must not close the log again.
+        try:
+            log.close(clean=True)
+        except LogError as error:
+            self._logger.error("exiting after a fatal error", reason=str(error))
+            _crash(EXIT_FAILED)
+        self._logger.info("stopped before the database was loaded")
+        drain()
+        os._exit(0)  # Another thread may still be loading the store.
 
 
 def _newer(error: ConfigurationTooNew) -> Newer:
@@ -204,7 +239,7 @@ def _fail_start(message: str, code: int, config: NodeConfig | None = None) -> in
 # -- start -------------------------------------------------------------------------------------------------------------
 
 
-def _start(config: NodeConfig, logger: Logger) -> Node | None:
+def _start(config: NodeConfig, logger: Logger, environment: MemberEnvironment | None) -> Node | None:
     """Creates the node and starts listening.
 
     Returns None if this run only had to finish a retirement or carry out `--found-anew`, and has done so.
@@ -254,7 +289,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         # The member saves an identity derived from the flags once its log is open, and before any peer learns of it.
         # A failed start therefore does not bind the data directory to these flags.
         try:
-            node = Node(config, identity, initial, engine, logger, certificates, signed, audit_output)
+            node = Node(config, identity, initial, engine, logger, certificates, signed, audit_output, environment)
         except Refused as refused:
             if refused.kind == Refusal.PROVEN_LOST:
                 _record_loss(config, identity, refused.finding, logger)

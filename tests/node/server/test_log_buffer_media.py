@@ -85,6 +85,34 @@ def test_a_member_that_is_evicted_during_its_start_does_not_need_its_buffer_in_m
     assert manifest.state == State.CLEAN
 
 
+def test_an_evicted_member_closes_its_buffer_in_memory_without_waiting_for_its_database(tmp_path: Path) -> None:
+    """Loading a large database takes longer than the pod's grace period."""
+    buffer = tmp_path / "buffer"
+    buffer.mkdir()
+    ports = free_ports(2)
+    node, evicted = NodeProcess("n1", tmp_path / "n1", *ports), EvictedWhileLoading("n1", tmp_path / "n1", *ports)
+    node.arguments = evicted.arguments = [
+        *("--initial-cluster", f"n1={node.peer_url}", "--minimum-durability=process"),
+        *(f"--adr-path={buffer}", "--adr-medium=memory", "--adr-size=4Mi"),
+    ]
+    try:
+        node.start()
+        wait_until("healthy member", node.healthy)
+        put(node, b"key", b"acknowledged")
+        node.kill()
+        evicted.start()
+        assert evicted.wait() == 0, evicted.log_text()
+        assert "stopped before the database was loaded" in evicted.log_text()
+        shutil.rmtree(buffer)
+        buffer.mkdir()
+        node.start()
+        wait_until("healthy member", node.healthy)
+        assert get(node, b"key") == b"acknowledged"
+    finally:
+        node.kill()
+        evicted.kill()
+
+
 @pytest.mark.parametrize("failure", [signal.SIGKILL, signal.SIGSTOP], ids=["closed connection", "frozen host"])
 def test_memory_is_drained_while_a_voter_is_silent(tmp_path: Path, failure: int) -> None:
     with cluster(tmp_path, 3, "adr", ("--adr-medium=memory", *NEVER_DRAIN)) as made:

@@ -27,6 +27,7 @@ from raftkv_node.server.consensus.replica import EntriesUnavailable
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.fairness.jobs import CLIENT_THREADS
+from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import WAS_REMOVED, Member
 from raftkv_node.server.metrics.collector import Collector
@@ -106,8 +107,10 @@ class Node:
         certificates: Certificates | None = None,
         signer: SignedTokens | None = None,
         audit_output: Output | None = None,
+        environment: MemberEnvironment | None = None,
     ) -> None:
         self.config = config
+        self._environment = environment
         self._token_signer: Any = signer
         self.identity = identity
         self.member: Member | None = None
@@ -175,6 +178,7 @@ class Node:
             metrics=self.metrics,
             logger=self.logger,
             tls=self._peer_tls,
+            environment=self._environment,
         )
         if member.log.on_durable is None:
             member.log.on_durable = self._wake_for_flush
