@@ -17,13 +17,14 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.remote import flags
 from raftkv_node.remote.client import Access, Remote, RemoteError, stub
 from raftkv_node.util.key_text import key_text
+from raftkv_node.util.scans import scan_timeout_seconds
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.units import format_bytes
 from raftkv_node.util.usage import add_json
 
 EXIT_REFUSED: Final = 1
 CONTENTS_TIMEOUT_SECONDS: Final = 600.0
-"""Timeout of the Contents RPC. Scanning a large store takes minutes."""
+"""Timeout of the Contents RPC, in addition to the time for the database's size."""
 _ORDERS: Final = {
     "size": lambda usage: usage.bytes + usage.old_bytes,
     "old": lambda usage: usage.old_bytes,
@@ -101,7 +102,9 @@ def _query_members(args: argparse.Namespace) -> tuple[dict[str, admin_pb2.Conten
             members = remote.call(lambda channel: stub("Cluster", channel), "MemberList", rpc_pb2.MemberListRequest())
             names |= {member.ID: member.name for member in members.members}
             request = admin_pb2.ContentsRequest(depth=args.depth, latest=args.latest)
-            responses[url] = remote.call(admin_pb2_grpc.AdminStub, "Contents", request, CONTENTS_TIMEOUT_SECONDS)
+            status = remote.call(lambda channel: stub("Maintenance", channel), "Status", rpc_pb2.StatusRequest())
+            timeout_seconds = scan_timeout_seconds(CONTENTS_TIMEOUT_SECONDS, status.dbSizeInUse)
+            responses[url] = remote.call(admin_pb2_grpc.AdminStub, "Contents", request, timeout_seconds)
         finally:
             remote.close()
     if not responses:

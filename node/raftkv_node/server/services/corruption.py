@@ -30,9 +30,11 @@ from raftkv_node.server.runtime.log import member as shown
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.util.scans import scan_timeout_seconds
 
 HASH_TIMEOUT_SECONDS: Final = 1800.0
-"""Timeout for a member's hash. A member that does not respond in time is left out of the comparison."""
+"""Timeout for a member's hash, in addition to the time for the database's size. A member that does not respond in time
+is left out of the comparison."""
 STARTUP_HASH_TIMEOUT_SECONDS: Final = 30.0
 """Timeout for a member's hash in the check at startup, for which clients wait."""
 CATCH_UP_TIMEOUT_SECONDS: Final = 5.0
@@ -155,7 +157,8 @@ class CorruptionChecks:
         if error is not None or not self._member.raft.is_leader:
             self._busy = False
         else:
-            self._compare(now + HASH_TIMEOUT_SECONDS, self._evaluate_as_leader)
+            timeout_seconds = scan_timeout_seconds(HASH_TIMEOUT_SECONDS, self._member.store.db_size_in_use_bytes)
+            self._compare(now + timeout_seconds, self._evaluate_as_leader)
 
     def _compare(self, deadline: float, evaluate: Callable[[_Round], None]) -> None:
         member = self._member
