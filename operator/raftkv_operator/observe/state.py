@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Final
 
 from raftkv_operator.api.auth import Step
 from raftkv_operator.api.cluster_defaults import Defaults
@@ -24,6 +25,9 @@ from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
 from raftkv_operator.observe.replication import Following
 from raftkv_operator.observe.secrets import SecretView
+
+LOAD_BYTES_PER_SECOND: Final = 25 << 20
+"""The rate at which a member on a slow volume receives a snapshot, indexes it and catches up from the log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +196,17 @@ class Observed:
         """Returns how long a member has been unready. Returns 0 if it is ready, or if the time is not recorded yet."""
         since = self.unready_since.get(number)
         return self.now - since if since is not None else timedelta(0)
+
+    def load_allowance(self, number: int) -> timedelta:
+        """Returns the extra time for which a running member may be unready, because it receives or loads its database.
+
+        The quota is the upper limit of that database's size. The default quota needs no extra time.
+        """
+        pod = self.pods.get(number)
+        if pod is None or not pod.running:
+            return timedelta(0)
+        quota_bytes = self.template.settings.get("options.quotaBackendBytes") or 0
+        return timedelta(seconds=quota_bytes / LOAD_BYTES_PER_SECOND)
 
     def removed_for(self, number: int) -> timedelta:
         """Returns how long a member has been known to be removed, or 0 if no removal is recorded."""

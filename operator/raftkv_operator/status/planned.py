@@ -16,7 +16,7 @@ REASON_PLANNED: Final = "PlannedChange"
 """Reason of ``Degraded`` while every unready member is unready by plan."""
 PLANNED_PHASES: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Deleting")
 GRACE: Final = timedelta(minutes=5)
-"""Maximum time for which a member may be unready by plan. A new member may have to pull an image and a snapshot."""
+"""Maximum time for which a small member may be unready by plan. A new one may have to pull an image and a snapshot."""
 
 
 def is_planned(observed: Observed, phase: str, member: Mapping[str, Any]) -> bool:
@@ -24,13 +24,14 @@ def is_planned(observed: Observed, phase: str, member: Mapping[str, Any]) -> boo
     number, role, conf = member["number"], member.get("role", ""), observed.configuration
     if phase == "Deleting":
         return True
-    if member.get("reason") or observed.unready_for(number) >= GRACE:
+    grace = GRACE + observed.load_allowance(number)
+    if member.get("reason") or observed.unready_for(number) >= grace:
         return False
     if role == "Removed" or (conf is not None and int(member.get("id", "0"), 16) in conf.settings.leaving):
         return True
     pod = observed.pods.get(number)
     replaced = pod is None or pod.deleting
-    new = pod is not None and not pod.restarts and pod.created is not None and observed.now - pod.created < GRACE
+    new = pod is not None and not pod.restarts and pod.created is not None and observed.now - pod.created < grace
     joining = role == "Learner" or (not role and conf is not None)
     return (replaced or new) and (joining or phase in PLANNED_PHASES)
 

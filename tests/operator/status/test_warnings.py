@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.consensus.alarms import FENCES
@@ -10,6 +12,7 @@ from raftkv_operator.clients.members import _alarms
 from raftkv_operator.kubectl import status_text
 from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.kubectl.table import Screen
+from raftkv_operator.observe.containers import MEMBER_CONTAINER
 from raftkv_operator.status.planned import GRACE
 
 from tests.support.operator.world import World, sample, settled
@@ -68,6 +71,21 @@ def test_a_restart_that_takes_too_long_warns_once():
     world = settled(3)
     _until_a_member_restarts(world)
     world.now += GRACE
+    _run(world)
+    assert _warnings(world) == ["MembersNotReady", "QuorumCritical"]
+
+
+def test_a_member_with_a_large_quota_has_time_to_load_its_database():
+    world = settled(3)
+    world.apply({**world.cluster["spec"], "options": {"quotaBackendBytes": "30Gi"}, "storage": {"size": "61Gi"}})
+    world.settle()
+    _until_a_member_restarts(world)
+    (loading,) = (world.pod_of(n) for n in (1, 2, 3) if n not in world.running())
+    loading["status"]["containerStatuses"] = [{"name": MEMBER_CONTAINER, "state": {"running": {}}, "restartCount": 0}]
+    world.now += timedelta(minutes=20)
+    _run(world)
+    assert _warnings(world) == []
+    world.now += timedelta(minutes=6)
     _run(world)
     assert _warnings(world) == ["MembersNotReady", "QuorumCritical"]
 

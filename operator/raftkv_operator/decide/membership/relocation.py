@@ -43,7 +43,9 @@ def is_free_to_spread(view: ClusterView, member: MemberView, workload: StatefulS
     unpinned = bool(workload.host) and not workload.pinned_to
     if member.node is not None:
         return member.number in view.observed.can_spread if view.configuration is not None else unpinned
-    restarting = view.observed.unready_for(member.number) <= RESTART_TIMEOUT
+    restarting = view.observed.unready_for(member.number) <= RESTART_TIMEOUT + view.observed.load_allowance(
+        member.number
+    )
     return unpinned and restarting and not misses_buffer(member, workload.host)
 
 
