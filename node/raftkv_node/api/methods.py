@@ -114,13 +114,13 @@ class Method(IntEnum):
     ROLE_REVOKE_PERMISSION = (
         64, AUTH, "RoleRevokePermission", rpc_pb2.AuthRoleRevokePermissionRequest, WRITES, UNARY, SINCE_0_2,
     )  # fmt: skip
-    FOLLOW = 70, ADMIN, "Follow", admin_pb2.FollowStep, WRITES
+    FOLLOW = 70, ADMIN, "Follow", admin_pb2.FollowStep, WRITES, UNARY, SINCE_0_2
     FOLLOWED_KEYS = 71, ADMIN, "FollowedKeys", admin_pb2.FollowedKeysRequest, READS
-    READ_LOG = 80, ADMIN, "ReadLog", admin_pb2.ReadLogRequest, READS
+    READ_LOG = 80, ADMIN, "ReadLog", admin_pb2.ReadLogRequest, READS, UNARY, SINCE_0_2
     READ_SNAPSHOT = 81, ADMIN, "ReadSnapshot", admin_pb2.ReadSnapshotRequest, READS
     CONTENTS = 82, ADMIN, "Contents", admin_pb2.ContentsRequest, READS
-    SET_QUOTA = 90, ADMIN, "SetQuota", admin_pb2.Quota, WRITES
-    DELETE_QUOTA = 91, ADMIN, "DeleteQuota", admin_pb2.DeleteQuotaRequest, WRITES
+    SET_QUOTA = 90, ADMIN, "SetQuota", admin_pb2.Quota, WRITES, UNARY, SINCE_0_3
+    DELETE_QUOTA = 91, ADMIN, "DeleteQuota", admin_pb2.DeleteQuotaRequest, WRITES, UNARY, SINCE_0_3
     LIST_QUOTAS = 92, ADMIN, "ListQuotas", admin_pb2.ListQuotasRequest, READS
 
     service: str

@@ -17,7 +17,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.services import prefix_quotas
-from raftkv_node.store.errors import FAILED_PRECONDITION, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
 
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, members
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
@@ -148,15 +148,13 @@ def test_a_quota_survives_a_forced_new_cluster_and_only_root_manages_it(tmp_path
             assert quota(member, *arguments, "--user=root", password)[0] == 0
 
 
-@pytest.mark.parametrize(("may_rise", "code"), [(False, FAILED_PRECONDITION), (True, UNAVAILABLE)])
-def test_l5_a_quota_is_not_proposed_below_feature_level_2(may_rise: bool, code: int) -> None:
+def test_l5_a_quota_is_not_proposed_below_feature_level_2() -> None:
     errors: list[EtcdError] = []
     answers: Any = SimpleNamespace(error=lambda _call_id, error: errors.append(error))
     member: Any = SimpleNamespace(
         feature_level=1,
-        level_may_rise=may_rise,
         feature_level_error=lambda rpc, level: EtcdError(FAILED_PRECONDITION, f"{rpc} needs {level}"),
     )
     call = ClientCall(1, Method.SET_QUOTA, answers, Metrics(), "")
     prefix_quotas.set_quota(member, call, admin_pb2.Quota(prefix=b"a", max_keys=1), 0.0)
-    assert errors == [EtcdError(code, "SetQuota needs 2")]
+    assert errors == [EtcdError(FAILED_PRECONDITION, "SetQuota needs 2")]

@@ -117,10 +117,19 @@ class UnaryDispatcher:
                 call_ids, messages, metadata = _without(others, call_ids, messages, metadata)
             if not call_ids:
                 return
-            if member.feature_level < HIGHEST_LEVEL and member.feature_level < BY_NUMBER[method].level:
-                self._wait_for_level(member, method, call_ids, messages, metadata, now)
-                return
         member = self._node.member
+        if (
+            member is not None
+            and member.feature_level < HIGHEST_LEVEL
+            and member.feature_level < BY_NUMBER[method].level
+        ):
+            if self._wait_for_level(member, method, call_ids, messages, metadata, now):
+                return
+            if method not in ADMIN_METHODS:  # The admin service rejects a call after it has authorized the caller.
+                self.reject(
+                    method, call_ids, member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
+                )
+                return
         if member is not None and member.store.accounts.enabled:
             self._node.auth_gate.dispatch(method, call_ids, messages, metadata, now)
         elif method in KEY_SPACE:
@@ -178,16 +187,16 @@ class UnaryDispatcher:
         messages: list[bytes],
         metadata: list[_engine.Metadata] | None,
         received_at: float,
-    ) -> None:
-        """Queues or rejects calls that require a higher feature level than the cluster has (L5).
+    ) -> bool:
+        """Queues calls that require a higher feature level than the cluster has (L5). Returns False if it cannot.
 
         The calls wait if the level may rise at any moment, for at most the request timeout.
         """
         in_time = monotonic() < received_at + self._node.config.request_timeout_seconds
         if in_time and member.level_may_rise and len(self._waiting_for_level) < _MAX_WAITING_FOR_LEVEL:
             self._waiting_for_level.append((method, call_ids, messages, metadata, received_at))
-        else:
-            self.reject(method, call_ids, member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level))
+            return True
+        return False
 
     def _retry_waiting_for_level(self) -> None:
         """Retries the calls that wait for a higher feature level. Some of them may be queued again."""

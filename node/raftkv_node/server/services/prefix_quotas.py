@@ -14,7 +14,7 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.store import commands
-from raftkv_node.store.errors import TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.quotas import check_limits, check_prefix
 
 
@@ -46,9 +46,7 @@ def _propose(
     elif not isinstance(call, ClientCall):
         call.error(NOT_LEADER)  # members forward only the calls that require the leader
     elif member.feature_level < commands.LEVELS[kind]:
-        early = member.feature_level_error(BY_NUMBER[call.method].rpc, commands.LEVELS[kind])
-        # A cluster that is just starting reaches the level in a moment, and clients retry UNAVAILABLE.
-        call.error(EtcdError(UNAVAILABLE, early.message) if member.level_may_rise else early)
+        call.error(member.feature_level_error(BY_NUMBER[call.method].rpc, commands.LEVELS[kind]))
     else:
         request.DiscardUnknownFields()  # unknown fields could make the entry too large for the log buffer
         if member.writes.accept(kind, [call.call_id], [request.SerializeToString()], now):

@@ -18,11 +18,13 @@ from raftkv_node.store import commands
 from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
 
 REFUSAL = EtcdError(FAILED_PRECONDITION, "member 2 runs release 0.1.0")
+GATED_ADMIN_METHODS = (Method.FOLLOW, Method.READ_LOG, Method.SET_QUOTA, Method.DELETE_QUOTA)
 
 
 def test_l5_this_release_can_do_all_that_it_has() -> None:
     assert methods.HIGHEST_LEVEL <= FEATURE_LEVEL and commands.HIGHEST_LEVEL <= FEATURE_LEVEL
-    assert not any(BY_NUMBER[number].level for number in ALWAYS_SERVED), "these are answered without a cluster"
+    gated = {BY_NUMBER[number] for number in ALWAYS_SERVED if BY_NUMBER[number].level}
+    assert gated == set(GATED_ADMIN_METHODS), "the others are answered without a cluster"
 
 
 def test_l5_what_0_1_0_knows_needs_nothing() -> None:
@@ -64,15 +66,15 @@ class Early:
         self.node.answers = SimpleNamespace(errors=self.refused.extend)
         cluster: Any = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
         self.calls.services = {Method.MEMBER_LIST: cluster}
+        self.node.admin = SimpleNamespace(handle=lambda _call, message, _token, _now: self.served.append(message))
 
-    def call(self, call_id: int, came: float) -> None:
-        self.calls.dispatch(int(Method.MEMBER_LIST), [call_id], [b"request"], None, came)
+    def call(self, call_id: int, came: float, method: Method = Method.MEMBER_LIST) -> None:
+        self.calls.dispatch(int(method), [call_id], [b"request"], None, came)
 
 
 @pytest.fixture
 def early(monkeypatch: pytest.MonkeyPatch) -> Early:
     monkeypatch.setattr(Method.MEMBER_LIST, "level", 1)
-    monkeypatch.setattr(unary_calls, "HIGHEST_LEVEL", 1)
     monkeypatch.setattr(unary_calls, "monotonic", lambda: 100.0)
     return Early()
 
@@ -97,6 +99,19 @@ def test_l5_a_call_that_waited_is_served_once_the_level_is_there_and_not_for_eve
     assert early.served == [b"request"]
     early.calls.tick()
     assert early.served == [b"request"]
+
+
+@pytest.mark.interpreted("a stand-in for the member")
+@pytest.mark.parametrize("method", GATED_ADMIN_METHODS)
+@pytest.mark.parametrize("change", [{"feature_level": FEATURE_LEVEL}, {"level_may_rise": False}], ids=["risen", "held"])
+def test_l5_an_admin_call_waits_for_an_imminent_level(early: Early, method: Method, change: dict[str, int]) -> None:
+    """If the level is held, the admin service rejects the call, because it first has to authorize the caller."""
+    early.call(1, 99.0, method)
+    early.calls.tick()
+    assert (early.refused, early.served) == ([], [])
+    vars(early.member).update(change)
+    early.calls.tick()
+    assert (early.refused, early.served) == ([], [b"request"])
 
 
 @pytest.mark.interpreted("a stand-in for the member")
