@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import http.client
 import os
 import re
 import shutil
@@ -117,7 +118,7 @@ class NodeProcess:
                 return int(answer.status), answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
-        except OSError:
+        except (OSError, http.client.HTTPException):  # The latter reports a response that was cut off.
             return 0, ""
 
     def metric(self, name: str) -> float:
@@ -168,6 +169,26 @@ class Cluster:
             if one.running:
                 wait_until(f"healthy {one.name}", one.healthy)
 
+    def wait_for_feature_level(self) -> None:
+        """Waits until every member of a new cluster has applied the log entry that raises the feature level.
+
+        A healthy cluster may not have that entry yet. There is nothing to wait for if the members run etcd, a release
+        without feature levels, or different releases.
+        """
+
+        def is_settled() -> bool:
+            responses = [one.get("/metrics") for one in self.members]
+            if not all(status for status, _ in responses):
+                return False
+            text = "".join(body for _, body in responses)
+            highest = re.findall(r"^raftkv_highest_feature_level (\S+)$", text, re.MULTILINE)
+            if len(highest) < len(self.members) or len(set(highest)) > 1:
+                return True
+            return re.findall(r"^raftkv_feature_level (\S+)$", text, re.MULTILINE) == highest
+
+        wait_until("highest feature level", is_settled)
+        self.wait_healthy()  # The metric changes when the entry is committed. A linearizable read also applies it.
+
     def leader(self) -> NodeProcess:
         """Waits for a member to report that it is the leader, and returns that member."""
         found: list[NodeProcess] = []
@@ -196,7 +217,10 @@ def cluster(
     extra: tuple[str, ...] = (),
     make: Callable[[str, Path, int, int], NodeProcess] = NodeProcess,
 ) -> Iterator[Cluster]:
-    """Runs a cluster and cleans up afterwards. ``mode`` is adr (log buffer on tmpfs, if available) or disk."""
+    """Runs a cluster at its highest feature level, and cleans up afterwards.
+
+    ``mode`` is adr (log buffer on tmpfs, if available) or disk.
+    """
     memory = Path("/dev/shm")
     rings = None
     if mode == "adr":
@@ -205,6 +229,7 @@ def cluster(
     made = Cluster(root, size, rings, extra, make)
     try:
         made.start()
+        made.wait_for_feature_level()
         yield made
     finally:
         made.kill_all()
