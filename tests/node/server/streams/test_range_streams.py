@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -359,14 +358,18 @@ def test_a_node_streams_more_than_it_could_hold_for_a_slow_client(node: NodeProc
         assert node.process is not None
         before = memory_bytes(node.process.pid, "RssAnon")
         request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l")
-        # One connection each, so that their windows are their own.
-        slow = [grpc.insecure_channel(node.endpoint, options=[("grpc.use_local_subchannel_pool", 1)]) for _ in range(8)]
+        # Each client has its own connection and a fixed window. With bandwidth probing, gRPC enlarges the window by an
+        # amount that depends on timing, and then receives tens of MB on behalf of a caller that does not read.
+        slow = [
+            channel(node.endpoint, ("grpc.use_local_subchannel_pool", 1), ("grpc.http2.bdp_probe", 0)) for _ in range(8)
+        ]
         try:
             streams = [rpc_pb2_grpc.KVStub(one).RangeStream(request, timeout=60) for one in slow]
             firsts = [next(stream).range_response for stream in streams]
             assert all(1 <= len(first.kvs) <= 10 for first in firsts)
-            time.sleep(0.5)
+            wait_until("full queues", lambda: node.metric("raftkv_streams_queued_bytes") >= 8 * STREAM_QUEUE_HIGH_BYTES)
             assert kv.Range(rpc_pb2.RangeRequest(key=b"k000"), timeout=20).count == 1
+            assert node.metric("raftkv_streams_queued_bytes") < 8 * (STREAM_QUEUE_HIGH_BYTES + (3 << 20))
             assert memory_bytes(node.process.pid, "RssAnon") - before < 8 * (8 << 20)
             for stream, first in zip(streams, firsts, strict=True):
                 whole = rpc_pb2.RangeStreamResponse(range_response=first)
