@@ -525,7 +525,8 @@ SETTINGS: tuple[Flag, ...] = (
         values.size,
         "256Mi",
         "Maximum size on disk of the log kept for lagging members, enforced in whole segments. "
-        "This limit or --log-retention-entries applies, whichever is reached first.",
+        "This limit or --log-retention-entries applies, whichever is reached first. "
+        "The leader keeps more while a member catches up from a snapshot.",
     ),
     Flag(
         "adr-path",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from time import monotonic
@@ -48,6 +49,10 @@ class MemberEnvironment:
         opened = Log.open(replace(options, files=files))
         files.wait_seconds = WAIT_SECONDS
         return opened
+
+    def loading_store(self, log: Log) -> AbstractContextManager[None]:
+        """Returns the context in which a restarting member loads its store. `log` is open and unused meanwhile."""
+        return nullcontext()
 
     def open_store(self, directory: Path, **options: Any) -> Store:
         """Opens the backend, or a received snapshot, with the options of `Store.open`."""

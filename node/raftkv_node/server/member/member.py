@@ -199,7 +199,7 @@ class Member:
         self.admin_reads = AdminReads(self._workers, self.log, self._open_source, identity.cluster_id)
         self.snapshot_receiver = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self.storage)
         self._retention = LogRetention(
-            config, self.log, self.store, self.replica, self.snapshot_sender, self.snapshot_receiver
+            config, self.log, self.store, self.replica, self.snapshot_sender, self.snapshot_receiver, environment.files
         )
         self._tracker = ConfigurationTracker(
             config,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -17,13 +18,14 @@ from raftkv_node.server.datadir import newer_data
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.datadir.wal_dir import configured_entries
 from raftkv_node.server.member.environment import MemberEnvironment
+from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers import generations as peer_generations
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
-from raftkv_node.server.snapshots.sender import SnapshotSender
+from raftkv_node.server.snapshots.sender import STALL_SECONDS, SnapshotSender
 from raftkv_node.server.transport.tls_settings import AUTO_TLS_DIRECTORY
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
@@ -34,6 +36,8 @@ SEGMENT_BYTES: Final = 64 << 20
 """Size of a log segment. It is capped at a quarter of the log retention, because only whole segments are released."""
 SILENT_TICKS: Final = 3
 """Heartbeat intervals without a message after which a voter counts as silent."""
+MIN_FREE_BYTES: Final = 1 << 30
+"""Free disk space below which the log for the receiver of a snapshot no longer scales with the database."""
 
 
 class MemberStorage:
@@ -61,7 +65,9 @@ class MemberStorage:
         if resolve_snapshot_install(self._files, config.data_dir, recovered):
             index = recovered.snapshot.index if recovered.snapshot is not None else 0
             logger.info("finished an interrupted snapshot installation", index=index)
-        self.store = self._open_store(config.data_dir / install.BACKEND)
+        with environment.loading_store(log) if identity.begun else nullcontext():
+            store = self._open_store(config.data_dir / install.BACKEND)
+        self.store = store
 
     def _open_store(self, directory: Path, start_thread: bool = True) -> Store:
         return self._environment.open_store(
@@ -128,6 +134,7 @@ class LogRetention:
         replica: Replica,
         sender: SnapshotSender,
         receiver: SnapshotReceiver,
+        files: Files,
     ) -> None:
         self._config = config
         self._log = log
@@ -135,22 +142,55 @@ class LogRetention:
         self._replica = replica
         self._sender = sender
         self._receiver = receiver
+        self._files = files
         self._released = 0
+        self._needed: dict[int, int] = {}
+        """The first index that each member needs, from the start of its snapshot transfer until it has caught up."""
+
+    def _track_receivers(self) -> None:
+        """Follows the receivers of snapshots through the log. Forgets those that no longer depend on this log."""
+        needed = {peer: index + 1 for peer, index in self._sender.snapshot_indexes().items()}
+        finished = [peer for peer in self._needed if peer not in needed]
+        if finished:
+            members = self._replica.raft.status().members
+            stall_ticks = STALL_SECONDS * 1000 / self._config.heartbeat_interval
+            for peer in finished:
+                status = members.get(peer)
+                if status is None or status.answered_ticks_ago is None or status.answered_ticks_ago > stall_ticks:
+                    continue
+                if status.match + 1 >= self._log.first_index and not is_caught_up(status, self._config.election_ticks):
+                    needed[peer] = status.match + 1
+        self._needed = needed
+
+    def _receiver_limit_bytes(self) -> int:
+        """Returns the maximum size of the log that is kept for the receivers of snapshots.
+
+        A receiver writes the database and then reads it to build its index. Clients write at most a quarter of a disk's
+        throughput (docs/planning.md), so the log grows by at most half of the database's size in the meantime.
+        """
+        minimum, scaled = 2 * self._config.log_retention_bytes, self._store.db_size_in_use_bytes // 2
+        if scaled <= minimum:
+            return minimum
+        try:
+            free_bytes = self._files.free_bytes(self._config.adr_drain_dir or self._config.data_dir)
+        except OSError:
+            return minimum
+        return scaled if free_bytes >= MIN_FREE_BYTES else minimum
 
     def release(self) -> None:
         """Releases log entries that are covered by a synced backend commit (D14) and not retained for lagging members.
 
-        While a snapshot is being sent, the entries after it are kept, up to twice the retention size, because the
-        receiver requests them next.
+        The entries after a snapshot are kept until its receiver has caught up. The receiver would otherwise need the
+        next snapshot as soon as it has installed this one.
         """
         if self._replica.installing or self._receiver.renaming:
             return
         log, config = self._log, self._config
         committed = self._store.committed_index
         below = max(committed + 1 - config.log_retention_entries, log.tail_index(config.log_retention_bytes))
-        sent = self._sender.lowest_index()
-        if sent is not None:
-            below = max(min(below, sent + 1), log.tail_index(2 * config.log_retention_bytes))
+        self._track_receivers()
+        if self._needed:
+            below = max(min(below, *self._needed.values()), log.tail_index(self._receiver_limit_bytes()))
         below = min(below, committed + 1)
         if below > 1:
             log.release(below)

@@ -125,9 +125,9 @@ class SnapshotSender:
         """Number of transfers in progress, including those whose view is still being opened."""
         return len(self._running) + len(self._opening)
 
-    def lowest_index(self) -> int | None:
-        """Returns the lowest index of a snapshot being sent, or None. Its receiver will need the entries after it."""
-        return min((transfer.source.index for transfer in self._running.values()), default=None)
+    def snapshot_indexes(self) -> dict[int, int]:
+        """Returns the index of each snapshot that is being sent, by receiver, which will need the entries after it."""
+        return {peer: transfer.source.index for peer, transfer in self._running.items()}
 
     # -- starting and stopping transfers -------------------------------------------------------------------------------
 

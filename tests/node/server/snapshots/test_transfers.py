@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Flag, Message, MessageType, Snapshot
-from raftkv_node.server.member.storage import LogRetention
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.snapshots import receiver as receiving_module
@@ -364,7 +363,8 @@ def test_the_sender_waits_for_a_receiver_that_takes_minutes_to_build_its_index(s
             pass
         scene.tick(sending_module.RESEND_MAXIMUM_SECONDS)
     assert not scene.arrived
-    assert (scene.core.failed, scene.sending.lowest_index()) == (([], 100) if responds else ([RECEIVER], None))
+    assert scene.core.failed == ([] if responds else [RECEIVER])
+    assert scene.sending.snapshot_indexes() == ({RECEIVER: 100} if responds else {})
     scene.run()
     assert scene.arrived
 
@@ -416,33 +416,6 @@ def test_a_snapshot_that_is_of_no_use_any_more_is_thrown_away(scene: Scene) -> N
     scene.receiver.takes = False
     scene.run()
     assert scene.places.discarded == 1 and not scene.receiving.in_progress
-
-
-@pytest.mark.interpreted("a stand-in for the member")
-@pytest.mark.parametrize(
-    ("sent", "first_kept"),
-    [
-        (None, 901),  # what the retention says
-        (950, 901),  # the snapshot is newer than that
-        (700, 701),  # what follows the snapshot, which its receiver asks for next
-        (100, 500),  # but not more bytes than twice the retention
-    ],
-)
-def test_the_log_behind_a_snapshot_on_its_way_is_kept_for_its_receiver(sent: int | None, first_kept: int) -> None:
-    """Otherwise whoever has taken a snapshot at last needs the next one."""
-    released: list[int] = []
-    tails = {1000: 800, 2000: 500}
-    log = SimpleNamespace(tail_index=tails.__getitem__, release=released.append, first_index=1)
-    parts: dict[str, Any] = {
-        "config": SimpleNamespace(log_retention_entries=100, log_retention_bytes=1000),
-        "log": log,
-        "store": SimpleNamespace(committed_index=1000),
-        "replica": SimpleNamespace(installing=False),
-        "sender": SimpleNamespace(lowest_index=lambda: sent),
-        "receiver": SimpleNamespace(renaming=False),
-    }
-    LogRetention(**parts).release()
-    assert released == [first_kept]
 
 
 @pytest.mark.parametrize("failing", ["open", "read"])

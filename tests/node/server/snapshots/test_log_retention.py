@@ -1,0 +1,120 @@
+"""The log that a leader keeps for the receiver of a snapshot, during the transfer and until it has caught up."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_node.raft import MemberStatus
+from raftkv_node.raft.progress import REPLICATE
+from raftkv_node.server.member.storage import MIN_FREE_BYTES, LogRetention
+
+pytestmark = pytest.mark.interpreted("a stand-in for the member")
+
+MIB, GIB = 1 << 20, 1 << 30
+RECEIVER = 2
+SNAPSHOT_INDEX = 1000
+RETAINED_ENTRIES = 256
+
+
+class Leader:
+    """The parts of a leader that `LogRetention` uses. Each log entry has 1 MiB, and a tick takes 100 ms."""
+
+    installing = renaming = False
+
+    def __init__(self, database_bytes: int) -> None:
+        self.db_size_in_use_bytes = database_bytes
+        self.first_index, self.committed_index = 1, SNAPSHOT_INDEX
+        self.free = 100 * GIB
+        self.sending = {RECEIVER: SNAPSHOT_INDEX}
+        self.members: dict[int, MemberStatus] = {}
+        self.raft = SimpleNamespace(status=lambda: self, entries_released=lambda _: None)
+        config: Any = SimpleNamespace(
+            log_retention_entries=50_000,
+            log_retention_bytes=RETAINED_ENTRIES * MIB,
+            heartbeat_interval=100,
+            election_ticks=10,
+            adr_drain_dir=None,
+            data_dir=Path("data"),
+        )
+        part: Any = self
+        self.retention = LogRetention(config, part, part, part, part, part, part)
+
+    def tail_index(self, max_bytes: int) -> int:
+        return max(self.first_index, self.committed_index + 1 - max_bytes // MIB)
+
+    def release(self, below: int) -> None:
+        self.first_index = max(self.first_index, below)
+
+    def free_bytes(self, path: Path) -> int:
+        return self.free
+
+    def snapshot_indexes(self) -> dict[int, int]:
+        return self.sending
+
+    def write(self, entries: int) -> None:
+        self.committed_index += entries
+        self.retention.release()
+
+    def acknowledged(self, match: int, silent_ticks: int = 0) -> None:
+        """Ends the transfer, and records the receiver's position in the log."""
+        behind = self.committed_index - match
+        self.sending = {}
+        self.members = {
+            RECEIVER: MemberStatus(match, match + 1, REPLICATE, 0, 0, silent_ticks, behind, None if behind else 0)
+        }
+
+    @property
+    def kept_entries(self) -> int:
+        return self.committed_index + 1 - self.first_index
+
+
+def test_a_receiver_of_30_gib_catches_up_from_the_log_while_clients_write() -> None:
+    leader = Leader(30 * GIB)
+    for _ in range(600):  # Seconds to write and to index the snapshot at 100 MiB/s, while clients write 20 MiB/s.
+        leader.write(20)
+    match = SNAPSHOT_INDEX
+    while match < leader.committed_index:
+        leader.acknowledged(match)
+        leader.write(20)
+        assert leader.first_index == match + 1 or leader.kept_entries == RETAINED_ENTRIES
+        assert leader.first_index <= match + 1
+        match = min(match + 40, leader.committed_index)
+    leader.acknowledged(match)
+    leader.write(0)
+    leader.write(1000)
+    assert leader.kept_entries == RETAINED_ENTRIES
+
+
+@pytest.mark.parametrize(
+    ("database_bytes", "free_bytes", "kept_entries"),
+    [
+        pytest.param(100 * MIB, 100 * GIB, 2 * RETAINED_ENTRIES, id="small database"),
+        pytest.param(30 * GIB, 100 * GIB, 15 * 1024, id="large database"),
+        pytest.param(30 * GIB, MIN_FREE_BYTES - 1, 2 * RETAINED_ENTRIES, id="nearly full disk"),
+    ],
+)
+def test_the_log_for_a_receiver_is_limited(database_bytes: int, free_bytes: int, kept_entries: int) -> None:
+    leader = Leader(database_bytes)
+    leader.free = free_bytes
+    leader.write(100_000)
+    assert leader.kept_entries == kept_entries
+
+
+def test_a_recent_snapshot_does_not_shorten_the_log() -> None:
+    leader = Leader(30 * GIB)
+    leader.write(1)
+    assert leader.kept_entries == RETAINED_ENTRIES
+
+
+@pytest.mark.parametrize("cause", ["silent", "failed transfer", "removed, or leadership lost"])
+def test_no_log_is_kept_for_a_member_that_cannot_use_it(cause: str) -> None:
+    leader = Leader(30 * GIB)
+    leader.write(5000)
+    leader.acknowledged(0 if cause == "failed transfer" else SNAPSHOT_INDEX, 301 if cause == "silent" else 0)
+    if cause.startswith("removed"):
+        leader.members = {}
+    leader.write(1)
+    assert leader.kept_entries == RETAINED_ENTRIES
