@@ -45,6 +45,7 @@ COMPILED = (
     "server/fairness/clients",
     "server/fairness/queue",
     "server/fairness/scheduler",
+    "server/fairness/write_cost",
     "server/fairness/write_load",
     "server/fairness/writes",
     "server/leases/keep_alives",

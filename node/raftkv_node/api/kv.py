@@ -59,8 +59,8 @@ class Txns(NamedTuple):
     writes: Admitted
     serializable: list[tuple[int, rpc_pb2.TxnRequest]]
     linearizable: list[tuple[int, rpc_pb2.TxnRequest]]
-    operations: dict[int, int]
-    """The number of operations of each write, by call ID. Compare-and-puts are omitted."""
+    parsed_writes: list[tuple[int, rpc_pb2.TxnRequest]]
+    """The parsed requests of `writes`, with their call IDs. Compare-and-puts are omitted."""
 
 
 def _parse(parse: Callable[[bytes], T], payload: bytes, limit_bytes: int) -> T | EtcdError:
@@ -148,7 +148,7 @@ def within_quota(kind: int, admitted: Admitted, room_bytes: int = 0) -> Admitted
 
 def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max_txn_ops: int) -> Txns:
     """Validates a batch of Txn requests and splits them into writes and reads. Compare-and-puts are not parsed."""
-    txns = Txns(Admitted([], [], []), [], [], {})
+    txns = Txns(Admitted([], [], []), [], [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):
         if max_txn_ops > 0 and _is_compare_and_put(payload, limit_bytes):
             txns.writes.call_ids.append(call_id)
@@ -159,7 +159,7 @@ def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max
         if error is not None or isinstance(request, EtcdError):
             txns.writes.errors.append((call_id, error or MALFORMED_REQUEST))
         elif not is_read_only(request):
-            txns.operations[call_id] = len(request.compare) + max(len(request.success), len(request.failure))
+            txns.parsed_writes.append((call_id, request))
             txns.writes.call_ids.append(call_id)
             txns.writes.payloads.append(payload)
         elif is_serializable(request):

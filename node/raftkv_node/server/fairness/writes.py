@@ -58,15 +58,15 @@ def _cost_by_size(count: int, size_bytes: int) -> int:
     return count * (1 + size_bytes // (count * BYTES_PER_COST))
 
 
-def _cost(call_ids: list[int], payloads: list[bytes], first: int, end: int, operations: dict[int, int] | None) -> int:
+def _cost(call_ids: list[int], payloads: list[bytes], first: int, end: int, extra_costs: dict[int, int] | None) -> int:
     """Returns the cost of the writes from position `first` to before `end`."""
     size = 0
     for at in range(first, end):
         size += len(payloads[at])
     cost = _cost_by_size(end - first, size)
-    if operations:
+    if extra_costs:
         for at in range(first, end):
-            cost += operations.get(call_ids[at], 0)
+            cost += extra_costs.get(call_ids[at], 0)
     return cost
 
 
@@ -97,18 +97,19 @@ class FairWrites:
         now: float,
         caller: bytes = b"",
         user: str = "",
-        operations: dict[int, int] | None = None,
+        extra_costs: dict[int, int] | None = None,
     ) -> Errors:
         """Accepts writes of one kind and user, whose payloads total `size_bytes`.
 
-        `operations` holds the number of operations of transactions, by call ID. Returns errors for the writes that do
-        not fit in the queue. They belong to the client with the longest queue, and may have arrived earlier.
+        `extra_costs` holds the costs that do not follow from the size, by call ID (`write_cost.py`). Returns errors for
+        the writes that do not fit in the queue. They belong to the client with the longest queue, and may have arrived
+        earlier.
         """
         writes, load = self._writes, self.load
         count = len(call_ids)
         cost = _cost_by_size(count, size_bytes)
-        if operations:
-            cost += sum(operations.values())
+        if extra_costs:
+            cost += sum(extra_costs.values())
         # The writes in progress are assumed to cost as much as the new ones.
         cost_in_progress = (self._in_progress() + count) * cost // count
         if cost_in_progress > SMALL_ENTRY_COST:
@@ -118,7 +119,7 @@ class FairWrites:
         runs: list[tuple[Client, int, int, bool]] = []
         first = 0
         for client, length in self._clients.runs(call_ids, user):
-            run_cost = cost if length == count else _cost(call_ids, payloads, first, first + length, operations)
+            run_cost = cost if length == count else _cost(call_ids, payloads, first, first + length, extra_costs)
             runs.append((client, length, run_cost, load.record(client, run_cost, now)))
             first += length
         if not self.held and not load.is_limited(now) and self._waiting_cost() + cost <= FULL_ENTRY_COST:

@@ -26,6 +26,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.clients import FAIR_SHARE
 from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
+from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_cost
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import READ_STAGES, Metrics
 from raftkv_node.server.runtime.responses import Responses
@@ -37,6 +38,7 @@ from raftkv_node.store.auth.checks import authorize_read, encode_caller
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.store import Store
 
 READS_PER_SLICE: Final = 64
 """Number of reads that are answered between two checks of the time budget."""
@@ -107,7 +109,8 @@ class KVService:
         elif method == Method.TXN:
             self._txns(call_ids, payloads, now, user, current_user_of)
         elif method == Method.DELETE_RANGE:
-            self._write(commands.DELETE_RANGE, method, admit_deletes(call_ids, payloads, limit), now, user)
+            deletes = admit_deletes(call_ids, payloads, limit)
+            self._write(commands.DELETE_RANGE, method, deletes, now, user, self._costs(deletes, deletion_cost))
         elif method == Method.COMPACT:
             self._write(commands.COMPACT, method, admit_compactions(call_ids, payloads, limit), now, user)
         elif method == Method.LEASE_GRANT:
@@ -115,7 +118,12 @@ class KVService:
             self._write(commands.LEASE_GRANT, method, generated, now, user)
             self._write(commands.LEASE_GRANT_WITH_ID, method, chosen, now, user)
         else:
-            self._write(commands.LEASE_REVOKE, method, admit_revocations(call_ids, payloads), now, user)
+            revokes = admit_revocations(call_ids, payloads)
+            self._write(commands.LEASE_REVOKE, method, revokes, now, user, self._costs(revokes, revocation_cost))
+
+    def _costs(self, admitted: Admitted, cost_of: Callable[[Store, bytes], int]) -> dict[int, int]:
+        store = self._member.store
+        return {call_id: cost_of(store, admitted.payloads[at]) for at, call_id in enumerate(admitted.call_ids)}
 
     def _write(
         self,
@@ -124,7 +132,7 @@ class KVService:
         admitted: Admitted,
         now: float,
         user: str,
-        operations: dict[int, int] | None = None,
+        extra_costs: dict[int, int] | None = None,
     ) -> None:
         self._reject(method, admitted.errors)
         if self._member.overloaded:
@@ -141,7 +149,7 @@ class KVService:
         if admitted.call_ids:
             caller = encode_caller(self._member.store.accounts, user) if user else b""
             errors = self._scheduler.writes.accept(
-                kind, admitted.call_ids, admitted.payloads, size_bytes, now, caller, user, operations
+                kind, admitted.call_ids, admitted.payloads, size_bytes, now, caller, user, extra_costs
             )
             self._reject(method, errors)
 
@@ -165,7 +173,8 @@ class KVService:
         self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
     ) -> None:
         txns = admit_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
-        self._write(commands.TXN, Method.TXN, txns.writes, now, user, txns.operations)
+        costs = {call_id: txn_cost(self._member.store, request) for call_id, request in txns.parsed_writes}
+        self._write(commands.TXN, Method.TXN, txns.writes, now, user, costs)
         if txns.serializable:
             self._serve(Method.TXN, txns.serializable, user, None, now, None)
         if txns.linearizable:

@@ -1,0 +1,56 @@
+"""Estimates the cost of writes whose work depends on the data and not on the size of the request.
+
+The keys are counted when the request arrives. The index counts a range without scanning it. Costs are in small puts, as
+in `write_load.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
+from raftkv_node.store.ranges import interval_end
+from raftkv_node.store.store import Store
+
+KEYS_PER_COST: Final = 8
+"""Number of deleted or compared keys that cost as much as one small put."""
+MAX_COST: Final = 16 * FULL_ENTRY_COST
+"""The maximum cost of one request. On a saturated member, the client's next writes wait until the other clients have
+written as much, and they should not time out."""
+
+
+def deletion_cost(store: Store, payload: bytes) -> int:
+    """Returns the cost of the keys that a valid DeleteRange request deletes."""
+    request = rpc_pb2.DeleteRangeRequest.FromString(payload)
+    return _range_cost(store, request.key, request.range_end) if request.range_end else 0
+
+
+def revocation_cost(store: Store, payload: bytes) -> int:
+    """Returns the cost of the keys that a valid LeaseRevoke request deletes."""
+    return min(store.leases.count_keys(rpc_pb2.LeaseRevokeRequest.FromString(payload).ID) // KEYS_PER_COST, MAX_COST)
+
+
+def txn_cost(store: Store, request: rpc_pb2.TxnRequest) -> int:
+    """Returns the cost of a transaction's comparisons, and of the operations of its more expensive branch."""
+    cost = 0
+    for compare in request.compare:
+        cost += 1 + (_range_cost(store, compare.key, compare.range_end) if compare.range_end else 0)
+    highest = 0
+    for branch in (request.success, request.failure):
+        branch_cost = 0
+        for op in branch:
+            branch_cost += 1
+            kind = op.WhichOneof("request")
+            if kind == "request_delete_range" and op.request_delete_range.range_end:
+                branch_cost += _range_cost(store, op.request_delete_range.key, op.request_delete_range.range_end)
+            elif kind == "request_txn":
+                branch_cost += txn_cost(store, op.request_txn)
+        highest = max(highest, branch_cost)
+    return min(cost + highest, MAX_COST)
+
+
+def _range_cost(store: Store, key: bytes, range_end: bytes) -> int:
+    with store.mvcc.lock:
+        keys = store.mvcc.index.live.count(key, interval_end(range_end, key))
+    return min(keys // KEYS_PER_COST, MAX_COST)

@@ -1,0 +1,84 @@
+"""Writes over many keys are charged for those keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_node.api.methods import Method
+from raftkv_node.config import parse_arguments
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.consensus.writes import WriteLimits, Writes
+from raftkv_node.server.fairness.scheduler import Scheduler
+from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
+from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
+from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.services.kv import KVService
+from raftkv_node.store import Store, commands
+
+from tests.support.server.connections import Connections
+from tests.support.server.workers import Workers
+
+pytestmark = pytest.mark.interpreted("passes a fake member to compiled code")
+
+KEYS, LEASE = 800, 7
+DELETE_ALL = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
+PUT = rpc_pb2.PutRequest(key=b"x")
+
+
+def txn(**fields: Any) -> rpc_pb2.TxnRequest:
+    return rpc_pb2.TxnRequest(**fields)
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    store = Store.open(tmp_path, cluster_id=1, member_id=2, start_thread=False)
+    store.set_term(1)
+    grant = rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=60)
+    requests = [grant, *(rpc_pb2.PutRequest(key=b"k%04d" % number, lease=LEASE) for number in range(KEYS))]
+    kinds = bytes((commands.LEASE_GRANT_WITH_ID, *[commands.PUT] * KEYS))
+    entry = commands.encode_batch(1, 1, kinds, [request.SerializeToString() for request in requests])
+    store.apply(1, 1, commands.decode_batch(entry), None, False)
+    yield store
+    store.close(commit=False)
+
+
+def writes_in_first_entry(store: Store, method: int, request: Any) -> int:
+    """Queues many copies of `request`, and returns the number of them that the next entry carries."""
+    engine: Any = Connections()
+    workers: Any = Workers()
+    config, limits, metrics = parse_arguments([], {}), WriteLimits(), Metrics()
+    writes = Writes(1, limits, 1)
+    scheduler = Scheduler(config, 2, writes, limits, engine, workers, metrics, lambda: 0.0)
+    member: Any = SimpleNamespace(store=store, scheduler=scheduler, memory=DEFAULT_BUDGET, chunked_ranges=None)
+    member.overloaded, member.applier = False, SimpleNamespace()
+    kv = KVService(config, member, Responses(engine), workers, metrics)
+    kv.handle(method, list(range(1, 2001)), [request.SerializeToString()] * 2000, 1.0)
+    scheduler.writes.release(1.0)
+    return len(writes.take(1.0).call_ids)
+
+
+@pytest.mark.parametrize(
+    ("method", "write"),
+    [
+        (Method.DELETE_RANGE, DELETE_ALL),
+        (Method.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0")),
+        (Method.TXN, txn(success=[{"request_delete_range": DELETE_ALL}])),
+        (Method.TXN, txn(failure=[{"request_txn": txn(success=[{"request_delete_range": DELETE_ALL}])}])),
+        (Method.TXN, txn(compare=[{"key": b"k", "range_end": b"l"}], success=[{"request_put": PUT}])),
+        (Method.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=LEASE)),
+    ],
+    ids=["range", "all keys", "transaction", "nested transaction", "comparison", "lease"],
+)
+def test_few_writes_over_many_keys_fill_an_entry(store: Store, method: int, write: Any) -> None:
+    assert 1 <= writes_in_first_entry(store, method, write) <= 11
+
+
+@pytest.mark.parametrize(("key", "range_end"), [(b"k0001", b""), (b"k0001", b"k0003"), (b"y", b"z"), (b"l", b"k")])
+def test_a_deletion_of_few_keys_costs_as_much_as_a_put(store: Store, key: bytes, range_end: bytes) -> None:
+    delete = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)
+    assert writes_in_first_entry(store, Method.DELETE_RANGE, delete) == FULL_ENTRY_COST
