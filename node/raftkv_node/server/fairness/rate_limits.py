@@ -10,7 +10,16 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final, Generic, TypeVar
 
+from raftkv_node.store.errors import RESOURCE_EXHAUSTED, EtcdError
+
 Request = TypeVar("Request")
+
+LimitRate = Callable[[str, int, int, bytes], bool]
+"""Applies the rate limit to a stream's request, given its user, method, call ID and message. Returns True if it may be
+served now, and False if it will be passed to the `resume` method of its streams. Raises `RATE_LIMITED`."""
+RATE_LIMITED: Final = EtcdError(
+    RESOURCE_EXHAUSTED, "raftkv: the user's request rate exceeds its limit; send fewer requests or raise the limit"
+)
 
 BURST_SECONDS: Final = 1.0
 """An idle user may send the requests of this interval at once."""

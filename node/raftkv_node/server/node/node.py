@@ -184,6 +184,8 @@ class Node:
             member.log.on_durable = self._wake_for_flush
         self.member, self._member_since = member, monotonic()
         self.kv = KVService(self.config, member, self.answers, self.workers, self.metrics)
+        if self.config.user_rate_limits:
+            member.watches.limit_rate = member.range_streams.limit_rate = self.calls.limit_stream_rate
         self.cluster = ClusterService(self.config, member)
         self.maintenance = MaintenanceService(self.config, member, self.workers, self.logger)
         self.snapshot_save = SnapshotService(self.config.data_dir, member, self.workers, self.logger)

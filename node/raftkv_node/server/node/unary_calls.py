@@ -15,7 +15,7 @@ from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIG
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.fairness.clients import RATE_LIMIT
-from raftkv_node.server.fairness.rate_limits import RateLimits
+from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, RateLimits
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import OTHER_STAGES
 from raftkv_node.server.peers.forwarded import PeerCall
@@ -33,7 +33,6 @@ from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.errors import (
     MALFORMED_REQUEST,
     REPLICA_LOADING,
-    RESOURCE_EXHAUSTED,
     EtcdError,
 )
 
@@ -42,9 +41,6 @@ if TYPE_CHECKING:
 
 _MAX_WAITING_FOR_LEVEL: Final = 1000
 """Maximum number of call batches that wait for the cluster's feature level to rise. Further ones are rejected."""
-RATE_LIMITED: Final = EtcdError(
-    RESOURCE_EXHAUSTED, "raftkv: the user's request rate exceeds its limit; send fewer requests or raise the limit"
-)
 
 
 class UnaryDispatcher:
@@ -166,12 +162,40 @@ class UnaryDispatcher:
         del calls.metadata[admitted:]
         return admitted > 0
 
+    def limit_stream_rate(self, user: str, method: int, call_id: int, message: bytes) -> bool:
+        """Applies the user's rate limit to a stream's request. This is the `LimitRate` of watches and range streams."""
+        if self.rate_limits.admit(user, 1, monotonic()):
+            return True
+        assert self._node.member is not None
+        clients = self._node.member.scheduler.clients
+        if not self.rate_limits.hold(user, (method, call_id, message, None), len(message)):
+            clients.count_rejected(user, RATE_LIMIT)
+            raise RATE_LIMITED.fresh()
+        clients.count_delayed(user, RATE_LIMIT)
+        return False
+
+    def _resume_stream(self, method: int, call_id: int, message: bytes, now: float) -> None:
+        member = self._node.member
+        assert member is not None
+        streams = member.watches if method == Method.WATCH else member.range_streams
+        try:
+            if method == Method.WATCH:
+                member.watches.resume(call_id, message)
+            else:
+                member.range_streams.resume(call_id, message, now)
+        except REQUEST_FAULTS as error:
+            self._node.log_fault(error, method)
+            streams.end(call_id, INTERNAL_FAULT)
+
     def _retry_rate_limited(self) -> None:
         """Dispatches the calls whose rate limit now allows them. They have waited, so they are authorized again."""
         now = monotonic()
         batches: dict[int, CallBatch] = {}
         for method, call_id, message, metadata in self.rate_limits.take_due(now):
-            batches.setdefault(method, CallBatch(method)).add(call_id, message, metadata)
+            if method in KEY_SPACE:
+                batches.setdefault(method, CallBatch(method)).add(call_id, message, metadata)
+            else:
+                self._resume_stream(method, call_id, message, now)
         self._applies_rate_limits = False
         try:
             for calls in batches.values():

@@ -18,7 +18,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.fairness.jobs import ClientJobs
-from raftkv_node.server.fairness.queue import FairQueue, has_space
+from raftkv_node.server.fairness.queue import has_space
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import StreamTransport
 from raftkv_node.server.runtime.faults import fault_guard
@@ -65,8 +65,6 @@ class ChunkedRanges(RangeStreams):
         self._engine = transport
         self._queue: dict[int, tuple[rpc_pb2.RangeRequest, str]] = {}
         """The requests that wait for a slot, with their users."""
-        self._order: FairQueue[int] = FairQueue(jobs.clients.weights if jobs is not None else {})
-        """The call IDs in `_queue`, and those of cancelled calls, which are skipped."""
 
     @property
     def waiting(self) -> int:
@@ -106,16 +104,10 @@ class ChunkedRanges(RangeStreams):
     def advance(self) -> None:
         """Starts queued calls while slots are available."""
         while self._queue and self._evict_if_full(self._served, MAX_CHUNKED_RESPONSES):
-            found = self._order.pop()
-            assert found is not None
-            client, call_id = found
-            if call_id in self._queue:
-                self._order.charge(client, 1.0)
-                self._measure(call_id, *self._queue.pop(call_id))
-        if self._order.length > 2 * len(self._queue):
-            self._order.remove(lambda call_id: call_id not in self._queue)
-        if not self._queue:
-            self._order.forget_idle()
+            call_id = self._next_in_order(self._queue)
+            assert call_id is not None
+            self._measure(call_id, *self._queue.pop(call_id))
+        self._prune_order(self._queue)
 
     def closed(self, call_id: int) -> bool:
         """Handles a call that its client has cancelled. Returns True if it was queued or in progress here."""

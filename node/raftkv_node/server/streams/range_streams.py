@@ -5,14 +5,14 @@ and passes it to the engine. The event loop requests the next chunk when less th
 queued. A stream therefore uses that much memory plus one chunk, whatever the size of its range, and almost no event
 loop time. Chunks get smaller as the number of streams grows, so that their total stays within `TOTAL_CHUNK_BYTES`.
 
-`MAX_RANGE_STREAMS` streams are served at a time. The others wait for a slot in order of arrival, and read the state of
-the moment at which they get it. As in etcd, a client may stall indefinitely, as long as no other client needs its slot.
-A waiting stream evicts the one that has been stalled for longest.
+`MAX_RANGE_STREAMS` streams are served at a time. The others wait, their clients take turns at the slots that become
+free, and a stream reads the state of the moment at which it gets its slot. As in etcd, a client may stall indefinitely,
+as long as no other stream needs its slot. A waiting stream evicts the one that has been stalled for longest.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Container
 from functools import partial
 from queue import Full
 from time import monotonic
@@ -22,7 +22,8 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.fairness.jobs import ClientJobs
-from raftkv_node.server.fairness.queue import Client
+from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
+from raftkv_node.server.fairness.rate_limits import LimitRate
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import fault_guard
@@ -36,15 +37,18 @@ from raftkv_node.store.store import Store
 
 MAX_RANGE_STREAMS = 128
 """Maximum number of streams that are served at a time. Further ones wait."""
+RESERVED_STREAMS = 16
+"""Additional slots for clients that hold none, so that they do not wait for the slow streams of another client."""
 MAX_OPEN_STREAMS = 4096
-"""Maximum number of streams, including those that wait. A further one evicts a stalled stream or is rejected."""
+"""Maximum number of streams, including those that wait. A further one evicts a stalled stream, or is rejected unless
+its client has few streams (`has_space`)."""
 STALL_SECONDS = 30.0
 """Time after which a stream may be evicted if its client has read too little to get another chunk."""
 ACTIVE_SECONDS = 1.0
 """A stream that got a chunk within this time counts as active. A graceful shutdown waits for active streams."""
 TOTAL_CHUNK_BYTES = 64 << 20
 """Maximum total size of the chunks of all streams. Each chunk may exceed its share by its last record."""
-MIN_CHUNK_BYTES = TOTAL_CHUNK_BYTES // MAX_RANGE_STREAMS
+MIN_CHUNK_BYTES = TOTAL_CHUNK_BYTES // (MAX_RANGE_STREAMS + RESERVED_STREAMS)
 CALL_ENDED = -1
 """The queue size that the engine reports for a call that has ended."""
 
@@ -98,7 +102,11 @@ class RangeStreams(ClientStreams[Stream]):
         self._metrics = metrics
         self._max_request_bytes = max_request_bytes
         self._waiting: dict[int, rpc_pb2.RangeRequest] = {}
-        """The requests of the streams that wait for a slot, in order of arrival."""
+        """The requests of the streams that wait for a slot."""
+        self._order: FairQueue[int] = FairQueue(jobs.clients.weights if jobs is not None else {})
+        """The calls that wait for a slot, and cancelled calls, which are skipped."""
+        self.limit_rate: LimitRate | None = None
+        """None if no user has a rate limit."""
         self._served: dict[int, Stream] = {}
         """The streams that hold a slot."""
 
@@ -110,9 +118,14 @@ class RangeStreams(ClientStreams[Stream]):
 
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
         """Registers a stream that a client has opened, unless there are too many. The request arrives later."""
-        has_space = self._evict_if_full(self._streams, MAX_OPEN_STREAMS)
-        self._register(call_id, Stream(self._clock(), token), needs_leader)
-        if not has_space:
+        stream, accounts = Stream(self._clock(), token), self._store.accounts
+        stream.client = self._client_of(call_id, accounts.sessions.user_of(token) if accounts.enabled else "")
+        fits = self._evict_if_full(self._streams, MAX_OPEN_STREAMS)
+        if not fits:
+            of_client = sum(other.client == stream.client for other in self._streams.values())
+            fits = has_space(len(self._streams) + 1, of_client + 1, MAX_OPEN_STREAMS)
+        self._register(call_id, stream, needs_leader)
+        if not fits:
             self.end(call_id, TOO_MANY_REQUESTS)
 
     def _evict_if_full(self, streams: dict[int, Stream], limit: int) -> bool:
@@ -131,9 +144,33 @@ class RangeStreams(ClientStreams[Stream]):
 
     def advance(self) -> None:
         """Starts waiting streams while slots are available. It also runs in each tick, to evict stalled streams."""
-        while self._waiting and self._evict_if_full(self._served, MAX_RANGE_STREAMS):
-            call_id = next(iter(self._waiting))
+        while self._waiting:
+            excluded: Container[Client] = ()
+            if not self._evict_if_full(self._served, MAX_RANGE_STREAMS):
+                if len(self._served) >= MAX_RANGE_STREAMS + RESERVED_STREAMS:
+                    break
+                excluded = {stream.client for stream in self._served.values()}
+            call_id = self._next_in_order(self._waiting, excluded)
+            if call_id is None:
+                break
             self._start(call_id, self._streams[call_id], self._waiting.pop(call_id))
+        self._prune_order(self._waiting)
+
+    def _next_in_order(self, waiting: Container[int], excluded: Container[Client] = ()) -> int | None:
+        """Returns the call of `waiting` that gets the next slot, or None if only `excluded` clients are waiting."""
+        while (found := self._order.pop(excluded)) is not None:
+            client, call_id = found
+            if call_id in waiting:
+                self._order.charge(client, 1.0)
+                return call_id
+        return None
+
+    def _prune_order(self, waiting: Collection[int]) -> None:
+        """Frees the state of cancelled calls and of idle clients."""
+        if self._order.length > 2 * len(waiting):
+            self._order.remove(lambda call_id: call_id not in waiting)
+        if not waiting:
+            self._order.forget_idle()
 
     def receive(self, call_id: int, message: bytes, now: float) -> None:
         """Handles the client's request. Any further messages on the stream are ignored."""
@@ -142,6 +179,18 @@ class RangeStreams(ClientStreams[Stream]):
             return
         stream.has_request = True
         self._metrics.method(Method.RANGE_STREAM).received += 1
+        try:
+            user = stream.client if isinstance(stream.client, str) else ""
+            if self.limit_rate is None or self.limit_rate(user, Method.RANGE_STREAM, call_id, message):
+                self.resume(call_id, message, now)
+        except EtcdError as error:
+            self.end(call_id, error)
+
+    def resume(self, call_id: int, message: bytes, now: float) -> None:
+        """Handles a request that its user's rate limit allows."""
+        stream = self._streams.get(call_id)
+        if stream is None:
+            return
         request = admit_range_stream(message, self._max_request_bytes)
         if isinstance(request, EtcdError):
             self.end(call_id, request)
@@ -177,19 +226,18 @@ class RangeStreams(ClientStreams[Stream]):
             self.end(call_id, error)
             return
         self._waiting[call_id] = request
-        if len(self._served) < MAX_RANGE_STREAMS or len(self._waiting) == 1:  # Otherwise the next tick evicts a stream.
-            self.advance()
+        self._order.push(stream.client, call_id)
+        if len(self._served) < MAX_RANGE_STREAMS or self._order.length_of(stream.client) == 1:
+            self.advance()  # Otherwise the next tick evicts a stream.
 
     def _start(self, call_id: int, stream: Stream, request: rpc_pb2.RangeRequest) -> None:
         """Gives a stream a slot, authorizes its request, and starts to read the applied state."""
         self._served[call_id] = stream
         store = self._store
-        user = ""
         try:
             if store.accounts.enabled:
                 user = user_for_key_access(store.accounts, stream.token)
                 authorize_read(store.accounts, store.leases, user, request)
-            stream.client = self._client_of(call_id, user)
             stream.cursor = store.open_range(request)
         except EtcdError as failure:
             self.end(call_id, failure)

@@ -18,6 +18,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.queue import Client
+from raftkv_node.server.fairness.rate_limits import LimitRate
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
@@ -80,6 +81,10 @@ class Watches(ClientStreams[WatchStream]):
         """`jobs` shares the workers between clients. Without it, history is read in the order of the requests."""
         super().__init__()
         self._jobs = jobs
+        self.limit_rate: LimitRate | None = None
+        """None if no user has a rate limit."""
+        self._held: dict[WatchStream, int] = {}
+        """The number of each stream's requests that wait for the rate limit. Streams without any are omitted."""
         self.short_replays = False
         """Whether history is read in short slices, so that delivering a slice delays no write for long."""
         self.hub = WatchHub(
@@ -132,6 +137,36 @@ class Watches(ClientStreams[WatchStream]):
         if stream is None:
             return
         self._metrics.method(Method.WATCH).received += 1
+        if stream in self._held:  # responses must keep the order of their requests
+            self._must_wait(call_id, stream, message)
+        else:
+            self._handle(call_id, stream, message, self.limit_rate is not None)
+
+    def resume(self, call_id: int, message: bytes) -> None:
+        """Handles a request that has waited for the rate limit."""
+        stream = self._streams.get(call_id)
+        if stream is None:
+            return
+        held = self._held.pop(stream) - 1
+        if held:
+            self._held[stream] = held
+        self._handle(call_id, stream, message, False)
+
+    def _must_wait(self, call_id: int, stream: WatchStream, message: bytes) -> bool:
+        """Applies the rate limit to a request. Returns True if the request was queued or rejected."""
+        assert self.limit_rate is not None
+        try:
+            if self.limit_rate(self._users.get(stream, ""), Method.WATCH, call_id, message):
+                return False
+            self._held[stream] = self._held.get(stream, 0) + 1
+        except EtcdError as error:
+            if stream in self._held:  # a rejection would overtake the responses to the waiting requests
+                self.end(call_id, error)
+            else:
+                self.hub.reject(stream, cancel_reason(error))
+        return True
+
+    def _handle(self, call_id: int, stream: WatchStream, message: bytes, applies_rate_limit: bool) -> None:
         try:
             request = rpc_pb2.WatchRequest.FromString(message)
         except DecodeError:
@@ -142,6 +177,9 @@ class Watches(ClientStreams[WatchStream]):
             denied = self._authorize(stream, create)
             if denied is not None:
                 self.hub.reject(stream, cancel_reason(denied))
+                return
+            is_replay = 0 < create.start_revision <= self._store.revision
+            if applies_rate_limit and is_replay and self._must_wait(call_id, stream, message):
                 return
         if self._jobs is not None:
             stream.client = self._jobs.clients.of(call_id, self._users.get(stream, ""))
@@ -196,6 +234,7 @@ class Watches(ClientStreams[WatchStream]):
 
     def _release(self, stream: WatchStream) -> None:
         del self._calls[stream]
+        self._held.pop(stream, None)
         self._tokens.pop(stream, None)
         self._users.pop(stream, None)
         self.hub.close_stream(stream)

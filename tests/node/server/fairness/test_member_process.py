@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -11,12 +13,13 @@ from raftkv_node.bench import runner, workloads
 from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.target import Target, parse_endpoints
-from raftkv_node.server.node.unary_calls import RATE_LIMITED
+from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
 from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
+from raftkv_node.server.streams.watches import cancel_reason
 
 from tests.support.machine import memory_bytes
 from tests.support.server.processes import START_SECONDS, channel, cluster
-from tests.support.server.users import READWRITE, add_user, enable, refusal
+from tests.support.server.users import READWRITE, SECONDS, add_user, enable, refusal
 
 LIMIT_BYTES = 256 << 20
 KEYS, VALUE_BYTES = 850, 100_000
@@ -74,3 +77,51 @@ def test_a_flood_is_queued_and_a_rate_limit_applies_only_to_its_user(tmp_path: P
         assert 15 <= len(calls) - len(failures) <= 5 * (1 + time.monotonic() - started), "a burst and a full queue"
         rejected = member.metric(r'raftkv_throttle_rejected_requests_total\{reason="rate_limit",user="limited"\}')
         assert rejected == len(failures)
+
+
+def test_a_rate_limit_counts_range_streams_and_watch_replays(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr", ("--user-rate-limits=ranges=2,replays=2,live=2", "--bcrypt-cost=4")) as members:
+        member = members.members[0]
+        root = enable(member)
+        for user in ("ranges", "replays", "live"):
+            add_user(root, user, (READWRITE, b"k", b""))
+        revision = root.kv.Put(rpc_pb2.PutRequest(key=b"k")).header.revision
+
+        client, request = root.log_in("ranges"), rpc_pb2.RangeRequest(key=b"k")
+        calls = [client.kv.stub.RangeStream(request, timeout=SECONDS, metadata=client.metadata) for _ in range(100)]
+        outcomes = Counter(outcome_of(call) for call in calls)
+        assert set(outcomes) == {"", RATE_LIMITED.message}
+        assert outcomes[""] >= 6, "a burst and a full queue"
+
+        replay = rpc_pb2.WatchCreateRequest(key=b"k", start_revision=revision)
+        client = root.log_in("replays")
+        streams = [client.watch(replay) for _ in range(100)]
+        reasons = [next(stream).cancel_reason for stream in streams]
+        assert set(reasons) == {"", cancel_reason(RATE_LIMITED)}
+        for stream, reason in zip(streams, reasons, strict=True):
+            assert reason or next(stream).events[0].kv.mod_revision == revision
+            stream.cancel()
+
+        stream = root.log_in("live").watch(*[rpc_pb2.WatchCreateRequest(key=b"k", start_revision=revision + 1)] * 50)
+        assert [next(stream).canceled for _ in range(50)] == [False] * 50, "a watch without a replay is not counted"
+
+
+def test_a_watch_stream_keeps_its_order_while_a_replay_waits_for_the_rate_limit(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr", ("--user-rate-limits=limited=4", "--bcrypt-cost=4")) as members:
+        root = enable(members.members[0])
+        add_user(root, "limited", (READWRITE, b"k", b""))
+        client = root.log_in("limited")
+        replays = [rpc_pb2.WatchCreateRequest(key=b"k", start_revision=1, watch_id=number) for number in range(1, 7)]
+        stream = client.watch(*replays, rpc_pb2.WatchCreateRequest(key=b"k", watch_id=7))
+        assert [next(stream).watch_id for _ in range(7)] == [1, 2, 3, 4, 5, 6, 7]
+        # A rejection would overtake the responses to the waiting requests, so the stream fails instead.
+        assert outcome_of(client.watch(*[replays[0]] * 50)) == RATE_LIMITED.message
+
+
+def outcome_of(responses: Iterable[object]) -> str:
+    """Reads a stream to its end. Returns its error message, or "" if it succeeded."""
+    try:
+        list(responses)
+    except grpc.RpcError as error:
+        return str(error.details())
+    return ""
