@@ -1,9 +1,22 @@
 """The RaftKV node: a member of a strongly consistent key-value cluster that speaks the etcd v3 gRPC API."""
 
-from importlib.metadata import version
 from importlib.util import find_spec
 
-__version__ = version("raftkv")
+__version__: str
+
+
+def _version() -> str:
+    from importlib.metadata import version
+
+    return version("raftkv")
+
+
+def __getattr__(name: str) -> str:
+    """Looks up `__version__` at its first use. That is slow, and must not come before `launcher` blocks SIGTERM."""
+    if name != "__version__":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    found = globals()[name] = _version()
+    return found
 
 
 def compiled(module: str = "raftkv_node.server.node.node") -> bool:
@@ -17,4 +30,4 @@ def compiled(module: str = "raftkv_node.server.node.node") -> bool:
 
 def version_line() -> str:
     """Returns the output of ``--version``."""
-    return f"raftkv {__version__} ({'compiled' if compiled() else 'interpreted'})"
+    return f"raftkv {_version()} ({'compiled' if compiled() else 'interpreted'})"

@@ -153,6 +153,7 @@ def _main(arguments: Sequence[str]) -> int:
     keep_free_blocks(MemoryBudget.for_limit(config.memory_limit).kept_free_bytes)
     raise_limit()
     deferred = _DeferredSigterm(logger) if config.adr_medium == "memory" else None
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})  # `launcher` has blocked it during the imports
     try:
         node = _start(config, logger, deferred)
     except (StartError, LogError, IdentityError) as error:

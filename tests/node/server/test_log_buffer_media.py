@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import signal
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,26 @@ def load_meta(backend, original=Backend.load_meta):
 Backend.load_meta = load_meta
 sys.exit(lifecycle.main(sys.argv[1:]))
 """
+EVICTED_WHILE_IMPORTING = """
+import os, signal, sys
+
+def evict(event, arguments):
+    if event == "import" and arguments[0] in ("importlib.metadata", "raftkv_node.cli"):
+        os.kill(os.getpid(), signal.SIGTERM)
+
+sys.addaudithook(evict)
+from {} import {} as main
+sys.exit(main())
+"""
+
+
+class EvictedWhileImporting(NodeProcess):
+    """A member that receives SIGTERM at the first slow import of the `raftkv` executable."""
+
+    def command(self) -> list[str]:
+        project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+        script = EVICTED_WHILE_IMPORTING.format(*project["scripts"]["raftkv"].split(":"))
+        return [sys.executable, "-c", script, *super().command()[1:]]
 
 
 class EvictedWhileLoading(NodeProcess):
@@ -85,12 +106,26 @@ def test_a_member_that_is_evicted_during_its_start_does_not_need_its_buffer_in_m
     assert manifest.state == State.CLEAN
 
 
-def test_an_evicted_member_closes_its_buffer_in_memory_without_waiting_for_its_database(tmp_path: Path) -> None:
+def test_sigterm_during_the_imports_ends_a_member_without_a_buffer_in_memory(tmp_path: Path) -> None:
+    node = EvictedWhileImporting("n1", tmp_path / "n1", *free_ports(2))
+    node.arguments = ["--initial-cluster", f"n1={node.peer_url}"]
+    node.start()
+    try:
+        assert node.wait() == -signal.SIGTERM, node.log_text()
+    finally:
+        node.kill()
+    assert not node.data_dir.exists()
+
+
+@pytest.mark.parametrize("evicted_class", [EvictedWhileImporting, EvictedWhileLoading])
+def test_an_evicted_member_closes_its_buffer_in_memory_without_waiting_for_its_database(
+    tmp_path: Path, evicted_class: type[NodeProcess]
+) -> None:
     """Loading a large database takes longer than the pod's grace period."""
     buffer = tmp_path / "buffer"
     buffer.mkdir()
     ports = free_ports(2)
-    node, evicted = NodeProcess("n1", tmp_path / "n1", *ports), EvictedWhileLoading("n1", tmp_path / "n1", *ports)
+    node, evicted = NodeProcess("n1", tmp_path / "n1", *ports), evicted_class("n1", tmp_path / "n1", *ports)
     node.arguments = evicted.arguments = [
         *("--initial-cluster", f"n1={node.peer_url}", "--minimum-durability=process"),
         *(f"--adr-path={buffer}", "--adr-medium=memory", "--adr-size=4Mi"),
