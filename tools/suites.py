@@ -49,6 +49,7 @@ SUITES = (
     Suite("package", test="package-test SHORT=1", test_all="package-test"),
     Suite("demo", test="demo", test_all="demo"),
     Suite("dax", test="test-dax CUTS=2 SEED=1", test_all="test-dax"),
+    Suite("dax-local-disk", test_all="test-dax MEDIUM=local-disk", note="simulated power cuts in `tests/simulation`"),
     Suite("cluster", test="e2e-cluster SHORT=1", test_all="e2e-cluster"),
     Suite("etcd-e2e", test_all="etcd-e2e"),
     Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `compiled`"),
