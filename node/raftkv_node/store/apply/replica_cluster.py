@@ -138,6 +138,8 @@ class ReplicaState:
         if step.phase in (OPENED, TAKING_OVER):
             ids = self._promote(mvcc)
         else:
+            if step.phase == LOADING:
+                self.phase = LOADING  # Clients must be rejected before the first pause.
             ids = yield from self._import_step(step, records, mvcc, budget)
         if accounts is not None:
             _replace_auth_state(step.accounts, accounts, mvcc)
@@ -224,32 +226,37 @@ class ReplicaState:
         chunk.record_bytes += sum(len(data) for _, data in records) + len(self.position)
         ids: list[bytes] = []
         for key in step.gone:
-            ids += mvcc.drop(key)
+            dropped = mvcc.drop(key)
+            ids += dropped
+            if budget.spend(len(dropped)):
+                yield
         for lease in step.leases:
-            mvcc.leases.replicate(lease.id, lease.granted_seconds, chunk)
+            mvcc.leases.replicate(lease.id, lease.granted_seconds, mvcc.chunk)  # A pause may replace the chunk.
         self.staged += records
         if records:
             self.position = records[-1][0]
-        if LOADING in (step.phase, self.phase):
-            self._load(mvcc, step.revision if step.phase == FOLLOWING else 0)
+        if self.loading:
+            yield from self._load(mvcc, step.revision if step.phase == FOLLOWING else 0, budget)
         elif step.revision:
             yield from self._index_staged(mvcc, budget)
         for lease_id in step.ended_leases:
             if lease_id in mvcc.leases.ttls and not mvcc.leases.count_keys(lease_id):
-                mvcc.leases.delete(lease_id, mvcc.chunk)  # A pause may have replaced the chunk.
+                mvcc.leases.delete(lease_id, mvcc.chunk)
         return ids
 
-    def _load(self, mvcc: Mvcc, revision: int) -> None:
+    def _load(self, mvcc: Mvcc, revision: int, budget: Budget) -> Iterator[None]:
         """Indexes the staged snapshot records without generating watch events, and sets the store's revision.
 
         No client reads or watches during loading. Until `revision` marks the end of the snapshot, the store stays below
-        the last record's revision, because the next step may continue that revision. Loading never pauses, because
-        the size of a step limits its work.
+        the last record's revision, because the next step may continue that revision. The first step of a reload also
+        indexes the staged part of an incomplete revision, which may be of any size.
         """
         before, collects = mvcc.revision, mvcc.collect_events
         mvcc.collect_events = False
-        for _ in self._index_staged(mvcc, Budget()):
-            pass
+        for _ in self._index_staged(mvcc, budget):
+            mvcc.collect_events = collects  # The watch hub changes this flag when it closes its watchers.
+            yield
+            collects, mvcc.collect_events = mvcc.collect_events, False
         mvcc.collect_events = collects
         mvcc.revision = revision or max(before, main_of(self.position) - 1)
 

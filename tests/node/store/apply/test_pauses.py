@@ -235,6 +235,43 @@ def test_a_followed_revision_is_sliced_and_invisible_until_its_end(make_driver: 
     assert (replica.hash().hash, stored(replica)) == (source.hash().hash, records)
 
 
+def test_the_reload_of_a_snapshot_is_sliced_and_hidden_from_clients(make_driver: Callable[..., Driver]) -> None:
+    source, replica, unsliced = fill(make_driver("source")), make_driver("replica"), make_driver("unsliced")
+    source.delete(KEYS[len(KEYS) // 2], b"l")
+    records, store, count = stored(source), replica.store, len(KEYS)
+    loading, following = admin_pb2.FOLLOW_PHASE_LOADING, admin_pb2.FOLLOW_PHASE_FOLLOWING
+
+    def send(phase: Any, part: list[tuple[bytes, bytes]], **fields: Any) -> int:
+        """Applies a step to both replicas, and returns the number of pauses."""
+        ids, data = b"".join(rid for rid, _ in part), [record for _, record in part]
+        after, index, pauses = store.following.position, replica.index, 0
+        step = admin_pb2.FollowStep(source_cluster_id=1, phase=phase, after=after, ids=ids, records=data, **fields)
+        assert unsliced.apply(step)[0].taken
+        for result in slices(store, step):
+            assert not result.events
+            if store.paused:
+                pauses += 1
+                assert store.follows and store.following.loading
+                store.watching(events=pauses % 2 == 0, prev=False)
+                replica.commit(index + 1)
+                assert store.committed_index == index
+        assert store.revision == unsliced.store.revision
+        return pauses
+
+    store.watching(events=True, prev=False)
+    send(loading, [])
+    assert send(loading, records[:count]) >= count // SLICE_KEYS
+    send(following, [], revision=main_of(records[count - 1][0]))
+    send(following, records[count:-1])  # The source compacts this revision before its last part is sent.
+    assert send(loading, []) >= (count // 2 - 1) // SLICE_KEYS
+    assert send(loading, [], gone=KEYS[: 4 * SLICE_KEYS]) >= 4
+    send(loading, records[-1:])
+    send(following, [], revision=source.store.revision)
+    assert stored(replica) == stored(unsliced)
+    assert replica.range(**ALL) == unsliced.range(**ALL)
+    assert replica.range(**ALL, count_only=True).count == count // 2 - 4 * SLICE_KEYS
+
+
 @pytest.mark.parametrize("count", [1, 3, lease_state.MAX_UNORDERED_KEYS + 1, 3000])
 def test_the_keys_of_a_lease_of_any_size_are_listed_and_checked(driver: Driver, count: int) -> None:
     driver.grant(LEASE)
