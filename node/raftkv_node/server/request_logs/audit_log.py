@@ -5,6 +5,8 @@ does not end with an outcome, so its record is written immediately. The event lo
 thread (`runtime/output.py`). A record that does not fit into the queue is dropped and counted. Records of key accesses
 may fill only half of each queue, so that they cannot displace the record of a login or an administrative change.
 Callers without credentials may fill three quarters, so that they cannot displace the record of a user's change.
+While authentication is enabled, the records of their failed calls are also limited in rate, so that they cannot make
+the rotation delete recent records.
 """
 
 from __future__ import annotations
@@ -37,6 +39,10 @@ MAX_PENDING_BYTES: Final = 16 << 20
 """Maximum size of the records whose calls are in progress."""
 MAX_CHUNK_BYTES: Final = 64 << 10
 """Size at which the lines of a turn are passed to the writer thread, before the turn ends."""
+ANONYMOUS_BYTES_PER_SECOND: Final = 512
+"""Rate at which failed calls without credentials are recorded. At this rate, 100 MiB of records take two days."""
+ANONYMOUS_BURST_BYTES: Final = 256 << 10
+"""Size of such records that may be written at once, which is about 1,000 failed logins."""
 _PENDING_OVERHEAD_BYTES: Final = 512
 _UNTIL_CANCELLED: Final = (Method.WATCH, Method.OBSERVE)
 
@@ -49,6 +55,10 @@ _encode: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 class Callers(Protocol):
     """Identifies the callers of a member."""
+
+    @property
+    def auth_enabled(self) -> bool:
+        """Whether callers need credentials."""
 
     def user_of(self, metadata: _engine.Metadata) -> str:
         """Returns the user whose valid credentials a call carries, or an empty string."""
@@ -104,12 +114,17 @@ class AuditLog:
         member_name: str,
         callers: Callers,
         clock: Callable[[], float] = time.time,
+        monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self.policy = policy
         self._output = output
         self._member_name = member_name
         self._callers = callers
         self._clock = clock
+        self._monotonic = monotonic
+        self._anonymous_bytes = float(ANONYMOUS_BURST_BYTES)
+        """Size of the records of failed calls without credentials that could be written at `_anonymous_at`."""
+        self._anonymous_at = monotonic()
         self._pending: dict[int, _Record] = {}
         self._pending_bytes = 0
         self._streams: dict[int, tuple[int, _engine.Metadata]] = {}
@@ -122,7 +137,7 @@ class AuditLog:
 
     @property
     def dropped_records(self) -> int:
-        """Number of records that were dropped because a queue was full or a write failed."""
+        """Number of records that were dropped because of a full queue, a failed write or the rate limit."""
         return self._output.dropped_lines
 
     def calls_arrived(
@@ -235,6 +250,10 @@ class AuditLog:
         if record.admin_token:
             fields["admin_token"] = True
         line = f"{_encode(fields | outcome)[:-1]},{record.details}}}\n"
+        is_anonymous = not (record.user or record.admin_token) and outcome.get("code") != GRPC_CODES[0]
+        if is_anonymous and self._callers.auth_enabled and not self._admit_anonymous(len(line)):
+            self._output.count_dropped(1)
+            return
         if record.method in ADMINISTRATIVE_METHODS:
             self.flush()
             self._output.offer(line.encode(), record.limit_bytes(MAX_QUEUED_BYTES))
@@ -243,6 +262,16 @@ class AuditLog:
         self._lines_bytes += len(line)
         if self._lines_bytes >= MAX_CHUNK_BYTES:
             self.flush()
+
+    def _admit_anonymous(self, size_bytes: int) -> bool:
+        """Returns whether the record of a failed call without credentials is within the rate limit, and charges it."""
+        now = self._monotonic()
+        earned = (now - self._anonymous_at) * ANONYMOUS_BYTES_PER_SECOND
+        self._anonymous_bytes, self._anonymous_at = min(self._anonymous_bytes + earned, ANONYMOUS_BURST_BYTES), now
+        if size_bytes > self._anonymous_bytes:
+            return False
+        self._anonymous_bytes -= size_bytes
+        return True
 
     def _drop_notice(self, records: int) -> str:
         """Returns the line that marks a gap in the log. Runs on the writer thread."""

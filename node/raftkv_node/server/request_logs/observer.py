@@ -94,6 +94,12 @@ class RequestLogs:
 
     # -- the `Callers` interface --------------------------------------------------------------------------------------
 
+    @property
+    def auth_enabled(self) -> bool:
+        """Whether callers need credentials. A node that has not loaded its store yet assumes that they do."""
+        member = self._node.member
+        return member is None or member.store.accounts.enabled
+
     def user_of(self, metadata: _engine.Metadata) -> str:
         """Returns the user whose valid credentials a call carries, or an empty string."""
         return self._node.auth_gate.user_of(metadata) if self._node.member is not None else ""

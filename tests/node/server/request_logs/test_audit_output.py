@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from raftkv_node import _engine
 from raftkv_node.api.methods import Method
 from raftkv_node.config import ConfigError, parse_arguments
 from raftkv_node.pb import rpc_pb2
@@ -19,7 +20,7 @@ from raftkv_node.server.request_logs.audit_policy import AuditPolicy
 from raftkv_node.server.runtime.output import Output
 
 DRAIN_SECONDS = 60
-CALLERS: Any = SimpleNamespace(user_of=lambda _: "", has_admin_token=lambda _: False)
+CALLERS: Any = SimpleNamespace(user_of=lambda _: "", has_admin_token=lambda _: False, auth_enabled=False)
 PUT = rpc_pb2.PutRequest(key=b"/" + b"k" * 4000).SerializeToString()
 
 
@@ -61,7 +62,7 @@ def test_a_blocked_destination_blocks_nobody_and_every_record_is_written_or_coun
 
 def test_callers_without_credentials_cannot_displace_the_record_of_a_users_change(tmp_path: Path) -> None:
     output = open_audit_output(parse_arguments([f"--audit-log-path={tmp_path / 'audit.log'}"], {}))
-    callers: Any = SimpleNamespace(user_of=lambda _: "", has_admin_token=lambda _: False)
+    callers: Any = SimpleNamespace(user_of=lambda _: "", has_admin_token=lambda _: False, auth_enabled=False)
     log = AuditLog(AuditPolicy([], []), output, "n1", callers)
     while not log.dropped_records:
         log.calls_arrived(Method.AUTH_DISABLE, [log.records + 2], [b""], None)
@@ -69,6 +70,38 @@ def test_callers_without_credentials_cannot_displace_the_record_of_a_users_chang
     call(log, Method.AUTH_DISABLE, b"")
     assert output.drain(DRAIN_SECONDS)
     assert '"user":"root"' in (tmp_path / "audit.log").read_text()
+
+
+@pytest.mark.parametrize("method", [Method.AUTHENTICATE, Method.USER_DELETE, Method.PUT, Method.WATCH])
+def test_callers_without_credentials_cannot_rotate_the_files_away(tmp_path: Path, method: Method) -> None:
+    output, now = file_output(tmp_path / "audit.log"), [0.0]
+    callers: Any = SimpleNamespace(user_of=lambda _: "root", has_admin_token=lambda _: False, auth_enabled=True)
+    callers.when_identified = lambda _, done: done("")
+    log = AuditLog(AuditPolicy([b"/"], [b"/"]), output, "n1", callers, monotonic=lambda: now[0])
+    watch = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"/" * 4000)).SerializeToString()
+
+    def fail() -> None:
+        if method == Method.WATCH:
+            log.stream_event((_engine.EV_STREAM_OPEN, 1, method, None))
+            log.stream_event((_engine.EV_STREAM_MESSAGE, 1, watch))
+        else:
+            log.calls_arrived(method, [1], [PUT], None)  # The first field of each request is a name or a key.
+        log.call_ended(1, 3, "rejected", b"")
+        log.flush()
+        assert output.drain(DRAIN_SECONDS)
+
+    call(log, Method.AUTH_ENABLE, b"")
+    callers.user_of = lambda _: ""
+    for _ in range(1000):
+        fail()
+    dropped = log.dropped_records
+    call(log, Method.AUTHENTICATE, b"")
+    now[0] += 60
+    fail()
+    assert log.dropped_records == dropped > 900, "a correct login is recorded, and later a failed call too"
+    records = [json.loads(line) for line in (tmp_path / "audit.log").read_text().splitlines()]
+    assert records[0]["method"] == "AuthEnable"
+    assert sum(record.get("records", 1) for record in records) == log.records
 
 
 def test_the_records_of_calls_in_progress_are_bounded_and_written_at_shutdown(tmp_path: Path) -> None:
