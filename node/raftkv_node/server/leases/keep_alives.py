@@ -2,8 +2,9 @@
 
 The keep-alives received in one turn form a *round*. A round is passed to the local lessor on the leader, or is
 forwarded to the leader in one frame. The response holds each lease's granted TTL, which is sent to its client. A round
-that is lost, or that reaches a former leader, is sent again, because renewing a lease twice is harmless. A round's
-streams are closed only when it exceeds the request timeout. Clients then open new streams, as with etcd.
+that is lost, or that reaches a former leader, is sent again, because renewing a lease twice is harmless. Leases
+that the leader reports as undecided form a new round. A round's streams are closed only when it exceeds the request
+timeout. Clients then open new streams, as with etcd.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.leases.lessor import Lessor
+from raftkv_node.server.leases.lessor import UNDECIDED, Lessor
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
@@ -34,6 +35,8 @@ MAX_WAITING: Final = 500_000
 """Maximum number of unanswered keep-alives. A further one closes its stream."""
 MAX_QUEUED_BYTES: Final = 1 << 20
 """Size of unread responses at which a client's stream is closed."""
+UNDECIDED_LEVEL: Final = 2
+"""The feature level from which all members understand `UNDECIDED` in the response to a forwarded round."""
 
 _is_plain: Final = re.compile(rb"\x08[\x80-\xff]{0,9}[\x01-\x7f]").fullmatch
 """Matches an already validated request whose encoded lease ID can be copied into the response unchanged."""
@@ -74,6 +77,11 @@ class _Round:
         expired."""
         self.received_at: Final = now
         self.sent_at = now
+
+    def part(self, positions: list[int]) -> _Round:
+        """Returns a round of the keep-alives at `positions`, with the same header and deadline."""
+        calls, leases = [self.calls[at] for at in positions], [self.leases[at] for at in positions]
+        return _Round(calls, leases, [self.ids[at] for at in positions], self.header, self.received_at)
 
 
 class KeepAlives(ClientStreams[_Stream]):
@@ -200,10 +208,17 @@ class KeepAlives(ClientStreams[_Stream]):
         """Sends the granted TTLs to the clients. If `seconds` is None, the round is retried at the next tick."""
         if round_ not in self._rounds:
             return
-        if seconds is None:
+        undecided = 0 if seconds is None else seconds.count(UNDECIDED)
+        if seconds is None or undecided == len(seconds):
             round_.sent_at = 0.0
             return
         del self._rounds[round_]
+        if undecided:
+            retry = round_.part([at for at, granted in enumerate(seconds) if granted == UNDECIDED])
+            retry.sent_at = 0.0
+            self._rounds[retry] = None
+            round_ = round_.part([at for at, granted in enumerate(seconds) if granted != UNDECIDED])
+            seconds = [granted for granted in seconds if granted != UNDECIDED]
         self._waiting -= len(round_.calls)
         header, tails = round_.header, self._tails
         answers: list[tuple[int, bytes]] = []
@@ -253,7 +268,7 @@ class KeepAlives(ClientStreams[_Stream]):
         it."""
 
         def renewed(seconds: list[int] | None) -> None:
-            if seconds is None:
+            if seconds is None or (UNDECIDED in seconds and self._lessor.feature_level < UNDECIDED_LEVEL):
                 call.error(NOT_LEADER)
             else:
                 call.ok(pack_numbers(seconds))

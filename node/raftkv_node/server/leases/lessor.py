@@ -16,6 +16,7 @@ not wait for a long request either, unless an unapplied command names its lease 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -28,6 +29,7 @@ from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.reads import Reads, Resume
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.leases.rules import LeaseRuleViolation, Rule
+from raftkv_node.server.membership.members import settings
 from raftkv_node.server.runtime.responses import Responses, Result
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
@@ -51,13 +53,15 @@ CHECKPOINT_SCAN_PER_TICK: Final = 2000
 """Number of leases per heartbeat interval that are examined for a due checkpoint."""
 PENDING_RENEWAL_SECONDS: Final = 0.5
 """Maximum time that a keep-alive waits for an expiry or a checkpoint to be applied. After that it must be retried."""
-MAX_UNAPPLIED_ITEMS: Final = 5000
-"""Maximum number of unapplied entries and commands that are searched for leases. With more, keep-alives wait."""
+SEARCHED_ITEMS_PER_TICK: Final = 5000
+"""Number of unapplied entries and commands that are searched for leases in one heartbeat interval."""
+UNDECIDED: Final = -1
+"""Replaces the TTL of a lease whose keep-alive must be retried, because it depends on an unapplied command."""
 
 Done = Callable[[], None]
 Renewed = Callable[[list[int] | None], None]
-"""Callback that receives each lease's granted TTL in seconds, or 0 for a lease that does not exist. It receives None if
-the renewal must be retried, for example because this member is no longer the leader."""
+"""Callback that receives each lease's granted TTL in seconds, 0 for a lease that does not exist, or `UNDECIDED`. It
+receives None if the whole renewal must be retried, for example because this member is no longer the leader."""
 
 
 @final
@@ -72,24 +76,50 @@ class _Renewal:
         self._resume(error)
 
 
-def _is_renewal_without(named: set[int], resume: object) -> bool:
-    return isinstance(resume, _Renewal) and named.isdisjoint(resume.leases)
+def _renews_other_than(named: set[int], resume: object) -> bool:
+    return isinstance(resume, _Renewal) and not named.issuperset(resume.leases)
 
 
-def _leases_named_in(entries: Sequence[tuple[Entry, float]]) -> set[int] | None:
-    """Returns the leases that the entries may grant, delete or checkpoint, or None if there is too much to search."""
-    named: set[int] = set()
-    searched = len(entries)
-    for entry, _ in entries:
-        if searched + len(named) > MAX_UNAPPLIED_ITEMS:
-            return None
-        if entry.type != CONFIG and any(commands.contains_kind(entry.data, kind) for kind in commands.LEASE_KINDS):
-            batch = commands.decode_batch(entry.data)
-            searched += len(batch.kinds)
-            for kind, payload in zip(batch.kinds, batch.payloads, strict=True):
-                if kind in commands.LEASE_KINDS:
-                    named.update(named_leases(kind, payload))
-    return named
+@final
+class _UnappliedLeases:
+    """Finds the leases that committed but unapplied entries may grant, delete or checkpoint.
+
+    Each entry is searched once, so the search catches up with a backlog of any length.
+    """
+
+    def __init__(self) -> None:
+        self.searched_index = 0
+        """The index up to which the entries are searched."""
+        self._found: deque[tuple[int, list[int]]] = deque()
+        """The index and the leases of each searched entry that names any."""
+
+    def forget(self, applied_index: int) -> None:
+        """Drops the results for entries that are applied."""
+        while self._found and self._found[0][0] <= applied_index:
+            self._found.popleft()
+
+    def search(self, unapplied: Sequence[tuple[Entry, float]]) -> set[int]:
+        """Continues the search, and returns the leases that the entries up to `searched_index` name."""
+        items = 0
+        for entry, _ in unapplied:
+            if entry.index <= self.searched_index:
+                continue
+            if items >= SEARCHED_ITEMS_PER_TICK:
+                break
+            self.searched_index = entry.index
+            items += 1
+            if entry.type != CONFIG and any(commands.contains_kind(entry.data, kind) for kind in commands.LEASE_KINDS):
+                batch = commands.decode_batch(entry.data)
+                leases: list[int] = []
+                for kind, payload in zip(batch.kinds, batch.payloads, strict=True):
+                    if kind in commands.LEASE_KINDS:
+                        leases.extend(named_leases(kind, payload))
+                self._found.append((entry.index, leases))
+                items += len(batch.kinds) + len(leases)
+        named: set[int] = set()
+        for _index, found in self._found:
+            named.update(found)
+        return named
 
 
 class Lessor:
@@ -148,6 +178,9 @@ class Lessor:
         self._pending_renewals: list[tuple[Sequence[int], Renewed, float]] = []
         """Keep-alives that wait for a proposed expiry or checkpoint, with the time at which each began to wait."""
         self._recheck_renewals = False
+        self._unapplied = _UnappliedLeases()
+        self._named_ahead: set[int] | None = None
+        """The leases that unapplied commands name, while `renew_ahead_of` resumes keep-alives. Otherwise None."""
         self._retries: list[tuple[int, bytes, Done]] = []
         """Commands that may have been lost. They are proposed again at the next tick."""
         self._sweep: Iterator[int] = iter(())
@@ -196,6 +229,11 @@ class Lessor:
         pending, self._pending_renewals = self._pending_renewals, []
         for _, answer, _ in pending:
             answer(None)
+
+    @property
+    def feature_level(self) -> int:
+        """The feature level in the committed configuration."""
+        return int(settings(self._raft.committed_configuration[1].settings).feature_level)
 
     @property
     def knows_leader(self) -> bool:
@@ -270,6 +308,7 @@ class Lessor:
 
     def tick(self, now: float) -> None:
         """Confirms the quorum, and proposes due expiries and checkpoints. Called once per heartbeat interval."""
+        self._unapplied.forget(self._store.applied_index)
         was_suspended, self._suspended = self._suspended, self._store.following.suspends_lease_expiry
         if was_suspended and not self._suspended and self._term:
             self._resign()  # expiry is no longer suspended, so all leases restart with their full TTL
@@ -438,13 +477,16 @@ class Lessor:
         """
         if not (self._term and self._reads.waiting):
             return
-        named = _leases_named_in(unapplied)
-        if named is not None:
-            self._reads.serve_ahead(unapplied[-1][0].index, partial(_is_renewal_without, named))
+        named = self._unapplied.search(unapplied)
+        self._named_ahead = named
+        self._reads.serve_ahead(self._unapplied.searched_index, partial(_renews_other_than, named))
+        self._named_ahead = None
 
     def _renewed(self, term: int, leases: Sequence[int], answer: Renewed, error: EtcdError | None) -> None:
         if error is not None or not self._still_leads(term):
             answer(None)
+        elif self._named_ahead is not None:
+            answer(self._decided_ttls(leases, self._named_ahead))
         elif self._can_answer(leases):
             ttls = self._store.leases.ttls
             granted = [ttls.get(lease, 0) for lease in leases]
@@ -452,6 +494,19 @@ class Lessor:
             answer(granted)
         else:
             self._pending_renewals.append((leases, answer, self._now))
+
+    def _decided_ttls(self, leases: Sequence[int], named: set[int]) -> list[int]:
+        """Returns the granted TTLs, with `UNDECIDED` for each lease that depends on an unapplied command.
+
+        A round holds the keep-alives of many clients. One lease that waits for a long entry must not delay the others,
+        because a client considers its lease lost if it gets no response within the TTL.
+        """
+        ttls = self._store.leases.ttls
+        settled = self._can_answer([lease for lease in leases if lease not in named])
+        waiting = named if settled else named | self._expiring | self._checkpointing
+        granted = [UNDECIDED if lease in waiting else ttls.get(lease, 0) for lease in leases]
+        self.renewed_total += len(granted) - granted.count(0) - granted.count(UNDECIDED)
+        return granted
 
     def _can_answer(self, leases: Sequence[int]) -> bool:
         """Returns True if keep-alives for these leases can be answered now.

@@ -208,3 +208,29 @@ def test_no_answer_differs_from_what_protobuf_makes(member: Follower) -> None:
         made = rpc_pb2.LeaseKeepAliveResponse.FromString(seen[-1])
         assert (lease, 60) == (made.ID, made.TTL)
         assert made.SerializeToString(deterministic=True) == seen[-1]
+
+
+def test_only_the_undecided_leases_of_a_round_are_sent_again(member: Follower) -> None:
+    member.say(1, 7, 8)
+    member.say(2, 9)
+    member.streams.half_closed(1)
+    member.streams.advance(10.0)
+    member.asked[0][1](pack_numbers([module.UNDECIDED, 60, 30]))
+    assert (member.sent, member.closed) == ({1: [(8, 60)], 2: [(9, 30)]}, {})
+    for attempt, seconds in ((1, module.UNDECIDED), (2, 0)):
+        member.streams.tick(10.0 + attempt / 10)
+        assert member.asked[attempt][0] == [7]
+        member.asked[attempt][1](pack_numbers([seconds]))
+    assert (member.sent[1], member.closed) == ([(8, 60), (7, 0)], {1: (0, "")})
+
+
+@pytest.mark.parametrize(("level", "expected"), [(1, NOT_LEADER), (2, pack_numbers([module.UNDECIDED, 60]))])
+def test_a_forwarded_round_is_answered_in_part_only_if_every_member_understands_that(
+    member: Follower, level: int, expected: Any
+) -> None:
+    responses: list[Any] = []
+    call: Any = SimpleNamespace(ok=responses.append, error=responses.append)
+    member.lessor.feature_level = level
+    member.streams.renew_forwarded(call, pack_numbers([7, 8]), 10.0)
+    member.asked[0][1]([module.UNDECIDED, 60])
+    assert responses == [expected]

@@ -406,3 +406,44 @@ def test_e5_a_keep_alive_waits_only_for_the_quorum_and_for_commands_about_its_le
     assert not leader.answered, "a committed entry is unknown"
     leader.reads.serve(index + 1)
     assert (leader.answered.keys(), other_reads, leader.reads.waiting) == ({7, 8}, [None], 0)
+
+
+def confirm_without_applying(leader: Leader, read_index: int) -> None:
+    context = leader.reads.next_attempt(leader.now, True)
+    assert context is not None
+    leader.reads.confirmed(context, read_index, leader.now)
+
+
+def unapplied_revocations(leader: Leader, *leases: int) -> list[tuple[Entry, float]]:
+    """Returns one committed entry for each lease."""
+    payloads = [rpc_pb2.LeaseRevokeRequest(ID=lease).SerializeToString() for lease in leases]
+    return [
+        (Entry(1, index, EntryType.NORMAL, commands.encode_batch(9, index, [commands.LEASE_REVOKE], [payload])), 0.0)
+        for index, payload in enumerate(payloads, start=leader.store.applied_index + 1)
+    ]
+
+
+def test_a_keep_alive_does_not_wait_for_other_leases_of_its_round(leader: Leader) -> None:
+    leader.grant(7, 8)
+    leader.grant(9, ttl=10 * CHECKPOINT_SECONDS)
+    leader.store.leases.remaining[9] = CHECKPOINT_SECONDS
+    unapplied = unapplied_revocations(leader, 7)
+    leader.keep_alive(7, 8, 9, 404)
+    confirm_without_applying(leader, unapplied[-1][0].index)
+    leader.lessor.renew_ahead_of(unapplied)
+    assert leader.answered == {7: lessor_module.UNDECIDED, 8: 10, 9: lessor_module.UNDECIDED, 404: 0}
+    leader.turn()
+    assert not leader.store.leases.remaining, "the checkpoint is cleared for the retry"
+
+
+def test_a_keep_alive_does_not_wait_for_a_long_backlog(leader: Leader) -> None:
+    leader.grant(7, 8)
+    unapplied = unapplied_revocations(leader, *range(100, 100 + lessor_module.SEARCHED_ITEMS_PER_TICK), 7)
+    leader.keep_alive(7)
+    leader.keep_alive(8)
+    confirm_without_applying(leader, unapplied[-1][0].index)
+    leader.lessor.renew_ahead_of(unapplied)
+    assert not leader.answered, "some entries are not searched yet"
+    for _ in range(3):
+        leader.lessor.renew_ahead_of(unapplied)
+    assert leader.answered == {8: 10}
