@@ -156,6 +156,33 @@ def prefix_full(stage: Stage) -> None:
             admin.SetQuota(admin_pb2.Quota(prefix=b"/a/", max_keys=100), timeout=30)
 
 
+def memory_full(stage: Stage) -> None:
+    """A member restarts with a memory limit below its needs, and then without a limit."""
+    with members(stage, "memory", 1) as made:
+        (member,) = made.members
+
+        def restart(limit: str) -> None:
+            member.stop()
+            member.arguments.append(f"--memory-limit={limit}")
+            member.start()
+
+        with stage.provokes("the memory limit is too low", "RaftKVMemoryNearlyFull", job="memory"):
+            restart("16Mi")
+        assert "near its memory limit" in member.log_text()
+        with stage.ends("RaftKVMemoryNearlyFull", job="memory"):
+            restart("0")
+
+
+def audit_full(stage: Stage) -> None:
+    """The audit log is written to a device that is full."""
+    flags = ("--audit-log-path=/dev/full", "--audit-write-prefixes=k")
+    with members(stage, "audit", 1, *flags) as made, ExitStack() as writer:
+        with stage.provokes("the audit log cannot be written", "RaftKVAuditRecordsDropped", job="audit"):
+            writer.enter_context(writing(made.members[0].endpoint))
+        with stage.ends("RaftKVAuditRecordsDropped", job="audit"):
+            writer.close()
+
+
 def expiring(stage: Stage) -> None:
     """A certificate is replaced with one that expires in three days, and then with one that is valid for 90 days."""
     (stage.folder / "pki").mkdir()
@@ -250,4 +277,4 @@ def followed(stage: Stage) -> None:
             again.enter_context(running(stage.folder, *command))
 
 
-BY_HAND = (killed, stalled, slow, full, prefix_full, expiring, archived, drilled, followed)
+BY_HAND = (killed, stalled, slow, full, prefix_full, memory_full, audit_full, expiring, archived, drilled, followed)

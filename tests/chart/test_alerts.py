@@ -41,6 +41,9 @@ _WELL = {
     f'raftkv_quota_max_bytes{{{_MEMBER}, prefix="/a/"}}': "100+0x60",
     f'raftkv_quota_used_keys{{{_MEMBER}, prefix="/a/"}}': "1+0x60",
     f'raftkv_quota_max_keys{{{_MEMBER}, prefix="/a/"}}': "10+0x60",
+    f"raftkv_memory_used_bytes{{{_MEMBER}}}": "80+0x60",
+    f"raftkv_memory_limit_bytes{{{_MEMBER}}}": "100+0x60",
+    f"raftkv_audit_dropped_records_total{{{_MEMBER}}}": "7+0x60",
     f'adr_log_commit_duration_seconds_bucket{{{_MEMBER}, le="0.1"}}': "0+1000x60",
     f"adr_log_commit_duration_seconds_count{{{_MEMBER}}}": "0+1000x60",
     f'raftkv_certificate_expiration_timestamp_seconds{{{_MEMBER}, port="client", kind="certificate"}}': "9999999+0x60",
@@ -71,6 +74,8 @@ _ILL = {
     "RaftKVNoSpace": {"raftkv_backend_no_space": "1+0x60"},
     "RaftKVDatabaseNearlyFull": {"etcd_mvcc_db_total_size_in_use_in_bytes": "85+0x60"},
     "RaftKVPrefixQuotaNearlyFull": {"raftkv_quota_used_bytes": "85+0x60"},
+    "RaftKVMemoryNearlyFull": {"raftkv_memory_used_bytes": "95+0x60"},
+    "RaftKVAuditRecordsDropped": {"raftkv_audit_dropped_records_total": "7+0x55 8+0x5"},
     "RaftKVSlowCommits": {"adr_log_commit_duration_seconds_bucket": "0+900x60"},
     "RaftKVCertificateExpires": {"raftkv_certificate_expiration_timestamp_seconds": "86400+0x120"},
     "RaftKVOperatorCannotAct": {f'raftkv_operator_action_total{{{_OPERATOR}, action="evict", result="ok"': "0+0x60"},
@@ -120,6 +125,7 @@ def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
     cases.append(_case({"raftkv_operator_leader": "1+0x30 0+0x30"}, "RaftKVOperatorMissing"))  # it waits for ever
     cases.append(_case({"raftkv_operator_certificate": "86400+0x120"}, "RaftKVCertificateExpires"))
     cases.append(_case({"raftkv_quota_used_keys": "9+0x60"}, "RaftKVPrefixQuotaNearlyFull"))
+    cases.append(_case({"raftkv_memory_limit_bytes": "0+0x60"}, ""))
     restarted = {"raftkv_archive_drill_last_success": "-200000+0x30 stale _x8 -200000+0x20"}
     cases.append(_case(restarted, "RaftKVRestoreDrillOverdue"))
     file = tmp_path / "test.yaml"

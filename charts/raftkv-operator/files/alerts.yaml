@@ -117,6 +117,24 @@ groups:
             {{ $value | humanizePercentage }} of its quota.
           runbook: docs/alerts.md#raftkvprefixquotanearlyfull
 
+      - alert: RaftKVMemoryNearlyFull
+        expr: raftkv_memory_used_bytes / (raftkv_memory_limit_bytes > 0) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} uses {{ $value | humanizePercentage }}
+            of its memory limit.
+          runbook: docs/alerts.md#raftkvmemorynearlyfull
+
+      - alert: RaftKVAuditRecordsDropped
+        expr: increase(raftkv_audit_dropped_records_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The audit log of {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} is missing records.
+          runbook: docs/alerts.md#raftkvauditrecordsdropped
+
       - alert: RaftKVSlowCommits
         expr: >-
           1 - sum by (job, namespace, cluster) (rate(adr_log_commit_duration_seconds_bucket{le="0.1"}[5m]))

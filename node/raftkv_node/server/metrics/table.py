@@ -342,7 +342,8 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _counter("raftkv_audit_records_total", "Requests selected for the audit log, including dropped records."),
         _counter(
             "raftkv_audit_dropped_records_total",
-            "Audit records that were dropped because the destination was too slow or could not be written.",
+            "Audit records that were dropped because the destination was too slow or could not be written, or because "
+            "too many calls without credentials failed.",
         ),
         _gauge("raftkv_password_queue_calls", "Logins and password changes that wait for bcrypt."),
     ),
@@ -370,6 +371,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "The [memory limit](../planning.md#memory-limit) from which caches and queues are sized. 0 if there is "
             "none.",
         ),
+        _gauge("raftkv_memory_used_bytes", "Resident memory without mapped files, which the kernel can reclaim."),
     ),
     "replica": (
         _gauge(

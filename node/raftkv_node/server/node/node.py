@@ -43,6 +43,7 @@ from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, Re
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
+from raftkv_node.server.runtime.memory_limit import MemoryMonitor
 from raftkv_node.server.runtime.output import Output
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
@@ -134,6 +135,7 @@ class Node:
         self.registry.register(Collector(lambda: metric_values(self)))
         self.probes = Probes(self)
         self._client_limit = ConnectionLimitLog(engine, logger)
+        self._memory_monitor = MemoryMonitor(logger)
         self._initial_configuration = initial_configuration
         self._tick_seconds = config.heartbeat_interval / 1000
         self._next_tick = monotonic()
@@ -363,6 +365,8 @@ class Node:
             self.member.tick(now)
             self._capture_api_version(self.member.is_learner)
             self._tick_fairness(self.member)
+            mvcc = self.member.store.mvcc
+            self._memory_monitor.tick(now, self.member.memory, mvcc.cache, len(mvcc.index.entries))
             self.cluster.tick()
             self.maintenance.tick(now)
             self.snapshot_save.tick()

@@ -1,28 +1,39 @@
 """Finds the member's memory limit, and derives the sizes of its caches and queues from it.
 
-The index of keys is not covered. Its size depends on the data, and docs/planning.md explains how to allow for it.
+The index of keys cannot be bounded, because its size depends on the data. `MemoryMonitor` instead shrinks the value
+cache and the budgets for responses as the index grows, and warns before the limit is reached.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from raftkv_node.server.runtime.heap import KEPT_FREE_BYTES
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.store.mvcc.cache import ValueCache
 from raftkv_node.store.store import DEFAULT_BUFFER_LIMIT_BYTES, DEFAULT_VALUE_CACHE_BYTES
 
 BASE_BYTES: Final = 128 << 20
 """Memory that an empty member needs. The budgets are fractions of the remainder."""
 MIN_SPARE_BYTES: Final = 32 << 20
 """The remainder that is assumed under an even lower limit, so that the member still makes progress."""
+CHECK_SECONDS: Final = 1.0
+"""Interval at which the member measures its memory."""
+MAX_EVICTED_BYTES: Final = 2 << 20
+"""Maximum amount by which one check shrinks the value cache. Evicting much more would block the event loop."""
+WARNING_SHARE: Final = 0.9
+RECOVERED_SHARE: Final = 0.8
+"""Shares of the limit above which the member logs a warning, and below which it may log the next one."""
 _UNLIMITED_BYTES: Final = 1 << 60
 """cgroup v1 reports the absence of a limit as a number above this one."""
 _PROC: Final = Path("/proc/self")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class MemoryBudget:
     """Size limits of a member's caches and queues. The defaults apply without a memory limit."""
 
@@ -48,12 +59,15 @@ class MemoryBudget:
     """Free memory that the allocator keeps for each thread."""
 
     @staticmethod
-    def for_limit(limit_bytes: int | None) -> MemoryBudget:
-        """Returns the budget for a memory limit, if there is one. A limit never raises a size above its default."""
+    def for_limit(limit_bytes: int | None, used_bytes: int = 0) -> MemoryBudget:
+        """Returns the budget for a memory limit, if there is one, of which `used_bytes` are taken by other data.
+
+        A limit never raises a size above its default.
+        """
         default = DEFAULT_BUDGET
         if not limit_bytes:
             return default
-        spare = max(limit_bytes - BASE_BYTES, MIN_SPARE_BYTES)
+        spare = max(limit_bytes - max(BASE_BYTES, used_bytes), MIN_SPARE_BYTES)
         return MemoryBudget(
             limit_bytes=limit_bytes,
             value_cache_bytes=min(spare // 8, default.value_cache_bytes),
@@ -113,6 +127,41 @@ def resident_bytes(proc: Path = _PROC) -> int:
     """Returns this process's resident memory without mapped files, which the kernel can reclaim. 0 if unknown."""
     sizes = re.findall(r"^Rss(?:Anon|Shmem):\s+(\d+) kB$", _read(proc / "status"), re.MULTILINE)
     return sum(map(int, sizes)) << 10
+
+
+class MemoryMonitor:
+    """Adapts a member's budget to the memory that is still free. Runs on the event loop thread.
+
+    It measures the process instead of counting keys, so it also accounts for long keys, history, leases and watchers.
+    """
+
+    def __init__(self, logger: Logger, used_bytes: Callable[[], int] = resident_bytes) -> None:
+        self._logger = logger
+        self._used_bytes = used_bytes
+        self._check_at = 0.0
+        self._has_warned = False
+
+    def tick(self, now: float, budget: MemoryBudget, cache: ValueCache, keys: int) -> None:
+        """Resizes the cache and the budgets for responses, if there is a limit and a check is due."""
+        if not budget.limit_bytes or now < self._check_at:
+            return
+        self._check_at = now + CHECK_SECONDS
+        used = self._used_bytes()
+        sizes = MemoryBudget.for_limit(budget.limit_bytes, used - cache.used_bytes)
+        budget.read_bytes, budget.chunk_bytes = sizes.read_bytes, sizes.chunk_bytes
+        budget.unread_response_bytes = sizes.unread_response_bytes
+        cache.limit_bytes = max(sizes.value_cache_bytes, cache.used_bytes - MAX_EVICTED_BYTES)
+        cache.capacity_bytes = min(cache.capacity_bytes, cache.limit_bytes)  # The next write evicts the excess.
+        if used < RECOVERED_SHARE * budget.limit_bytes:
+            self._has_warned = False
+        elif used > WARNING_SHARE * budget.limit_bytes and not self._has_warned:
+            self._has_warned = True
+            self._logger.warn(
+                "the member is near its memory limit and may be killed; raise the limit, or delete keys and compact",
+                used_bytes=used,
+                limit_bytes=budget.limit_bytes,
+                keys=keys,
+            )
 
 
 def _read(file: Path) -> str:

@@ -20,6 +20,7 @@ from raftkv_node.server.membership.roles import Cause, desired_voter_count
 from raftkv_node.server.metrics.collector import Series, Values
 from raftkv_node.server.metrics.counters import ETCD_BUCKETS, GRPC_CODES, Histogram, Metrics, SnapshotMetrics
 from raftkv_node.server.runtime import versions
+from raftkv_node.server.runtime.memory_limit import resident_bytes
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.backend.prefix_metrics import PrefixStats
@@ -74,6 +75,7 @@ def metric_values(node: NodeContext) -> Values:
     values["raftkv_build_info"] = {build: 1.0}
     values["raftkv_highest_feature_level"] = float(FEATURE_LEVEL)
     values["raftkv_memory_limit_bytes"] = float(node.config.memory_limit or 0)
+    values["raftkv_memory_used_bytes"] = float(resident_bytes())
     values["raftkv_connections"] = float(stats.get("connections", 0))
     values["raftkv_streams_queued_bytes"] = float(stats.get("streams_queued_bytes", 0))
     values["raftkv_connections_turned_away_total"] = float(stats.get("connections_rejected", 0))

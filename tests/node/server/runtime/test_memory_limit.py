@@ -4,9 +4,19 @@ from __future__ import annotations
 
 from dataclasses import asdict, replace
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
-from raftkv_node.server.runtime.memory_limit import MemoryBudget, cgroup_memory_limit, resident_bytes
+from raftkv_node.server.runtime.memory_limit import (
+    CHECK_SECONDS,
+    MAX_EVICTED_BYTES,
+    MemoryBudget,
+    MemoryMonitor,
+    cgroup_memory_limit,
+    resident_bytes,
+)
+from raftkv_node.store.mvcc.cache import ValueCache
 from raftkv_node.store.watch.hub import DEFAULT_STREAM_LIMIT_BYTES
 
 V1 = "40 36 0:36 {root} {mount}/memory rw,relatime shared:9 - cgroup cgroup rw,memory\n"
@@ -68,3 +78,50 @@ def test_every_size_is_positive_and_full_streams_are_still_recognized(limit_mib:
 
 def test_a_generous_limit_keeps_the_default_sizes() -> None:
     assert replace(MemoryBudget.for_limit(4 << 30), limit_bytes=0, read_bytes=0) == MemoryBudget.for_limit(None)
+
+
+class Monitored:
+    """A monitor whose measurements the test supplies."""
+
+    def __init__(self, limit_bytes: int) -> None:
+        self.budget = MemoryBudget.for_limit(limit_bytes)
+        self.cache = ValueCache(self.budget.value_cache_bytes)
+        self.warnings: list[dict[str, int]] = []
+        self.now, self.used_bytes = 0.0, 0
+        logger: Any = SimpleNamespace(warn=lambda _, **fields: self.warnings.append(fields))
+        self.monitor = MemoryMonitor(logger, lambda: self.used_bytes)
+
+    def measure(self, used_mib: int) -> None:
+        self.now, self.used_bytes = self.now + CHECK_SECONDS, used_mib << 20
+        self.monitor.tick(self.now, self.budget, self.cache, keys=7)
+
+
+def test_the_cache_and_the_responses_get_only_memory_that_the_index_leaves_free() -> None:
+    member = Monitored(1 << 30)
+    budget, cache = member.budget, member.cache
+    member.measure(896)
+    sizes = (cache.limit_bytes, budget.read_bytes, budget.unread_response_bytes, budget.chunk_bytes)
+    assert sizes == (16 << 20, 32 << 20, 16 << 20, 8 << 20)
+    member.measure(100)
+    assert (budget, cache.limit_bytes) == (MemoryBudget.for_limit(1 << 30), 112 << 20)
+
+
+def test_a_full_cache_shrinks_in_steps() -> None:
+    member = Monitored(1 << 30)
+    member.cache.used_bytes = member.cache.capacity_bytes = 112 << 20
+    for _ in range(2):
+        member.measure(1000)
+        assert member.cache.capacity_bytes == (112 << 20) - MAX_EVICTED_BYTES
+
+
+def test_a_member_warns_once_each_time_it_nears_its_limit() -> None:
+    member = Monitored(1000 << 20)
+    for used_mib in (890, 910, 850, 990, 790, 950):
+        member.measure(used_mib)
+    assert member.warnings == [{"used_bytes": mib << 20, "limit_bytes": 1000 << 20, "keys": 7} for mib in (910, 950)]
+
+
+def test_without_a_limit_nothing_is_resized() -> None:
+    member = Monitored(0)
+    member.measure(1 << 20)
+    assert (member.budget, member.warnings) == (MemoryBudget(), [])
