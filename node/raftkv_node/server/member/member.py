@@ -13,7 +13,8 @@ The design depends on this order within a turn:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import threading
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -120,6 +121,7 @@ class Member:
         self._clock = environment.clock
         self.config = config
         self.identity = identity
+        self._identity_lock = threading.Lock()
         self.metrics = metrics
         self._answers = answers
         self._workers = workers
@@ -160,7 +162,7 @@ class Member:
         self._tracker.changed(self.raft.configuration, self.identity)
         self._tracker.update_feature_level(self.raft.committed_configuration[1])
         if not identity.begun:
-            self.save_identity(replace(self.identity, begun=True, began_level=FEATURE_LEVEL))
+            self.update_identity(lambda stored: replace(stored, begun=True, began_level=FEATURE_LEVEL))
         self.admission.check_gate(self._clock())
 
     def _build_consensus(
@@ -182,6 +184,7 @@ class Member:
             recovered=self.recovered,
             raft=self.raft,
             host=self,
+            workers=self._workers,
             logger=self._logger,
         )
         self.store.set_term(self.raft.term)
@@ -374,10 +377,19 @@ class Member:
 
     # -- the `AdmissionHost` interface --------------------------------------------------------------------------------
 
-    def save_identity(self, identity: Identity) -> None:
-        """Durably saves an updated identity, with the same IDs, before anything depends on the change."""
-        identities.save(self.config.data_dir, identity)
-        self.identity = identity
+    def update_identity(self, change: Callable[[Identity], Identity]) -> None:
+        """Durably applies `change`, which must keep the IDs, to the stored identity. Thread-safe.
+
+        The call waits for the data volume, so the event loop uses it only while the member starts or exits.
+        """
+        with self._identity_lock:
+            identity = change(self.identity)
+            identities.save(self.config.data_dir, identity)
+            self.identity = identity
+
+    def resume_handshakes(self) -> None:
+        """Decides on the peers' hellos that have waited for a write of the identity file."""
+        self.peers.resume_handshakes()
 
     def _generations_stored(self) -> None:
         self.admission.broadcast_generations()

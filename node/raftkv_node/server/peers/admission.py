@@ -13,8 +13,10 @@ A hello also states the sender's release, which is valid until its connection cl
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
+from functools import partial
+from queue import Full
 from time import monotonic
 from types import MappingProxyType
 from typing import Protocol
@@ -25,13 +27,14 @@ from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import bindings, settings
-from raftkv_node.server.peers.generations import GenerationReport, PeerGenerations
+from raftkv_node.server.peers.generations import GenerationReport, Jobs, PeerGenerations
 from raftkv_node.server.peers.hello import (
     BOOTSTRAPPED,
     OLDER_DISK,
     REMOVED,
     RUNS_TWICE,
     Hello,
+    HelloDeferred,
     HelloKind,
     HelloValidator,
     with_fragment,
@@ -49,8 +52,11 @@ class AdmissionHost(Protocol):
     identity: Identity
     """The member's identity as it is stored on disk."""
 
-    def save_identity(self, identity: Identity) -> None:
-        """Durably saves `identity`, before anything depends on the change. Raises OSError."""
+    def update_identity(self, change: Callable[[Identity], Identity]) -> None:
+        """Durably applies `change` to the stored identity. Thread-safe. Raises OSError."""
+
+    def resume_handshakes(self) -> None:
+        """Presents the hellos for which `Admission.refusal` has raised `HelloDeferred` again."""
 
     @property
     def connected(self) -> Collection[int]:
@@ -69,6 +75,10 @@ class AdmissionHost(Protocol):
         """Handles a peer's report that this member was removed from the cluster."""
 
 
+def _with_binding(hello: Hello, identity: Identity) -> Identity:
+    return replace(identity, bindings=MappingProxyType({**identity.bindings, hello.from_id: hello.disk_uuid}))
+
+
 class Admission:
     """Validates the peers' hellos, and decides whether this member may vote. Runs on the event loop thread."""
 
@@ -83,11 +93,13 @@ class Admission:
         recovered: Recovered,
         raft: Raft,
         host: AdmissionHost,
+        workers: Jobs,
         logger: Logger,
     ) -> None:
         self._log = log
         self._raft = raft
         self._host = host
+        self._workers = workers
         self._logger = logger
         self._initial_peers = (
             frozenset(initial_configuration.members) - {identity.member_id} if not identity.operated else frozenset()
@@ -103,6 +115,10 @@ class Admission:
         new = not raft.durable_index or identity.began_level >= FEATURE_LEVEL
         self._runs = ReleaseInfo(RAFTKV_VERSION, FEATURE_LEVEL, new)
         self._bindings: Mapping[int, bytes] = MappingProxyType({})
+        self._saving_binding = False
+        """Whether a worker is saving a binding. Only one binding is saved at a time."""
+        self._binding_failure = ""
+        """The error of a failed save. It is set only while the hellos that waited for that save are rejected."""
         self._gate = Gate(identity.member_id, recovered.ring_proof, gate_timeout_seconds)
         self._opened_at = raft.term, raft.durable_index
 
@@ -191,7 +207,10 @@ class Admission:
         )
 
     def refusal(self, hello: Hello) -> str | None:
-        """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded."""
+        """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded.
+
+        Raises :class:`HelloDeferred` while the disk UUID of a new peer is being saved.
+        """
         if hello.to_id == 0:
             hello = replace(hello, to_id=self._identity.member_id)
         validator = HelloValidator(
@@ -214,29 +233,46 @@ class Admission:
             self._generations.record(hello.from_id, hello.generation, hello.nonce)
         return reason
 
-    def _bind(self, hello: Hello) -> str | None:
-        """Durably saves the disk UUID that a member has presented, before anything depends on it (M6).
+    def _bind(self, hello: Hello) -> str:
+        """Starts to save the disk UUID that a member has presented, and defers its hello until that is durable (M6).
 
-        Returns a reason for rejection if it cannot be saved, or None. In a standalone cluster, nothing else records the
-        binding. A member that has lost its disk derives the same ID from its URL, but has lost its votes. With a new
-        disk it must be added again.
+        Returns a reason for rejection if it cannot be saved. In a standalone cluster, nothing else records the binding.
+        A member that has lost its disk derives the same ID from its URL, but has lost its votes. With a new disk it
+        must be added again. A worker writes the file, so that a stalled data volume delays only this peer.
         """
-        waiting = not self._initial_peers_known
-        known = {**self._identity.bindings, hello.from_id: hello.disk_uuid}
+        failure = self._binding_failure
+        if not failure and not self._saving_binding:
+            try:
+                self._workers.submit(partial(self._save_binding, hello))
+                self._saving_binding = True
+            except Full:
+                failure = "the worker queue is full"
+        if not failure:
+            raise HelloDeferred
+        return f"member {self._identity.member_id:x} cannot record the peer's disk UUID ({failure}): try again"
+
+    def _save_binding(self, hello: Hello) -> None:
+        """Adds the sender's disk UUID to the identity file. Runs on a worker thread."""
+        failure = ""
         try:
-            self._host.save_identity(replace(self._identity, bindings=MappingProxyType(known)))
+            self._host.update_identity(partial(_with_binding, hello))
         except OSError as error:
+            failure = error.strerror or repr(error)
+        self._workers.done.append(partial(self._binding_saved, hello, failure))
+
+    def _binding_saved(self, hello: Hello, failure: str) -> None:
+        """Handles the result of `_save_binding`, and decides on the deferred hellos."""
+        self._saving_binding = False
+        if failure:
             # An error such as a full disk must not stop this member. The peer will retry.
-            self._logger.warn(
-                "failed to record a peer's disk UUID", id=format_member(hello.from_id), reason=error.strerror
-            )
-            return (
-                f"member {self._identity.member_id:x} cannot record the peer's disk UUID ({error.strerror}): try again"
-            )
-        self._bindings = MappingProxyType({**self._bindings, hello.from_id: hello.disk_uuid})
-        if waiting and self._initial_peers_known:
-            self._logger.info("all initial members have connected", members=len(self._initial_peers) + 1)
-        return None
+            self._logger.warn("failed to record a peer's disk UUID", id=format_member(hello.from_id), reason=failure)
+        else:
+            self._bindings = MappingProxyType({**self._bindings, hello.from_id: hello.disk_uuid})
+            if hello.from_id in self._initial_peers and self._initial_peers_known:
+                self._logger.info("all initial members have connected", members=len(self._initial_peers) + 1)
+        self._binding_failure = failure
+        self._host.resume_handshakes()
+        self._binding_failure = ""
 
     def rejected(self, by: int, reason: str) -> None:
         """Handles a peer's rejection of this member's hello.
@@ -246,7 +282,7 @@ class Admission:
         member learns of its removal here, because the log entry does not reach it (M4).
         """
         if OLDER_DISK in reason or RUNS_TWICE in reason:
-            self._host.save_identity(replace(self._identity, disowned=True))
+            self._host.update_identity(lambda identity: replace(identity, disowned=True))
             raise Refused(Refusal.MISMATCH, f"{identities.STALE_DISK_MESSAGE} (member {by:x} reports: {reason})")
         if BOOTSTRAPPED in reason and self._is_bootstrapping:
             raise Refused(

@@ -50,6 +50,10 @@ class HelloError(ValueError):
     """Raised for data that is not a valid handshake message of this protocol version."""
 
 
+class HelloDeferred(Exception):
+    """Raised if a valid hello can be accepted only after a write to disk that is still in progress."""
+
+
 class HelloKind(IntEnum):
     """The kind of sender: a member, or a node that asks for its own ID."""
 

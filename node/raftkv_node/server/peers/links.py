@@ -32,7 +32,7 @@ from raftkv_node.config import Address, parse_url
 from raftkv_node.raft import Message, MessageError
 from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message, messages_of_frame
 from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Histogram, Metrics
-from raftkv_node.server.peers.hello import Hello, HelloError, HelloKind
+from raftkv_node.server.peers.hello import Hello, HelloDeferred, HelloError, HelloKind
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.transport.certificates import PortCertificates
@@ -144,7 +144,10 @@ class Handshake(Protocol):
         """Returns this member's hello for the member `to_id`."""
 
     def refusal(self, hello: Hello) -> str | None:
-        """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded."""
+        """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded.
+
+        Raises :class:`HelloDeferred` if it cannot decide yet. `Peers.resume_handshakes` then presents the hello again.
+        """
 
     def rejected(self, by: int, reason: str) -> None:
         """Handles the rejection of this node's hello by the member `by`."""
@@ -185,6 +188,8 @@ class Peers:
         self._inbound_of: dict[int, int] = {}
         self._generation_of: dict[int, int] = {}
         """The peer's log generation for each inbound and outbound connection."""
+        self._deferred: dict[int, tuple[Any, ...]] = {}
+        """The event with the undecided hello of each connection. Such a connection carries no frames yet."""
         self._route: dict[int, int] = {}
         self._urls: dict[int, str] = {}
         self._unreachable: dict[int, str] = {}
@@ -276,6 +281,7 @@ class Peers:
         link_id = self._link_of.pop(member_id, None)
         if link_id is not None:
             del self._links[link_id]
+            self._deferred.pop(link_id, None)
             self._generation_of.pop(link_id, None)
             self._transport.peer_disconnect(link_id)
             self._choose_route(member_id)
@@ -331,6 +337,19 @@ class Peers:
 
     def handle(self, event: tuple[Any, ...]) -> None:
         """Handles one EV_PEER_* event from the engine."""
+        connection = event[1]
+        self._deferred.pop(connection, None)  # a later event means that the connection of that hello is closed
+        try:
+            self._handle_event(event)
+        except HelloDeferred:
+            self._deferred[connection] = event
+
+    def resume_handshakes(self) -> None:
+        """Presents the deferred hellos again, in the order in which they arrived."""
+        for event in list(self._deferred.values()):
+            self.handle(event)
+
+    def _handle_event(self, event: tuple[Any, ...]) -> None:
         kind, connection = event[0], event[1]
         if kind == _engine.EV_PEER_INBOUND:
             self._handle_inbound_hello(connection, event[2], event[3])

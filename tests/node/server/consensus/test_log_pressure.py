@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-import errno
 import io
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from raftkv_node.adr import ALARM_FULL, ALARM_STALLED, PRESSURE_FULL, PRESSURE_SHRINK
-from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
-from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.member import environment, storage
-from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.services.metric_values import metric_values
 
 from tests.support.adr.faults import FaultyDisk
@@ -111,39 +106,3 @@ def test_the_figures_of_the_drain_are_there(lone: Lone) -> None:
     assert figures["adr_drain_fsync_duration_seconds"].count > 0
     assert figures["adr_log_fence_total"] > 0
     assert set(figures["adr_drain_errors_total"]) == {("space",), ("io",), ("sync",)}
-
-
-def test_m6_a_disk_that_cannot_be_noted_is_refused_and_ends_nobody(
-    lone: Lone, lines: io.StringIO, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A full disk ended a running member when a new one introduced itself."""
-    identity = lone.member.identity
-    url = f"http://b:2380#release={FIRST_RELEASE[FEATURE_LEVEL]}&level={FEATURE_LEVEL}"
-    hello = Hello(HelloKind.MEMBER, identity.cluster_id, 0xB0B, identity.member_id, b"n" * 16, 1, 7, url)
-
-    def full(*_: object) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
-    with monkeypatch.context() as patched:
-        patched.setattr(identities, "save", full)
-        reason = lone.member.admission.refusal(hello)
-    assert reason is not None and "cannot record the peer's disk UUID (No space left on device)" in reason
-    assert "failed to record a peer's disk UUID" in lines.getvalue()
-    other = replace(hello, disk_uuid=b"m" * 16, nonce=8)
-    assert lone.member.admission.refusal(other) is None, "nothing of the refused hello was kept"
-    assert "already been bootstrapped" in str(lone.member.admission.refusal(hello))
-
-
-@pytest.mark.interpreted("changes the core")
-def test_a_commit_that_a_member_cannot_be_told_costs_one_try(lone: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a follower that was stopped and whose window was full the leader took turns without a pause."""
-    member = lone.member
-    monkeypatch.setattr(type(member.raft), "commit_untold", property(lambda _raft: True))
-    lone.put()
-    assert member.send_commit_at is not None
-    lone.turn(0.01)
-    for _ in range(3):
-        assert member.send_commit_at is None, "it would be due at once, again and again"
-        lone.turn(0.01)
-    lone.put()
-    assert member.send_commit_at is not None, "the next commit is another one"

@@ -14,7 +14,7 @@ from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.generations import GenerationReport
-from raftkv_node.server.peers.hello import HelloKind
+from raftkv_node.server.peers.hello import Hello, HelloDeferred, HelloKind
 from raftkv_node.server.peers.links import FrameKind, members_frame
 from raftkv_node.server.runtime.log import Logger
 
@@ -88,6 +88,31 @@ def test_without_an_own_link_the_members_connection_is_the_way_back(fixture: Fix
     assert fixture.transport.sent[0][0] == INBOUND
     fixture.peers.handle((_engine.EV_PEER_INBOUND_CLOSED, INBOUND))
     assert 9 not in fixture.peers.connected
+
+
+def defer(_hello: Hello) -> str | None:
+    raise HelloDeferred
+
+
+@pytest.mark.parametrize("closed", [False, True], ids=["open", "closed meanwhile"])
+def test_a_deferred_handshake_completes_later_if_its_connection_is_still_open(
+    fixture: Fixture, monkeypatch: pytest.MonkeyPatch, closed: bool
+) -> None:
+    with monkeypatch.context() as patched:
+        patched.setattr(fixture.host, "refusal", defer)
+        link = fixture.up(OTHER)
+        fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(THIRD).encode(), "address"))
+        fixture.peers.resume_handshakes()
+    assert not fixture.peers.connected
+    message = encode_message(Message(MessageType.HEARTBEAT, OTHER, OWN, 1))
+    frame = bytes((FrameKind.RAFT,)) + len(message).to_bytes(4, "little") + message
+    assert fixture.peers.receive([(link, [frame])], 0.0) == []
+    if closed:
+        fixture.peers.handle((_engine.EV_PEER_DOWN, link))
+        fixture.peers.handle((_engine.EV_PEER_INBOUND_CLOSED, INBOUND))
+    fixture.peers.resume_handshakes()
+    assert fixture.peers.connected == (set() if closed else {OTHER, THIRD})
+    assert len(fixture.peers.receive([(link, [frame])], 0.0)) == (0 if closed else 1)
 
 
 def test_the_own_link_is_preferred_and_its_loss_noticed(fixture: Fixture) -> None:

@@ -1,0 +1,126 @@
+"""A standalone member saves the disk UUID of a new peer before it accepts the peer, without blocking (M6)."""
+
+from __future__ import annotations
+
+import errno
+import io
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from raftkv_node import _engine
+from raftkv_node.adr import Refused
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.peers.hello import BOOTSTRAPPED, OLDER_DISK, Hello, HelloKind
+
+from tests.support.adr.faults import FaultyDisk
+from tests.support.adr.harness import until
+from tests.support.server.single_member import Lone
+
+PEER = 0xB0B
+DISK, OTHER_DISK = b"n" * 16, b"m" * 16
+FIRST, SECOND = 1 << 40, (1 << 40) + 1
+"""IDs of inbound connections."""
+ACCEPTED = "accepted"
+
+
+class Contacted(Lone):
+    """A member that receives hellos from a peer that it has never seen."""
+
+    def __init__(self, folder: Path) -> None:
+        self.lines = io.StringIO()
+        super().__init__(folder, FaultyDisk(), self.lines)
+        self.decisions: dict[int, str] = {}
+        """`ACCEPTED` or the reason for the rejection, by connection."""
+        self.engine.peer_accept = lambda connection, _hello: self.decisions.update({connection: ACCEPTED})
+        self.engine.peer_reject = lambda connection, reason: self.decisions.update({connection: reason.decode()})
+
+    def connect(self, connection: int, disk_uuid: bytes) -> None:
+        url = f"http://b:2380#release={FIRST_RELEASE[FEATURE_LEVEL]}&level={FEATURE_LEVEL}"
+        hello = Hello(HelloKind.MEMBER, self.identity.cluster_id, PEER, self.identity.member_id, disk_uuid, 1, 7, url)
+        self.member.peers.handle((_engine.EV_PEER_INBOUND, connection, hello.encode(), "address"))
+
+    def run_callbacks(self) -> None:
+        while self.workers.done:
+            self.workers.done.popleft()()
+
+    def decision(self, connection: int) -> str:
+        until(lambda: self.run_callbacks() or connection in self.decisions)
+        return self.decisions[connection]
+
+    def stored(self) -> identities.Identity:
+        return identities.load_or_format(self.config.data_dir, 0, "")
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Contacted]:
+    made = Contacted(tmp_path)
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def end_of_stall(node: Contacted, monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
+    """Blocks each write of the identity file until the event is set."""
+    event, save, event_loop = threading.Event(), identities.save, threading.current_thread()
+
+    def stalled(data_dir: Path, identity: identities.Identity) -> None:
+        assert threading.current_thread() is not event_loop, "the event loop waits for the data volume"
+        event.wait()
+        save(data_dir, identity)
+
+    monkeypatch.setattr(identities, "save", stalled)
+    yield event
+    event.set()
+
+
+def test_writes_are_acknowledged_while_a_new_peer_waits_for_a_stalled_data_volume(
+    node: Contacted, end_of_stall: threading.Event
+) -> None:
+    node.connect(FIRST, DISK)
+    assert node.put()[0] in node.engine.answers
+    node.run_callbacks()
+    assert not node.decisions
+    assert PEER not in node.member.admission.generations
+    end_of_stall.set()
+    assert node.decision(FIRST) == ACCEPTED
+    assert node.stored().bindings == {PEER: DISK}
+
+
+def test_a_second_disk_of_a_waiting_peer_is_rejected(node: Contacted, end_of_stall: threading.Event) -> None:
+    node.connect(FIRST, DISK)
+    node.connect(SECOND, OTHER_DISK)
+    end_of_stall.set()
+    assert BOOTSTRAPPED in node.decision(SECOND)
+    assert node.decision(FIRST) == ACCEPTED
+    assert node.stored().bindings == {PEER: DISK}
+
+
+def test_a_peer_whose_disk_cannot_be_saved_is_rejected_and_may_retry(
+    node: Contacted, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patched:
+        patched.setattr(identities, "save", full)
+        node.connect(FIRST, DISK)
+        assert "cannot record the peer's disk UUID (No space left on device)" in node.decision(FIRST)
+    assert "failed to record a peer's disk UUID" in node.lines.getvalue()
+    node.connect(SECOND, OTHER_DISK)
+    assert node.decision(SECOND) == ACCEPTED, "nothing of the rejected hello was kept"
+
+
+def test_a_queued_write_of_a_binding_keeps_the_mark_of_a_stale_disk(node: Contacted) -> None:
+    busy = threading.Event()
+    node.workers.submit(busy.wait)  # type: ignore[arg-type]  # the result is ignored
+    node.connect(FIRST, DISK)
+    try:
+        with pytest.raises(Refused):
+            node.member.admission.rejected(PEER, OLDER_DISK)
+    finally:
+        busy.set()
+    node.decision(FIRST)
+    assert node.stored().disowned
