@@ -17,6 +17,7 @@ from raftkv_node.bench import workloads
 
 from benchmarks import stages
 from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster
+from benchmarks.load_generator import Result
 from benchmarks.slow_disk import SlowDisk
 from benchmarks.stages import Figures, Session, Wanted
 from benchmarks.target_types import Column, Row, Setup, Stage
@@ -25,10 +26,10 @@ _FLUSH_MILLISECONDS = 5
 _MEMBERS = 5
 _STAGE = "media"
 _KEYS = 20_000
-_WARM_UP_PUTS = 100
-_SINGLE_PUTS = 1_000
-_RATE_SECONDS = 4.0
+_WARM_UP_PUTS = 200
+_LOAD_SECONDS = 4.0
 _BASELINE_SECONDS = 4.0
+_REST_DEADLINE_SECONDS = 25.0
 # A local disk uses at least 4 KiB of the buffer for each sync, so it needs a larger buffer to absorb a stall.
 LOCAL_DISK = ("--adr-medium=local-disk", "--adr-size=256Mi")
 MEMORY = ("--adr-medium=memory",)
@@ -53,24 +54,32 @@ def on_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
     """Returns the stage that measures one client, 100 puts in flight and a stall, all with slow flushes."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
-        stalls = wanted.any(["stall-p99", "catch-up-p99"])
-        if stalls:
-            stages.look_at_fresh(cluster)
+        # Every column does the same up to the stall, so that its figures can be compared with the other columns'.
+        stages.look_at_fresh(cluster)
         session = Session(cluster, wanted)
+        found: Figures = {}
         with disk.flushes_take(_FLUSH_MILLISECONDS):
             # One client comes first, so that its figure contains no background work from other loads.
-            session.puts(1, _WARM_UP_PUTS, seed=7)
-            found = {"one-client": session.puts(1, _SINGLE_PUTS, seed=17).mean_us / 1e6}
-            session.fill(_KEYS)
-            # The rates differ tenfold. With a fixed number of puts, some clusters would hardly drain at all.
-            estimate = session.puts(100, _KEYS // 4, seed=11).per_second
-            found["puts-100"] = session.puts(100, int(estimate * _RATE_SECONDS), seed=13).per_second
+            if wanted.any(["one-client"]):
+                found["one-client"] = _timed_puts(session, 1, _WARM_UP_PUTS).mean_us / 1e6
+            stalls = wanted.any(["stall-p99", "catch-up-p99"])
+            if stalls or wanted.any(["puts-100"]):
+                session.fill(_KEYS)
+                found["puts-100"] = _timed_puts(session, 100, _KEYS // 4).per_second
             if stalls:
-                session.settle()  # background work from the preceding puts would inflate the baseline
+                # Background work from the preceding puts would inflate the baseline.
+                if not stages.wait_for_rest(cluster, _REST_DEADLINE_SECONDS):
+                    wanted.notes.append("not at rest before the baseline of the stall")
                 found |= through_stall(session, disk, found["puts-100"] / 2)
         return found
 
     return measure
+
+
+def _timed_puts(session: Session, in_flight: int, warm_up_puts: int) -> Result:
+    """Runs puts for about `_LOAD_SECONDS`. With a fixed number of puts, the fastest clusters would hardly drain."""
+    estimate = session.puts(in_flight, warm_up_puts, seed=11).per_second
+    return session.puts(in_flight, int(estimate * _LOAD_SECONDS), seed=13)
 
 
 def through_stall(session: Session, disk: SlowDisk, rate: float) -> Figures:
