@@ -64,6 +64,7 @@ def _connect(member: NodeProcess) -> grpc.Channel:
         ("grpc.enable_http_proxy", 0),
         ("grpc.max_receive_message_length", -1),
         ("grpc.use_local_subchannel_pool", 1),
+        ("grpc.http2.bdp_probe", 0),  # Otherwise timing decides how much gRPC receives for a caller that does not read.
     ]
     return grpc.insecure_channel(member.endpoint, options=options)
 
