@@ -16,13 +16,12 @@ from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD, di
 
 RESTART_TIMEOUT: Final = timedelta(minutes=3)
 """A member that has been unready for longer is no longer assumed to be restarting."""
-_WITHOUT_UNDRAINED_ENTRIES: Final = (
-    None,
-    0,
-    *range(constants.EXIT_USAGE, constants.EXIT_DURABILITY + 1),
-    constants.EXIT_NEWER,
-)
-"""No exit, a clean exit, and the exit codes with which a member refuses to open its log."""
+_WITHOUT_UNDRAINED_ENTRIES: Final = (None, 0, *range(constants.EXIT_ABSENT, constants.EXIT_DURABILITY + 1))
+"""No exit, a clean exit, and the exit codes which show that the member cannot use its log in this pod.
+
+64 and 73 prove nothing. A mounted file can become invalid between a crash and the restart, and a running member exits
+with 73, without a drain, when it receives a configuration of a newer release.
+"""
 
 
 def stop_objection(view: ClusterView, member: MemberView, *, pause: bool = False) -> str:

@@ -6,6 +6,7 @@ import json
 from datetime import timedelta
 
 import pytest
+from raftkv_operator.api import constants
 from raftkv_operator.observe.interfaces import PODS
 
 from tests.support.operator.log_buffers import check_changed, edit, numbers, pod_uids, run, settled_on
@@ -69,10 +70,11 @@ def test_the_cluster_stops_and_offers_a_recovery_when_a_majority_is_lost(lost: t
     assert world.status["identity"]["givenUp"] == recovery["clusterID"]
 
 
-def test_an_edit_does_not_delete_the_pods_of_crashed_members_that_the_quorum_needs() -> None:
+@pytest.mark.parametrize("code", [KILLED, constants.EXIT_NEWER, constants.EXIT_USAGE])
+def test_an_edit_does_not_delete_the_pods_of_crashed_members_that_the_quorum_needs(code: int) -> None:
     world = settled_on("memory")
     for number in (1, 2):
-        world.refusals[claim_uid(world, number)] = (KILLED, "killed")
+        world.refusals[claim_uid(world, number)] = (code, "exited")
     run(world, 5)
     world.now += timedelta(minutes=10)
     before = pod_uids(world)
