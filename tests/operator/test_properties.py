@@ -121,7 +121,8 @@ def test_a_cluster_reaches_its_log_buffer_unless_a_majority_loses_theirs(
     life.leave_alone()
     expected = world.spec.replicas if world.spec.buffer_claim_suffix else 0
     assert sum(claim["metadata"]["name"].startswith("buffer-") for claim in world.of(CLAIMS)) == expected
-    assert {PodView.read(pod).log_buffer.place for pod in world.of(PODS)} == {world.spec.log_buffer.place}
+    places = {PodView.read(pod).log_buffer.after_moves(0).place for pod in world.of(PODS)}
+    assert places == {world.spec.log_buffer.place}
 
 
 def test_a_new_member_does_not_take_the_host_of_one_that_is_to_wake() -> None:

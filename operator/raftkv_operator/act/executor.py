@@ -190,8 +190,10 @@ class Executor:
                     self.spec, self._owner(), number, claims.access_mode(self.spec, self.observed)
                 )
                 await self._create_claim(number, body)
-            case CreateStatefulSet(number=number, preparation=preparation):
-                body = member_objects.stateful_set(self.spec, self._owner(), number, preparation=preparation)
+            case CreateStatefulSet(number=number, preparation=preparation, buffers=buffers, host=host):
+                body = member_objects.stateful_set(
+                    self.spec, self._owner(), number, host=host, preparation=preparation, buffers=buffers
+                )
                 await self._create_set(number, body)
             case UpdateStatefulSet():
                 await self._update_set(action)
@@ -218,7 +220,10 @@ class Executor:
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": outcome}})
             case NoteConfiguration(claim_uid=uid, configuration=configuration, oldest_version=oldest):
                 name = Names(namespace, self.observed.name).claim(action.number)
-                values = {constants.ANNOTATION_CONFIGURATION: configuration.encode()}
+                values = {
+                    constants.ANNOTATION_CONFIGURATION: configuration.encode(),
+                    constants.ANNOTATION_USED_BUFFERS: action.used_buffers.encode(uid),
+                }
                 if oldest:
                     values[constants.ANNOTATION_OLDEST] = oldest
                 if action.clients:
@@ -254,9 +259,8 @@ class Executor:
         elif isinstance(action, buffer_claims.DeleteBufferClaim):
             await self.kube.delete(CLAIMS, namespace, action.name, action.uid, action.resource_version)
         elif (claim_template := self.spec.buffer_claim_template) is not None:
-            await self.kube.create(
-                CLAIMS, namespace, member_objects.buffer_claim(claim_template, self._owner(), action.number)
-            )
+            body = member_objects.buffer_claim(claim_template, self._owner(), action.number, action.suffix)
+            await self.kube.create(CLAIMS, namespace, body)
 
     async def _grow(self, action: GrowDisk) -> None:
         """Requests a new size for a claim. If the claim cannot be resized, records the rejected size in an annotation.

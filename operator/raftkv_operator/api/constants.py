@@ -84,6 +84,10 @@ ANNOTATION_FOLLOWER: Final = f"{GROUP}/follower"
 ANNOTATION_HOST: Final = f"{GROUP}/host"
 # StatefulSet annotation: the member's earlier log buffers, while the medium or source changes (``api.log_buffer``).
 ANNOTATION_BUFFER_CHANGE: Final = f"{GROUP}/log-buffer-change"
+# Claim annotation: the log buffers that may hold entries that are not on this disk (``api.log_buffer.UsedBuffers``).
+ANNOTATION_USED_BUFFERS: Final = f"{GROUP}/log-buffers"
+# Annotation of a log buffer's claim: the template that it was created from, as JSON.
+ANNOTATION_CLAIM_TEMPLATE: Final = f"{GROUP}/claim-template"
 # Annotation of a log buffer's claim: "true" if its member has moved to another buffer, and the claim is to be deleted.
 ANNOTATION_DRAINED: Final = f"{GROUP}/drained"
 # Annotation of the client Service: the keys of the labels and annotations that come from ``spec.service``.

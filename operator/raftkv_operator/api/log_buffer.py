@@ -1,7 +1,8 @@
 """A member's log buffer: its medium and source, the flags and volume that configure it, and its claim template.
 
 The spec describes the desired buffer. While the medium or source is being changed, a member may still need an earlier
-one, which ``BufferState`` records on its StatefulSet (``decide.storage.buffer_change``).
+one, which ``BufferState`` records on its StatefulSet (``decide.storage.buffer_change``). ``UsedBuffers`` on
+the claim of its disk outlives that StatefulSet.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final, Self
 
 from raftkv_operator.api import constants, crd_defaults
@@ -29,6 +30,7 @@ VOLUME: Final = "ring"
 """Name of the log buffer's volume in a member's pod."""
 
 _MEDIUM_FLAGS: Final = {LOCAL_DISK: "local-disk", MEMORY: "memory"}
+_MOVE_MARK: Final = "m"
 _SPARE_MEMORY_BYTES: Final = 1 << 20
 _FILE_SYSTEM_OVERHEAD_BYTES: Final = 64 << 20
 
@@ -40,7 +42,7 @@ class LogBuffer:
     medium: str = DISK
     host_path: str = ""
     claim_suffix: str = ""
-    """The last part of the name of each member's buffer claim. Empty if the source is not a claim."""
+    """The last part of the buffer claim's name (``split_suffix``). Empty if the source is not a claim."""
     size: str = crd_defaults.LOG_BUFFER_SIZE
     minimum_durability: str = crd_defaults.LOG_BUFFER_MINIMUM_DURABILITY
     survives_power_loss: bool = False
@@ -64,6 +66,11 @@ class LogBuffer:
     def peak_bytes(self) -> int:
         """The most space that the buffer's files take. A start creates the new file beside the old one (D8)."""
         return 2 * whole_bytes(self.size)
+
+    def after_moves(self, moves: int) -> Self:
+        """Returns this buffer on the claim that a member gets from the same template after ``moves`` moves."""
+        template, _ = split_suffix(self.claim_suffix)
+        return replace(self, claim_suffix=f"{template}{_MOVE_MARK}{moves}" if moves else template)
 
     def medium_flags(self) -> list[str]:
         """Returns the flags that describe the medium. Persistent memory on a hostPath needs none."""
@@ -136,6 +143,33 @@ class BufferState:
 
 
 @dataclass(frozen=True, slots=True)
+class UsedBuffers:
+    """The log buffers that may hold entries that are not on a member's disk, as recorded on the disk's claim (M3)."""
+
+    buffers: tuple[LogBuffer, ...] = ()
+    """The buffers that the member was started on since it was last seen running, including that one. Newest first."""
+    host: str = ""
+    """The host on which the member was last seen running, if its buffer was on a hostPath."""
+
+    def encode(self, claim_uid: str) -> str:
+        """Encodes the value of the annotation for one claim."""
+        return json.dumps({**asdict(self), "claim": claim_uid})
+
+    @classmethod
+    def parse(cls, text: str, claim_uid: str) -> Self:
+        """Parses the output of ``encode``. The result is empty for malformed text, and for the record of another claim.
+
+        A copy of a disk may be in a Kubernetes cluster that has neither the original's hosts nor its buffers.
+        """
+        try:
+            raw = json.loads(text)
+            found = cls(tuple(LogBuffer(**buffer) for buffer in raw["buffers"]), str(raw["host"]))
+            return found if raw["claim"] == claim_uid else cls()
+        except (KeyError, TypeError, ValueError):
+            return cls()
+
+
+@dataclass(frozen=True, slots=True)
 class ClaimTemplate:
     """The parsed ``logBuffer.source.volumeClaimTemplate``."""
 
@@ -149,6 +183,19 @@ class ClaimTemplate:
         """A hash of the claim's spec, which ends its name. A claim is immutable, so another spec means a new claim."""
         by_value = {**self.spec, "resources": whole_bytes(self.spec["resources"]["requests"]["storage"])}
         return hashlib.sha256(json.dumps(by_value, sort_keys=True).encode()).hexdigest()[:8]
+
+    def encode(self) -> str:
+        """Encodes the template for an annotation on its claims, because Kubernetes completes a claim's own spec."""
+        return json.dumps(asdict(self), sort_keys=True)
+
+    @classmethod
+    def decode(cls, text: str, suffix: str) -> Self | None:
+        """Parses the output of ``encode``. Returns None unless the template has this ``suffix``."""
+        try:
+            template = cls(**json.loads(text))
+            return template if template.suffix == suffix else None
+        except (KeyError, TypeError, ValueError):
+            return None
 
     @classmethod
     def parse(cls, log_buffer: Mapping[str, Any]) -> Self | None:
@@ -165,5 +212,14 @@ class ClaimTemplate:
 
 
 def claim_suffix(claim_name: str) -> str:
-    """Returns the ``ClaimTemplate.suffix`` in the name of a buffer claim."""
+    """Returns the ``LogBuffer.claim_suffix`` in the name of a buffer claim."""
     return claim_name.rpartition("-")[2]
+
+
+def split_suffix(suffix: str) -> tuple[str, int]:
+    """Splits a claim's suffix into the ``ClaimTemplate.suffix`` and the number of its member's moves to other hosts.
+
+    For example, the claim that follows ``bd685082`` on another host is ``bd685082m1``.
+    """
+    template, _, moves = suffix.partition(_MOVE_MARK)
+    return template, int(moves) if moves.isdecimal() else 0

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Self
 
 from raftkv_operator.api import crd_defaults
 from raftkv_operator.api.audit import audit_error, audit_flags
-from raftkv_operator.api.log_buffer import DISK
-from raftkv_operator.api.quantities import quantity, whole_bytes
+from raftkv_operator.api.log_buffer import DISK, LogBuffer
+from raftkv_operator.api.quantities import mebibytes, whole_bytes
 from raftkv_operator.api.versions import older
 
 RELEASE: Final = "0.3.0"
@@ -167,6 +167,13 @@ class NodeOptions:
             )
         return cls(flags, validation_error, tuple(ignored))
 
+    def fitted_to(self, buffer: LogBuffer, version: str) -> Self:
+        """Returns the options with the largest request size, up to their own, that a member can start with."""
+        limit = request_limit_bytes(buffer, version)
+        if int(self.flags.get("max-request-bytes", 0)) <= limit:
+            return self
+        return replace(self, flags={**self.flags, "max-request-bytes": str(limit)})
+
     def variables(self) -> dict[str, str]:
         """Returns the flags as ``RAFTKV_*`` environment variables.
 
@@ -192,17 +199,28 @@ def _current_name(name: str) -> str:
     return short if short in EXTRA or short in WITHOUT_EFFECT or RESERVED.fullmatch(short) else name
 
 
-def _request_size_error(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) -> str:
+def request_limit_bytes(buffer: LogBuffer, version: str) -> int:
+    """Returns the largest ``--max-request-bytes`` that a member of ``version`` accepts with a log buffer."""
     part, of = _LARGEST_SHARE
-    buffer: Mapping[str, Any] = spec.get("logBuffer", {})
-    requested = int(flags.get("max-request-bytes", 0))
-    has_buffer = buffer.get("medium", DISK) != DISK
-    if not has_buffer and not older(version, "0.3.0"):
-        return "" if requested <= MAX_REQUEST_BYTES else "options.maxRequestBytes is more than the maximum of 48Mi"
-    size = buffer.get("size", crd_defaults.LOG_BUFFER_SIZE) if has_buffer else "64Mi"
-    if requested <= quantity(size) * part // of:
+    size = _limiting_size(buffer, version)
+    return whole_bytes(size) * part // of if size else MAX_REQUEST_BYTES
+
+
+def _limiting_size(buffer: LogBuffer, version: str) -> str:
+    """Returns the buffer size from which a member derives its request limit. Empty if the limit is fixed."""
+    if buffer.medium != DISK:
+        return buffer.size
+    return "64Mi" if older(version, "0.3.0") else ""
+
+
+def _request_size_error(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) -> str:
+    raw: Mapping[str, Any] = spec.get("logBuffer", {})
+    buffer = LogBuffer(raw.get("medium", DISK), size=mebibytes(raw.get("size", crd_defaults.LOG_BUFFER_SIZE)))
+    if int(flags.get("max-request-bytes", 0)) <= request_limit_bytes(buffer, version):
         return ""
-    return f"options.maxRequestBytes is more than three eighths of the log buffer ({size})"
+    size = _limiting_size(buffer, version)
+    limit = f"three eighths of the log buffer ({size})" if size else "the maximum of 48Mi"
+    return f"options.maxRequestBytes is more than {limit}"
 
 
 def _flag_error(name: str, value: str, version: str) -> str:

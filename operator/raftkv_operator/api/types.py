@@ -267,15 +267,15 @@ class ClusterSpec:
             self.survives_power_loss,
         )
 
-    def with_log_buffer(self, buffer: LogBuffer) -> Self:
-        """Returns a copy that has another log buffer."""
-        same_claims = buffer.claim_suffix == self.buffer_claim_suffix
+    def with_log_buffer(self, buffer: LogBuffer, claim_template: ClaimTemplate | None = None) -> Self:
+        """Returns a copy that has another log buffer, and a maximum request size that fits in it."""
         return replace(
             self,
             medium=buffer.medium,
             log_buffer_path=buffer.host_path or None,
             buffer_claim_suffix=buffer.claim_suffix,
-            buffer_claim_template=self.buffer_claim_template if same_claims else None,
+            buffer_claim_template=claim_template,
+            options=self.options.fitted_to(buffer, self.version),
             ring_size=buffer.size,
             minimum_durability=buffer.minimum_durability,
             survives_power_loss=buffer.survives_power_loss,

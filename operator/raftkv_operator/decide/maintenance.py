@@ -11,6 +11,7 @@ from raftkv_operator.decide.bootstrap.new_cluster import annotate_claim
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.storage import buffer_claims
+from raftkv_operator.decide.storage.buffer_change import used_buffers
 from raftkv_operator.observe.object_views import RecordedConfiguration
 
 
@@ -80,9 +81,9 @@ def restore_annotations(view: ClusterView) -> Action | None:
 def record_configuration(view: ClusterView) -> Action | None:
     """Records on each member's claim the state that is needed if only the claims remain (M3).
 
-    That state is the next member number, the members and voters, the oldest version that can be started, and the TLS
-    mode of the client port. The next number is recorded before any object of a newly reserved number is created. A
-    configuration change that affects only the settings causes no write.
+    That state is the next member number, the members and voters, the oldest version that can be started, the TLS mode
+    of the client port, and the member's log buffers. The next number is recorded before any object of a newly reserved
+    number is created. A configuration change that affects only the settings causes no write.
     """
     conf, cluster_identity, clients = view.configuration, view.cluster_identity, view.spec.stage.clients
     for member in view.present:
@@ -98,8 +99,10 @@ def record_configuration(view: ClusterView) -> Action | None:
                 desired = RecordedConfiguration(cluster_identity.next_number, conf.index, voters, members)
         if desired is not None and desired.next_number != cluster_identity.next_number:
             desired = replace(desired, next_number=cluster_identity.next_number)
-        if desired is not None and (desired, oldest, clients) != (recorded, claim.oldest_version, claim.clients):
-            return NoteConfiguration(member.number, member.name, claim.uid, desired, oldest, clients)
+        buffers = used_buffers(member, claim.used_buffers)
+        before = (recorded, claim.oldest_version, claim.clients, claim.used_buffers)
+        if desired is not None and (desired, oldest, clients, buffers) != before:
+            return NoteConfiguration(member.number, member.name, claim.uid, desired, oldest, clients, buffers)
     return None
 
 

@@ -4,7 +4,8 @@ A member whose log buffer is on a hostPath is pinned to the buffer's host. It is
 disk is not, or if another member runs on that host. A member whose buffer was drained can then run elsewhere. A member
 whose buffer was not drained reports that itself with exit code 65, so the operator does not have to guess.
 
-Other buffers need no pin. A claim's volume restricts the pod by itself, and a buffer in memory ends with its pod.
+Other buffers need no pin. A claim's volume restricts the pod by itself (``storage.buffer_move``), and a buffer in
+memory ends with its pod.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from raftkv_operator.decide.membership.stop_safety import (
     yielding_hosts,
 )
 from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
-from raftkv_operator.decide.storage.buffer_change import next_state
+from raftkv_operator.decide.storage.buffer_change import first_state, next_state
 from raftkv_operator.observe.object_views import StatefulSetView
 
 HALT_REASONS: Final[dict[int, str]] = {
@@ -69,7 +70,19 @@ def _workload(view: ClusterView, member: MemberView, *, yields_host: bool, displ
     # The claim of a bound member is not re-created. An empty claim would only prevent the old one from being restored.
     if member.entry.replacement_reason or member.claim is None or member.claim.deleting:
         return None
-    return CreateStatefulSet(member.number, member.name, desired_preparation(view, member))
+    buffers = first_state(view, member, member.claim.used_buffers)
+    host = _recorded_host(member) if buffers.current.host_path and _needs_buffer(view, member, buffers) else ""
+    return CreateStatefulSet(member.number, member.name, desired_preparation(view, member), buffers, host)
+
+
+def _recorded_host(member: MemberView) -> str:
+    return member.claim.used_buffers.host if member.claim is not None else ""
+
+
+def _needs_buffer(view: ClusterView, member: MemberView, buffers: BufferState) -> bool:
+    """Returns whether a member has refused to start without its old log buffer, or must not try to."""
+    refused = member.pod is not None and member.pod.exit_code == constants.EXIT_ABSENT
+    return refused or buffers.recovering or recovery_preparation(view, member) is not None
 
 
 def _change(
@@ -148,6 +161,11 @@ def _placement(
     observed, pod, host = view.observed, member.pod, workload.host
     if not buffers.current.host_path:
         return host if any(buffer.host_path for buffer in buffers.earlier) else "", False
+    if not host and member.node is None and _recorded_host(member):
+        # The StatefulSet was re-created. A member that shut down cleanly may start anywhere, so it is pinned late.
+        if not _needs_buffer(view, member, buffers):
+            return "", False
+        host = _recorded_host(member)
     if pod is not None and pod.host and (not host or member.node is not None):
         # A member that responds has its log buffer on its current host, or does not need the old buffer.
         return pod.host, not (must_move(view, member) or is_free_to_spread(view, member, workload))

@@ -8,7 +8,7 @@ from typing import Self
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.claims import missing_protection
-from raftkv_operator.api.log_buffer import claim_suffix
+from raftkv_operator.api.log_buffer import ClaimTemplate, claim_suffix, split_suffix
 from raftkv_operator.api.types import Object
 
 
@@ -22,6 +22,8 @@ class BufferClaimView:
     resource_version: str = ""
     issued_for: str = ""
     """UID of the custom resource that created the claim."""
+    template: ClaimTemplate | None = None
+    """The template that the claim was created from. None if its annotation was removed or changed."""
     volume: str = ""
     """Name of the PersistentVolume that the claim is bound to."""
     lost: bool = False
@@ -34,8 +36,18 @@ class BufferClaimView:
 
     @property
     def suffix(self) -> str:
-        """The ``ClaimTemplate.suffix`` of the template that the claim was created from."""
+        """The ``LogBuffer.claim_suffix`` of the buffer on this claim."""
         return claim_suffix(self.name)
+
+    @property
+    def template_suffix(self) -> str:
+        """The ``ClaimTemplate.suffix`` of the template that the claim was created from."""
+        return split_suffix(self.suffix)[0]
+
+    @property
+    def moves(self) -> int:
+        """How often the member had moved to another host, each time to a new claim, when it got this claim."""
+        return split_suffix(self.suffix)[1]
 
     @classmethod
     def read(cls, raw: Object) -> Self | None:
@@ -45,12 +57,14 @@ class BufferClaimView:
         if not number.isdigit():
             return None
         annotations: Mapping[str, str] = meta.get("annotations") or {}
+        template_suffix, _ = split_suffix(claim_suffix(meta["name"]))
         return cls(
             name=meta["name"],
             uid=meta["uid"],
             number=int(number),
             resource_version=meta.get("resourceVersion", ""),
             issued_for=annotations.get(constants.ANNOTATION_ISSUED_FOR, ""),
+            template=ClaimTemplate.decode(annotations.get(constants.ANNOTATION_CLAIM_TEMPLATE, ""), template_suffix),
             volume=(raw.get("spec") or {}).get("volumeName") or "",
             lost=(raw.get("status") or {}).get("phase") == "Lost",
             drained=constants.ANNOTATION_DRAINED in annotations,

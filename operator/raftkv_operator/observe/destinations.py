@@ -88,7 +88,9 @@ class Destinations:
         return frozenset(found)
 
     async def _destinations(self, spec: ClusterSpec, observed: Observed, number: int) -> frozenset[str]:
-        found = [await self._volume(name) for name in observed.volumes(number)]
+        # A local buffer claim stays behind, because the member gets a new one on its next host.
+        names = [observed.claims[number].volume] if number in observed.buffer_hosts else observed.volumes(number)
+        found = [await self._volume(name) for name in names]
         volumes = [volume for volume in found if volume is not None]
         if not volumes or len(volumes) < len(found):
             return frozenset()
@@ -131,8 +133,22 @@ class Destinations:
 def _leaves(spec: ClusterSpec, observed: Observed, number: int) -> bool:
     """Returns whether a member must leave its host. A member that runs on a closed host stays until it is drained."""
     workload = observed.sets.get(number)
-    view = observed.hosts.get(workload.host) if workload is not None and number not in observed.nodes else None
-    return _is_named(spec, observed, number) or (view is not None and bool(view.closed(spec)))
+    if _is_named(spec, observed, number):
+        return True
+    if workload is None or number in observed.nodes:
+        return False
+    if number in observed.buffer_hosts:
+        return is_unavailable(spec, observed, observed.buffer_hosts[number])
+    view = observed.hosts.get(workload.host)
+    return view is not None and bool(view.closed(spec))
+
+
+def is_unavailable(spec: ClusterSpec, observed: Observed, host: str) -> bool:
+    """Returns whether a host is listed in ``leaveHosts``, taken by a member, or known to be lost or closed."""
+    if host in spec.leave_hosts or observed.is_occupied(host):
+        return True
+    view = observed.hosts.get(host)
+    return view is not None and (not view.usable or bool(view.closed(spec)))
 
 
 def _is_named(spec: ClusterSpec, observed: Observed, number: int) -> bool:

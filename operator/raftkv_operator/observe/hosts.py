@@ -43,12 +43,13 @@ class Hosts:
         self._cache: dict[tuple[str, str], tuple[Any, datetime]] = {}
 
     async def observe(self, observed: Observed, leave: Collection[str] = ()) -> Observed:
-        """Returns ``observed`` with ``hosts`` and ``disk_hosts`` filled in.
+        """Returns ``observed`` with ``hosts``, ``disk_hosts`` and ``buffer_hosts`` filled in.
 
         They cover the members that have been unready for ``LOOKUP_DELAY``, and those that run on a host in ``leave``.
         """
         hosts: dict[str, HostView] = {}
         disk_hosts: dict[int, str] = {}
+        buffer_hosts: dict[int, str] = {}
         to_leave = {number for number, pod in observed.pods.items() if pod.host in leave}
         late = [
             e.number
@@ -62,6 +63,9 @@ class Hosts:
                 if place is not None:
                     disk_hosts[number], hosts[place[0]] = place
                     break
+            place = await self._buffer_host(observed, number)
+            if place is not None:
+                buffer_hosts[number], hosts[place[0]] = place
             for host in {pod.host if pod is not None else "", workload.host if workload is not None else ""} - {""}:
                 found = await self._cached(("name", host), self._by_name)
                 if found is not None:
@@ -69,7 +73,17 @@ class Hosts:
         if not late:
             self._cache.clear()
             return observed
-        return replace(observed, hosts=hosts, disk_hosts=disk_hosts)
+        return replace(observed, hosts=hosts, disk_hosts=disk_hosts, buffer_hosts=buffer_hosts)
+
+    async def _buffer_host(self, observed: Observed, number: int) -> tuple[str, HostView] | None:
+        """Returns the host to which a member's buffer claim is local. None if there is none, or the disk is local."""
+        disk, workload = observed.claims.get(number), observed.sets.get(number)
+        claim = observed.newest_buffer_claim(number, workload.buffers.current) if workload is not None else None
+        if claim is None or disk is None or not disk.volume:
+            return None
+        if await self._cached(("disk", disk.volume), self._disk_host) is not None:
+            return None
+        return await self._cached(("disk", claim.volume), self._disk_host)
 
     async def _cached(
         self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]], ttl: timedelta = CACHE_TTL

@@ -15,7 +15,7 @@ from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.bootstrap_requests import decode_requests
 from raftkv_operator.api.claims import missing_protection
 from raftkv_operator.api.cluster_defaults import Defaults, read_defaults
-from raftkv_operator.api.log_buffer import VOLUME, BufferState, LogBuffer
+from raftkv_operator.api.log_buffer import VOLUME, BufferState, LogBuffer, UsedBuffers
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
@@ -90,6 +90,7 @@ class ClaimView:
     """The oldest version that could start on this disk, as last recorded."""
     clients: str = ""
     """The cluster's client TLS mode (``Stage.clients``), as last recorded. Empty if it was not recorded."""
+    used_buffers: UsedBuffers = field(default_factory=UsedBuffers)
     deleting: bool = False
     """Whether the claim is being deleted. The claim and its disk disappear when the last pod that uses it stops
     (J8)."""
@@ -173,6 +174,7 @@ class ClaimView:
             configuration=RecordedConfiguration.parse(annotations.get(constants.ANNOTATION_CONFIGURATION, "")),
             oldest_version=annotations.get(constants.ANNOTATION_OLDEST, ""),
             clients=annotations.get(constants.ANNOTATION_CLIENTS, ""),
+            used_buffers=UsedBuffers.parse(annotations.get(constants.ANNOTATION_USED_BUFFERS, ""), meta["uid"]),
             deleting="deletionTimestamp" in meta,
             volume=spec.get("volumeName") or "",
             lost=status.get("phase") == "Lost",

@@ -14,7 +14,7 @@ from typing import Final
 from raftkv_operator.api.auth import Step
 from raftkv_operator.api.cluster_defaults import Defaults
 from raftkv_operator.api.last_backup import LastBackup
-from raftkv_operator.api.log_buffer import LogBuffer
+from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterIdentity
 from raftkv_operator.api.versions import leads_to, older
@@ -68,6 +68,8 @@ class Observed:
     (J2)."""
     disk_hosts: Mapping[int, str] = field(default_factory=dict)
     """The host of each disk or buffer claim that only one host can use, by member number."""
+    buffer_hosts: Mapping[int, str] = field(default_factory=dict)
+    """The only host that can use each member's ``newest_buffer_claim``. Members with a local disk are not listed."""
     destinations: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """Possible destinations of each member that must leave its host, by member number. Each destination can use the
     member's disk. A member that is not listed has no known destination."""
@@ -160,6 +162,12 @@ class Observed:
         """Returns the buffer claim that a member's next pod will mount, or None."""
         workload = self.sets.get(number)
         return self.buffer_claim(number, workload.buffers.current) if workload is not None else None
+
+    def newest_buffer_claim(self, number: int, buffer: LogBuffer) -> BufferClaimView | None:
+        """Returns the last claim from the template of ``buffer`` that was bound for a member, or None."""
+        template, _ = split_suffix(buffer.claim_suffix)
+        bound = (c for c in self.buffer_claims if c.volume and (c.number, c.template_suffix) == (number, template))
+        return max(bound, key=lambda claim: claim.moves, default=None)
 
     def volumes(self, number: int) -> list[str]:
         """Returns the names of the PersistentVolumes that are bound to a member's disk and log buffer claims."""

@@ -53,15 +53,19 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str 
     }
 
 
-def buffer_claim(claim_template: ClaimTemplate, owner: common.Owner, number: int) -> Object:
+def buffer_claim(claim_template: ClaimTemplate, owner: common.Owner, number: int, suffix: str) -> Object:
     """Builds the PersistentVolumeClaim for a member's log buffer. Like the disk's claim, it has no owner reference."""
-    annotations = {**claim_template.annotations, constants.ANNOTATION_ISSUED_FOR: owner.uid}
+    annotations = {
+        **claim_template.annotations,
+        constants.ANNOTATION_ISSUED_FOR: owner.uid,
+        constants.ANNOTATION_CLAIM_TEMPLATE: claim_template.encode(),
+    }
     labels = {key: value for key, value in claim_template.labels.items() if key != constants.LABEL_NUMBER}
     return {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "metadata": {
-            "name": owner.names.buffer_claim(number, claim_template.suffix),
+            "name": owner.names.buffer_claim(number, suffix),
             "namespace": owner.names.namespace,
             "labels": {**labels, **common.labels(owner), constants.LABEL_BUFFER_OF: str(number)},
             "annotations": {**annotations, **missing_protection(annotations)},

@@ -55,7 +55,7 @@ def test_a_claim_follows_its_template_and_the_pod_mounts_it() -> None:
     template = {"metadata": {"labels": {"team": "a"}, "annotations": {"b": "c"}}, "spec": {"storageClassName": "nvme"}}
     spec = _spec({**LOCAL_DISK, "size": "256Mi", "source": {"volumeClaimTemplate": template}})
     assert spec.buffer_claim_template is not None
-    claim = member.buffer_claim(spec.buffer_claim_template, OWNER, 2)
+    claim = member.buffer_claim(spec.buffer_claim_template, OWNER, 2, spec.buffer_claim_suffix)
     assert claim["spec"] == {
         "accessModes": ["ReadWriteOnce"],
         "storageClassName": "nvme",

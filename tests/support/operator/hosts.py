@@ -141,7 +141,7 @@ class Machines:
             pod["metadata"].setdefault("deletionTimestamp", format_time(self.now + grace))
             return
         disk = self.disks.get(self.claim_uid(pod))
-        if disk is not None and clean and host not in self.dead_hosts and self.can_open(pod, disk):
+        if disk is not None and clean and host and host not in self.dead_hosts and self.can_open(pod, disk):
             disk.ring = ""
             if self.claim_uid(pod) not in self.refusals:
                 disk.dirty_on = ""  # a member that has crashed drains nothing

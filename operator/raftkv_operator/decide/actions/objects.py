@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import ClassVar, Literal
 
 from raftkv_operator.api.location import BackupLocation
-from raftkv_operator.api.log_buffer import BufferState
+from raftkv_operator.api.log_buffer import BufferState, UsedBuffers
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide.decisions import Action, MemberAction
@@ -177,15 +177,16 @@ class RecordBootstrapRequests(MemberAction):
 class NoteConfiguration(MemberAction):
     """Records cluster state on a claim, so that it survives the loss of the status (M3).
 
-    The state consists of the members and voters, the oldest version that can be started, and the TLS mode of the client
-    port.
+    The state consists of the members and voters, the oldest version that can be started, the TLS mode of the client
+    port, and the member's log buffers.
     """
 
     founding: ClassVar[bool] = True
     claim_uid: str
     configuration: RecordedConfiguration
     oldest_version: str
-    clients: str = ""
+    clients: str
+    used_buffers: UsedBuffers
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
@@ -218,6 +219,10 @@ class CreateStatefulSet(MemberAction):
 
     preparation: Preparation | None = None
     """The preparation to apply to the member's disk before the member starts, if any."""
+    buffers: BufferState | None = None
+    """The member's log buffers. If None, it has only the buffer in the spec."""
+    host: str = ""
+    """The only host on which the member may run. Empty if it may run on any host."""
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

@@ -18,6 +18,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import FINAL, MIN_REPLACE_AFTER, ClusterSpec, ReplacementReason
 from raftkv_operator.decide.member_view import MemberView, member_views
+from raftkv_operator.decide.storage.buffer_move import can_leave_claim
 from raftkv_operator.observe.state import Observed
 
 ELECTION_GRACE_PERIOD: Final = timedelta(seconds=30)
@@ -101,7 +102,7 @@ def needs_new_disk(spec: ClusterSpec, observed: Observed, member: MemberView) ->
     if claim is None or not claim.volume or not claim.size or not member.entry.bound:
         return None
     host = observed.disk_hosts.get(member.number, "")
-    if host in spec.leave_hosts:
+    if host in spec.leave_hosts and not can_leave_claim(spec, observed, member):
         return ReplacementCause("OtherDisk", f"its disk is on host {host}, which is listed in scheduling.leaveHosts")
     if spec.storage_class is not None and claim.storage_class != spec.storage_class:
         return ReplacementCause(

@@ -15,6 +15,7 @@ from raftkv_operator.decide.member_view import MemberView, may_lead, votes
 from raftkv_operator.decide.membership.relocation import must_move
 from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries, stop_objection
 from raftkv_operator.decide.rollout.versions import rejection
+from raftkv_operator.decide.storage.buffer_move import desired_buffer
 from raftkv_operator.observe.object_views import PodView
 
 ANTI_AFFINITY_MESSAGE: Final = "existing pods anti-affinity"
@@ -80,7 +81,9 @@ def _outdated(view: ClusterView) -> list[MemberView]:
         if m.pod is not None
         and m.set is not None
         and m.set.template == view.observed.template
-        and (m.set.buffers.recovering or m.set.buffers.current.place == view.spec.log_buffer.place)
+        and (
+            m.set.buffers.recovering or m.set.buffers.current.place == desired_buffer(view.spec, view.observed, m).place
+        )
         and (_is_reconfigured(view, m) or _leaves(view, m) or _cannot_pull(view, m.pod))
         and not stop_objection(view, m, pause=True)
     ]

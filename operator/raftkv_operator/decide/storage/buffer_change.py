@@ -11,6 +11,9 @@ Each StatefulSet therefore records the member's earlier buffers until the member
 (``BufferState``). A member that refuses to start returns to its earlier buffer, recovers there, and is then evicted
 again. Its refusal is no evidence for a replacement (J3) until it has also refused every earlier buffer.
 
+A StatefulSet can be deleted while the disk is kept, alone or with its custom resource. The disk's claim therefore also
+records the buffers that the member has used (``UsedBuffers``), and a new StatefulSet starts with those as earlier ones.
+
 | the member | its StatefulSet gets |
 | --- | --- |
 | runs | the desired buffer, and the pod's buffer as the only earlier one |
@@ -25,13 +28,16 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.log_buffer import DURABILITY_LEVELS, MEDIA_RELEASE, BufferState, LogBuffer
+from raftkv_operator.api.log_buffer import DURABILITY_LEVELS, MEDIA_RELEASE, BufferState, LogBuffer, UsedBuffers
+from raftkv_operator.api.options import request_limit_bytes
 from raftkv_operator.api.quantities import mebibytes, whole_bytes
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
+from raftkv_operator.decide.storage.buffer_move import desired_buffer
+from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
 
 MAX_EARLIER_BUFFERS: Final = 4
@@ -40,9 +46,26 @@ MIN_PROCESS_MEMORY_BYTES: Final = 128 << 20
 """The least memory that a container's limit must leave for the member beside a buffer in memory."""
 
 
+def used_buffers(member: MemberView, recorded: UsedBuffers) -> UsedBuffers:
+    """Returns the record that the claim of a member's disk should have now, given the one that it has."""
+    pod = member.pod
+    if pod is not None and member.runs_with_identity:
+        return UsedBuffers((pod.log_buffer,), pod.host if pod.log_buffer.host_path else "")
+    if pod is None or not _has_started(pod):
+        return recorded
+    buffers = (pod.log_buffer, *_without(pod.log_buffer, recorded.buffers)[-MAX_EARLIER_BUFFERS:])
+    return replace(recorded, buffers=buffers)
+
+
+def first_state(view: ClusterView, member: MemberView, recorded: UsedBuffers) -> BufferState:
+    """Returns the buffers of a member's new StatefulSet, given the record on the claim of its disk."""
+    desired = desired_buffer(view.spec, view.observed, member)
+    return next_state(view, member, BufferState(desired, _without(desired, recorded.buffers)))
+
+
 def next_state(view: ClusterView, member: MemberView, state: BufferState) -> BufferState:
     """Returns the buffers that a member's StatefulSet should have now, given those that it has (``state``)."""
-    pod, desired = member.pod, view.spec.log_buffer
+    pod, desired = member.pod, desired_buffer(view.spec, view.observed, member)
     if not _is_mountable(view, member, desired):
         desired = state.current
     if pod is not None and member.runs_with_identity:
@@ -56,14 +79,21 @@ def next_state(view: ClusterView, member: MemberView, state: BufferState) -> Buf
             return BufferState(desired)
     if state.recovering and _is_mountable(view, member, state.current):
         return replace(state, current=_for_recovery(view, state.current))
-    # A buffer that no container has opened, such as a mistyped hostPath, holds nothing and must not be returned to.
-    opened = on_current and pod is not None and (pod.running or pod.restarts > 0 or pod.exit_code is not None)
+    opened = on_current and pod is not None and _has_started(pod)
     used = (state.current, *state.earlier) if opened or not state.earlier else state.earlier
     changed = BufferState(desired, _without(desired, used)[-MAX_EARLIER_BUFFERS:])
     if changed.earlier and recovery_preparation(view, member) is not None:
         # A recovery accepts a missing buffer. On the new one it would silently lose the entries in the old one.
         return _fall_back(view, member, changed)
     return changed
+
+
+def _has_started(pod: PodView) -> bool:
+    """Returns whether a pod's member may have opened its buffer.
+
+    A buffer that no container has opened, such as a mistyped hostPath, holds nothing and must not be returned to.
+    """
+    return pod.running or pod.restarts > 0 or pod.exit_code is not None
 
 
 def _without(buffer: LogBuffer, others: tuple[LogBuffer, ...]) -> tuple[LogBuffer, ...]:
@@ -95,13 +125,27 @@ def runnable(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
 
     In place of a rejected buffer, the members keep the one that they have.
     """
-    problem = _release_problem(spec, observed) or _memory_problem(spec)
+    problem = _release_problem(spec, observed) or _memory_problem(spec) or _request_size_problem(spec)
     if not problem or not observed.sets:
         return spec, problem
     kept = max(observed.sets.values(), key=lambda workload: (not workload.buffers.recovering, workload.number))
     if kept.buffers.current.requires_media_release and _predates_media(spec.version):
         spec = replace(spec, version=kept.version)
-    return spec.with_log_buffer(kept.buffers.current), problem
+    buffer = kept.buffers.current.after_moves(0)
+    templates = (c.template for c in observed.buffer_claims if c.template_suffix == buffer.claim_suffix)
+    in_spec = spec.buffer_claim_template if spec.buffer_claim_suffix == buffer.claim_suffix else None
+    effective = spec.with_log_buffer(buffer, in_spec or next(filter(None, templates), None))
+    if effective.options != spec.options:
+        limit_mebibytes = request_limit_bytes(buffer, spec.version) / (1 << 20)
+        problem += f". Until then, options.maxRequestBytes is limited to {limit_mebibytes:g}Mi"
+    return effective, problem
+
+
+def _request_size_problem(spec: ClusterSpec) -> str:
+    """Returns why the buffer cannot hold a request of the size that the members keep while options are rejected."""
+    if spec.options.fitted_to(spec.log_buffer, spec.version) == spec.options:
+        return ""
+    return "logBuffer is too small for the members' current options.maxRequestBytes. Lower that option too"
 
 
 def _predates_media(version: str) -> bool:

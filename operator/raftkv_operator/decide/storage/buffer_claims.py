@@ -19,6 +19,7 @@ from raftkv_operator.api.types import Names
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, MemberAction
 from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.storage.buffer_move import desired_buffer
 from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.state import Observed
 
@@ -26,6 +27,8 @@ from raftkv_operator.observe.state import Observed
 @dataclass(frozen=True, slots=True)
 class CreateBufferClaim(MemberAction):
     """Creates the claim for a member's log buffer from the spec's template."""
+
+    suffix: str
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
@@ -60,11 +63,11 @@ class DeleteBufferClaim(MemberAction):
 
 def maintain(view: ClusterView) -> Iterator[Action]:
     """Creates each member's buffer claim, and deletes the claims that the member has drained and left."""
-    desired = view.spec.log_buffer
     for member in view.unmarked:
+        desired = desired_buffer(view.spec, view.observed, member)
         missing = view.observed.buffer_claim(member.number, desired) is None
         if missing and view.spec.buffer_claim_template is not None and member.claim is not None:
-            yield CreateBufferClaim(member.number, member.name)
+            yield CreateBufferClaim(member.number, member.name, desired.claim_suffix)
         for claim in view.observed.buffer_claims_of(member.number):
             unwanted = view.spec.when_scaled == "Delete" and _is_drained(view, member, claim)
             if unwanted and claim.drained:
@@ -79,7 +82,7 @@ def _is_drained(view: ClusterView, member: MemberView, claim: BufferClaimView) -
     if member.set is None or member.pod is None or not member.runs_with_identity:
         return False
     state = member.set.buffers
-    needed = (view.spec.log_buffer, member.pod.log_buffer, state.current, *state.earlier)
+    needed = (desired_buffer(view.spec, view.observed, member), member.pod.log_buffer, state.current, *state.earlier)
     return all(buffer.claim_suffix != claim.suffix for buffer in needed)
 
 

@@ -12,6 +12,7 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 from tests.support.operator.hosts import buffer_volume
 from tests.support.operator.log_buffers import (
     BUFFERS,
+    buffer_claims,
     check_changed,
     edit,
     numbers,
@@ -22,8 +23,8 @@ from tests.support.operator.log_buffers import (
 )
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.rules import KILLED
-from tests.support.operator.spec_cases import LOCAL_DISK, MEMORY
-from tests.support.operator.world import World, sample
+from tests.support.operator.spec_cases import LOCAL_DISK, MEMORY, PMEM
+from tests.support.operator.world import NAME, World, sample
 
 DURABLE_CHANGES = [("disk", "claim"), ("disk", "memory"), ("pmem", "disk"), ("pmem", "local-disk"), ("claim", "pmem")]
 
@@ -68,6 +69,78 @@ def test_a_member_that_is_down_during_the_change_keeps_its_entries(old: str, new
     run(world, 30)
     assert healthy <= pod_uids(world), "no other member restarts meanwhile"
     world.refusals.clear()
+    world.settle()
+    check_changed(world)
+
+
+def _crash_and_delete_stateful_set(world: World, number: int) -> None:
+    world.end_pod(world.pod_of(number), clean=False)
+    del world.objects[STATEFUL_SETS.plural, f"{NAME}-{number}"]
+
+
+def _delete_with_undrained_buffers(world: World, **fields: object) -> None:
+    """Deletes the cluster while all members are down, keeps its claims, and creates it again with other fields."""
+    spec = world.cluster["spec"]
+    edit(world, storage={"retentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"}})
+    world.refusals.update({claim_uid(world, number): (KILLED, "killed") for number in numbers(world)})
+    world.delete_cluster()
+    world.settle()
+    world.refusals.clear()
+    del world.objects["raftkvclusters", NAME]
+    world.apply({**spec, **fields})
+
+
+@pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=2))
+def test_a_re_created_stateful_set_returns_to_the_undrained_buffer(old: str, new: str) -> None:
+    world = settled_on(old)
+    edit(world, logBuffer=BUFFERS[new])
+    _crash_and_delete_stateful_set(world, 2)
+    world.settle()
+    check_changed(world)
+
+
+@pytest.mark.parametrize(("old", "new"), _quick_and_long(DURABLE_CHANGES, every=4))
+def test_a_cluster_that_is_re_created_with_another_buffer_recovers_on_the_old_one(old: str, new: str) -> None:
+    world = settled_on(old)
+    _delete_with_undrained_buffers(world, logBuffer=BUFFERS[new])
+    world.settle()
+    check_changed(world)
+
+
+@pytest.mark.parametrize("new", ["pmem", "disk"])
+def test_a_re_created_stateful_set_returns_to_the_host_of_the_undrained_buffer(new: str) -> None:
+    world = settled_on("pmem")
+    host = world.host_of(f"{NAME}-2")
+    edit(world, logBuffer=BUFFERS[new])
+    _crash_and_delete_stateful_set(world, 2)
+    world.cordon(host)
+    loop = world.operator()
+    while not world.host_of(f"{NAME}-2"):
+        world.step(loop)
+    world.cordon(host, unschedulable=False)
+    world.settle(loop)
+    check_changed(world)
+
+
+@pytest.mark.parametrize("new", ["pmem", "claim"])
+def test_a_recovery_of_a_re_created_cluster_reads_the_old_buffer_on_its_host(new: str) -> None:
+    world = settled_on("pmem")
+    recovery = {"clusterID": world.status["clusterID"], "member": f"{NAME}-3"}
+    _delete_with_undrained_buffers(world, logBuffer=BUFFERS[new], recovery=recovery)
+    for number in (1, 2):
+        world.end_claim(world.get(CLAIMS, f"data-{NAME}-{number}"))
+    world.settle()  # The model raises an error if the init container does not mount the undrained buffer.
+    world.check_settled()
+
+
+def test_a_mistyped_host_path_is_not_recorded_as_an_earlier_buffer() -> None:
+    world = settled_on("disk")
+    world.missing_paths.add("/mnt/nvme")
+    edit(world, logBuffer=LOCAL_DISK)
+    _crash_and_delete_stateful_set(world, 2)
+    run(world, 10)
+    edit(world, logBuffer=BUFFERS["claim"])
+    _crash_and_delete_stateful_set(world, 2)
     world.settle()
     check_changed(world)
 
@@ -190,3 +263,55 @@ def test_a_buffer_in_memory_must_fit_in_the_memory_limit() -> None:
     edit(world, resources={"limits": {"memory": "256Mi"}})
     world.settle()
     check_changed(world)
+
+
+TOO_LITTLE_MEMORY = {"logBuffer": MEMORY, "resources": {"limits": {"memory": "200Mi"}}}
+
+
+def test_a_new_member_gets_a_claim_for_the_buffer_that_is_kept() -> None:
+    world = settled_on("claim")
+    edit(world, replicas=4, **TOO_LITTLE_MEMORY)
+    run(world, 60)
+    assert "requires at least 256Mi" in _rejection(world)
+    assert world.status["readyReplicas"] == 4
+    first, *_, new = (claim["spec"] for claim in buffer_claims(world))
+    assert {**first, "volumeName": ""} == {**new, "volumeName": ""}
+
+
+def _request_limits(world: World) -> set[tuple[str, int]]:
+    """Returns the buffer size and the maximum request size in MiB of each member's next pod."""
+    found = set()
+    for workload in world.of(STATEFUL_SETS):
+        (container,) = workload["spec"]["template"]["spec"]["containers"]
+        flags = dict(argument.partition("=")[::2] for argument in container["args"])
+        variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+        found.add((flags.get("--adr-size", ""), int(variables.get("RAFTKV_MAX_REQUEST_BYTES", 0)) >> 20))
+    return found
+
+
+def test_the_request_size_is_limited_by_the_buffer_that_is_kept() -> None:
+    world = settled_on("pmem")
+    edit(world, **{**TOO_LITTLE_MEMORY, "logBuffer": {**MEMORY, "size": "100Mi"}}, options={"maxRequestBytes": "30Mi"})
+    run(world, 40)
+    assert _request_limits(world) == {("64Mi", 24)}
+    assert "options.maxRequestBytes is limited to 24Mi" in _rejection(world)
+
+
+def test_the_buffer_does_not_shrink_below_the_request_size_that_is_kept() -> None:
+    world = World({**sample(3), "options": {"maxRequestBytes": "20Mi"}})
+    world.settle()
+    edit(world, logBuffer={**PMEM, "size": "8Mi"})
+    run(world, 10)
+    assert _request_limits(world) == {("64Mi", 20)}
+    assert "three eighths of the log buffer (8Mi)" in world.condition("Stalled")["message"]
+
+
+def test_a_member_returns_to_a_smaller_buffer_with_a_request_size_that_fits() -> None:
+    world = settled_on("pmem")
+    edit(world, logBuffer=BUFFERS["disk"], options={"maxRequestBytes": "30Mi"})
+    _crash_and_delete_stateful_set(world, 2)
+    loop, seen = world.operator(), set()
+    for _ in range(15):
+        world.step(loop)
+        seen |= _request_limits(world)
+    assert seen - {("64Mi", 0)} == {("", 30), ("64Mi", 24)}

@@ -101,12 +101,14 @@ def test_a_deleted_claim_costs_the_member_only_if_it_was_not_drained(clean: bool
 
 
 @pytest.mark.parametrize("fate", ["deleted", "vacated"])
-def test_a_member_is_replaced_when_the_host_of_its_claim_is_given_up(fate: str) -> None:
+def test_a_member_is_replaced_when_the_host_of_its_undrained_claim_is_given_up(fate: str) -> None:
     world = settled_on("claim")
     host = world.host_of(f"{NAME}-2")
     if fate == "deleted":
         world.remove_host(host)
     else:
+        world.cordon(host)
+        world.end_pod(world.pod_of(2), clean=False)
         edit(world, scheduling={"leaveHosts": [host]})
     world.tick()
     world.settle()

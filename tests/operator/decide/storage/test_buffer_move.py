@@ -1,0 +1,124 @@
+"""Members that leave a host although their log buffer is on a claim that is local to it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.log_buffers import BUFFERS, buffer_claims, edit, numbers, pod_uids, run, settled_on
+from tests.support.operator.world import NAME, World, sample
+
+MEMBER = f"{NAME}-2"
+
+
+def _check_moved(world: World, host: str) -> None:
+    world.check_settled()
+    assert numbers(world) == [1, 2, 3]
+    assert world.host_of(MEMBER) != host
+    assert sorted(map(world.local_host, buffer_claims(world))) == sorted(
+        world.host_of(f"{NAME}-{n}") for n in (1, 2, 3)
+    )
+
+
+def _leave(world: World) -> str:
+    host = world.host_of(MEMBER)
+    edit(world, scheduling={"leaveHosts": [host]})
+    return host
+
+
+def test_a_member_leaves_a_listed_host_with_one_eviction_and_can_move_again() -> None:
+    world = settled_on("claim")
+    for _ in range(2):
+        host, before = _leave(world), len(world.writes)
+        world.settle()
+        _check_moved(world, host)
+        ends = [write for write in world.writes[before:] if write.startswith(("evict", "delete Pod"))]
+        assert ends == [f"evict {MEMBER}-0"]
+
+
+def test_a_member_leaves_a_drained_host() -> None:
+    world = settled_on("claim")
+    host = world.host_of(MEMBER)
+    world.drain(host)
+    world.tick()
+    world.settle()
+    _check_moved(world, host)
+
+
+def test_a_cluster_wakes_although_its_hosts_were_replaced() -> None:
+    world = settled_on("claim")
+    old_hosts = [world.host_of(f"{NAME}-{number}") for number in (1, 2, 3)]
+    edit(world, replicas=0)
+    world.settle()
+    for host in old_hosts:
+        world.remove_host(host)
+    edit(world, replicas=3)
+    world.settle()
+    _check_moved(world, old_hosts[1])
+
+
+def test_a_member_with_an_undrained_buffer_waits_for_its_host_and_keeps_its_claim() -> None:
+    world = settled_on("claim")
+    host = world.host_of(MEMBER)
+    world.cordon(host)
+    world.end_pod(world.pod_of(2), clean=False)
+    run(world, 40)  # The model raises an error if the undrained claim is deleted.
+    assert f"kubectl uncordon {host}" in world.status["message"]
+    world.cordon(host, unschedulable=False)
+    world.settle()
+    _check_moved(world, host)
+
+
+def test_a_running_member_stays_on_a_cordoned_host() -> None:
+    world = settled_on("claim")
+    before = pod_uids(world)
+    world.cordon(world.host_of(MEMBER))
+    run(world, 15)
+    assert (pod_uids(world), len(buffer_claims(world))) == (before, 3)
+
+
+def test_a_member_returns_to_its_claim_if_no_other_host_has_a_volume() -> None:
+    world = settled_on("claim")
+    host, before = world.host_of(MEMBER), [claim["metadata"]["uid"] for claim in buffer_claims(world)]
+    world.drain(host)
+    loop = world.operator()
+    while len(buffer_claims(world)) == 3:
+        world.step(loop)
+    world.unknown_classes.add("exhausted")
+    (new,) = (claim for claim in buffer_claims(world) if claim["metadata"]["uid"] not in before)
+    new["spec"]["storageClassName"] = "exhausted"
+    run(world, 10)
+    assert not world.host_of(MEMBER)
+    world.cordon(host, unschedulable=False)
+    world.settle()
+    assert (world.host_of(MEMBER), [claim["metadata"]["uid"] for claim in buffer_claims(world)]) == (host, before)
+
+
+def test_no_claim_is_created_while_no_other_host_is_free() -> None:
+    world = settled_on("claim")
+    world.keep_hosts(*HOSTS[:3])
+    world.drain(world.host_of(MEMBER))
+    run(world, 20)
+    assert len(buffer_claims(world)) == 3
+
+
+def test_a_member_whose_disk_is_local_too_is_replaced() -> None:
+    world = World({**sample(3), "logBuffer": BUFFERS["claim"]})
+    world.local_disks = True
+    world.settle()
+    _leave(world)
+    world.settle()
+    assert numbers(world) == [1, 3, 4]
+
+
+@pytest.mark.parametrize("when", [pytest.param("before", marks=pytest.mark.long), "after"])
+def test_a_move_survives_a_crash_of_the_operator_at_any_side_effect(when: str) -> None:
+    start = settled_on("claim")
+    host = _leave(start)
+    undisturbed = start.fork()
+    undisturbed.settle()
+    for at in range(start.side_effects + 1, undisturbed.side_effects + 1):
+        world = start.fork()
+        world.crash_at = (at, when)
+        world.settle()
+        _check_moved(world, host)
