@@ -228,6 +228,17 @@ def test_the_buffer_survives_a_reboot_at_level_kernel_and_never_proves_the_disk(
     assert not recovered.ring_proof
 
 
+def test_a_start_without_the_medium_is_refused_instead_of_lowering_the_level(local: Member) -> None:
+    """The operator of release 0.2.0 mounts a hostPath buffer, but does not pass --adr-medium."""
+    local.changes.update(adr_survives_power_loss=False, minimum_durability=Level.KERNEL)
+    killed_with_undrained_entries(local)
+    local.machine.level = Level.PROCESS  # the level of a mapped file that is not on persistent memory
+    before = contents(local.folder)
+    with pytest.raises(DurabilityTooLow):
+        local.open(adr_medium=None)
+    assert contents(local.folder) == before
+
+
 @pytest.mark.parametrize("file_system", ["uuid:pmem0", "uuid:formatted-again"])
 def test_a_member_whose_undrained_buffer_is_gone_is_refused(local: Member, file_system: str) -> None:
     killed_with_undrained_entries(local)
