@@ -1,0 +1,25 @@
+# A store for the Events and Leases of a hosted API server, that is, one that runs as a pod of this Kubernetes cluster
+# and serves another. The pods satisfy the Pod Security level restricted. docs/events-and-leases.md has the procedure.
+apiVersion: raftkv.dev/v1alpha1
+kind: RaftKVCluster
+metadata:
+  name: events
+spec:
+  replicas: 3
+  logBuffer:
+    medium: Memory
+    minimumDurability: process
+  tls:
+    # The API server uses one CA file and one client certificate for all of its stores, so this is etcd's CA.
+    issuerRef: {name: etcd-ca, kind: Issuer}
+    clientCertAuth: true
+  options:
+    # The API server compacts each of its stores.
+    autoCompaction: {retention: "0"}
+    extraArgs: [--watch-progress-notify-interval=5s]
+  resources:
+    requests:
+      memory: 2Gi
+    limits:
+      # The log buffer counts toward this limit.
+      memory: 2Gi
