@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import io
-import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -22,7 +21,8 @@ from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.store.budget import SLICE_KEYS
 
 from tests.support.adr.faults import FaultyDisk
-from tests.support.server.processes import Cluster, channel, cluster, wait_until
+from tests.support.server.containers import ContainerMember, limited_cluster
+from tests.support.server.processes import channel, wait_until
 from tests.support.server.single_member import Lone
 
 Op, Put, Range, Txn = rpc_pb2.RequestOp, rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
@@ -161,27 +161,6 @@ def test_a_worker_lists_the_keys_of_a_large_lease_for_one_call_at_a_time(server:
     assert [(response.grantedTTL, list(response.keys)) for response in parsed] == [(600, KEYS)] * 3
 
 
-@contextmanager
-def throttled(running: Cluster) -> Iterator[None]:
-    """Suspends the members for 50 ms of every 100 ms, as a CPU limit of 500m does to a process with one busy thread."""
-    done = threading.Event()
-
-    def throttle() -> None:
-        while not done.is_set():
-            for number in (signal.SIGSTOP, signal.SIGCONT):
-                for member in running.members:
-                    member.signal(number)
-                done.wait(0.05)
-
-    thread = threading.Thread(target=throttle)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
-
-
 class LongRequests:
     """Sends each kind of long request to one member."""
 
@@ -248,7 +227,7 @@ def test_the_leader_and_a_lease_survive_requests_over_100_000_keys_on_half_a_cpu
         while not done.wait(0.2):
             yield rpc_pb2.LeaseKeepAliveRequest(ID=OTHER_LEASE)
 
-    with cluster(tmp_path, 3, "adr") as running, ExitStack() as stack:
+    with limited_cluster(tmp_path, 3, "--cpus=0.5") as running, ExitStack() as stack:
         leader = running.leader()
         follower = next(member for member in running.members if member is not leader)
         client = LongRequests(stack.enter_context(channel(leader.endpoint, ("grpc.max_receive_message_length", -1))))
@@ -260,9 +239,8 @@ def test_the_leader_and_a_lease_survive_requests_over_100_000_keys_on_half_a_cpu
         reader = threading.Thread(target=lambda: ttls.extend(response.TTL for response in stream))
         reader.start()
         try:
-            with throttled(running):
-                client.read()
-                client.write()
+            client.read()
+            client.write()
             assert stream.is_active(), "the keep-alive stream has timed out"
         finally:
             done.set()
@@ -270,3 +248,4 @@ def test_the_leader_and_a_lease_survive_requests_over_100_000_keys_on_half_a_cpu
         assert set(ttls) == {3}
         assert other.count(**ALL) == 0
         assert other.call(other.kv.Range, Range(key=b"x")).header.raft_term == term
+        assert isinstance(leader, ContainerMember) and leader.throttled_periods()
