@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
-from tests.e2e.kube import ScenarioError, playground
+from tests.e2e.kube import playground
 from tests.e2e.released_operator import released_operator
 from tests.e2e.trials import Trial
 from tests.upgrade.members import PRESENT, TESTED_RELEASES, is_outgrown, level_of
@@ -25,10 +25,10 @@ def test_a_cluster_changes_its_version_by_edits_of_its_resource(tmp_path: Path, 
         kubectl.run("label", "node", "--all", "upgraded=yes")
         trial = Trial(kubectl, "demo", "upgraded", size, version=released, upgrade={"finalizeAfter": "Never"})
         with trial.under_writes():
+            _wait_for_version(trial, released)
             for version in (PRESENT, released, PRESENT):
-                _assert_runs(trial, released if version == PRESENT else PRESENT)
                 trial.patch({"version": version})
-                trial.wait(f"version {version}", lambda v=version: trial.as_wished() and _versions(trial) == {v})
+                _wait_for_version(trial, version)
                 trial.check_nobody_given_up()
             if is_outgrown(released):
                 assert trial.status()["featureLevel"] == level_of(released)
@@ -42,14 +42,16 @@ def _released_image(released: str) -> tuple[str, str]:
     return "--image", f"raftkv:{released}={shlex.join(program(released))}"
 
 
-def _versions(trial: Trial) -> set[str]:
-    """Returns the versions that the members report."""
-    return {member["version"] for member in trial.status()["members"]}
+def _wait_for_version(trial: Trial, version: str) -> None:
+    """Waits until the cluster matches its spec and all members report this version.
 
+    A single read of the status is not enough. It has no version for a member that responded late to the last pass.
+    """
 
-def _assert_runs(trial: Trial, version: str) -> None:
-    if _versions(trial) != {version}:
-        raise ScenarioError(f"not at {version}\n{trial.account()}")
+    def is_reached() -> bool:
+        return trial.as_wished() and {member.get("version") for member in trial.status()["members"]} == {version}
+
+    trial.wait(f"version {version}", is_reached)
 
 
 def _is_refused(trial: Trial, version: str) -> None:
@@ -69,7 +71,8 @@ def _is_refused(trial: Trial, version: str) -> None:
 @pytest.mark.parametrize("released", TESTED_RELEASES)
 def test_an_operator_of_another_release_restarts_nobody(tmp_path: Path, released: str) -> None:
     """Upgrades and rolls back the operator, each time with its own CRD, while members run the earlier release."""
-    with playground(tmp_path, "--no-operator", *_released_image(released), ready=("get", "nodes")) as kubectl:
+    all_nodes = ("get", "nodes", "node-1", "node-2", "node-3")  # a node that registered later would lack the label
+    with playground(tmp_path, "--no-operator", *_released_image(released), ready=all_nodes) as kubectl:
         kubectl.run("label", "node", "--all", "upgraded=yes")
         trial = Trial(kubectl, "demo", "upgraded", version=released)
         with released_operator(kubectl, released) as operator, trial.under_writes():
