@@ -55,6 +55,12 @@ def _agree(made: Cluster) -> None:
     Patience("same data on all members").until(lambda: len({one.hash_at(revision) for one in made.members}) == 1)
 
 
+def _write(member: Member) -> bool:
+    with member.line() as line:
+        rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=bytes(100_000)), timeout=30)
+    return True
+
+
 def test_members_of_two_releases_replicate_over_tls(tmp_path: Path) -> None:
     """The releases use different TLS libraries. Two voters need each other for every write."""
     authority = Authority(tmp_path)
@@ -64,8 +70,8 @@ def test_members_of_two_releases_replicate_over_tls(tmp_path: Path) -> None:
     versions = iter((PREVIOUS, PRESENT))
     with cluster(tmp_path, 2, "disk", flags, lambda *place: Member(*place, version=next(versions))) as made:
         for member in made.members:
-            with member.line() as line:
-                rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=bytes(100_000)), timeout=30)
+            # If either voter stalls for an election timeout, the leader steps down and a pending write fails.
+            Patience(f"write through {member.name}").until(lambda one=member: _write(one))
             # One link suffices for a quorum, so a handshake that fails in the other direction shows only in the log.
             wait_until(f"link from {member.name}", lambda one=member: "peer link is up" in one.log_text())
         _agree(made)
