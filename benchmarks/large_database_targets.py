@@ -6,7 +6,7 @@ The stages with pods use three members in disk mode. The defragmentation needs a
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -77,8 +77,12 @@ def _read_bytes(kv: rpc_pb2_grpc.KVStub, ranges: list[tuple[bytes, bytes]]) -> i
 
 def bytes_outside_log(data_dir: Path) -> int:
     """Returns the disk space that a data directory of etcd or RaftKV occupies, apart from its log."""
-    files = (path for path in data_dir.rglob("*") if "wal" not in path.relative_to(data_dir).parts)
-    return sum(path.stat().st_blocks * 512 for path in files)
+    total = 0
+    for path in data_dir.rglob("*"):
+        if "wal" not in path.relative_to(data_dir).parts:
+            with suppress(FileNotFoundError):  # A running member renames its temporary files.
+                total += path.stat().st_blocks * 512
+    return total
 
 
 def pod_puts(cluster: Cluster, wanted: Wanted) -> Figures:
