@@ -5,6 +5,8 @@ from __future__ import annotations
 import sys
 from typing import Final
 
+from raftkv_node.store.yielding import LONG_READS
+
 URGENT_SWITCH_SECONDS: Final = 0.0001
 """The switch interval while writes compete with the reads of workers. A write needs the GIL several times on each
 member. The interval is not always this short, because every switch costs CPU time."""
@@ -17,7 +19,8 @@ class GilSwitching:
         self._normal_seconds: float | None = None
 
     def set_urgent(self, urgent: bool) -> None:
-        """Selects the short or the normal switch interval."""
+        """Selects the short or the normal switch interval, and whether long reads yield."""
+        LONG_READS.must_yield = urgent
         if urgent and self._normal_seconds is None:
             self._normal_seconds = sys.getswitchinterval()
             sys.setswitchinterval(URGENT_SWITCH_SECONDS)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from raftkv_node.pb import rpc_pb2
@@ -22,12 +23,15 @@ from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_in_path, tx
 from raftkv_node.store.encoding import field
 from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES
 from raftkv_node.store.mvcc.pins import Pins
+from raftkv_node.store.yielding import LONG_READS
 
 if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
 
 SLICE_KEYS = 2000
 """Maximum keys that a worker looks up per lock acquisition, which takes about half a millisecond."""
+YIELDING_SLICE_KEYS = 250
+"""Replaces `SLICE_KEYS` while long reads yield to writes. Shorter slices cost throughput."""
 MIN_LOOKUP_KEYS = 100
 """Minimum keys per lookup, even if fewer are needed. Candidates may have been created after the revision being read."""
 UNLIMITED = sys.maxsize
@@ -137,17 +141,21 @@ class PinnedView:
         after: bytes | None = None
         while start is not None and not (after is not None and known is not None):
             wanted = max(limit - len(records), MIN_LOOKUP_KEYS) if limit and known is not None else SLICE_KEYS
-            with mvcc.lock:
-                rows = look_up(mvcc, start, end, revision, min(wanted, SLICE_KEYS))
-            total += len(rows.keys)
-            start = rows.last + b"\0" if rows.last is not None else None
-            if after is None:  # Once the limit is reached, the remaining keys are only counted.
-                if limit:
-                    rows = rows.cut(limit - len(records))
-                # `read_uncached` leaves a gap only if it has used up the allowance.
-                records += self.charge(rows.filled(read_uncached(mvcc, rows.missing, self.allowance_bytes)))
-                if limit and len(records) == limit:
-                    after = rows.keys[-1] + b"\0"
+            yields = LONG_READS.must_yield
+            wanted = min(wanted, YIELDING_SLICE_KEYS if yields else SLICE_KEYS)
+            # The first slice does not wait, so that a small read never waits for the disk reads of a long one.
+            with LONG_READS.slice_lock if yields and start != key else nullcontext():
+                with mvcc.lock:
+                    rows = look_up(mvcc, start, end, revision, wanted)
+                total += len(rows.keys)
+                start = rows.last + b"\0" if rows.last is not None else None
+                if after is None:  # Once the limit is reached, the remaining keys are only counted.
+                    if limit:
+                        rows = rows.cut(limit - len(records))
+                    # `read_uncached` leaves a gap only if it has used up the allowance.
+                    records += self.charge(rows.filled(read_uncached(mvcc, rows.missing, self.allowance_bytes)))
+                    if limit and len(records) == limit:
+                        after = rows.keys[-1] + b"\0"
             time.sleep(0)
         if known is not None:
             total = known

@@ -1,0 +1,55 @@
+"""How a worker's long range yields to the event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.runtime.gil import GilSwitching
+from raftkv_node.store import Store, commands
+from raftkv_node.store.reads import views
+from raftkv_node.store.reads.views import YIELDING_SLICE_KEYS, ColdRead
+from raftkv_node.store.yielding import LONG_READS
+
+KEYS = [b"k%04d" % number for number in range(3 * YIELDING_SLICE_KEYS + 1)]
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    store = Store.open(tmp_path, cluster_id=1, member_id=2, start_thread=False)
+    store.set_term(1)
+    puts = [rpc_pb2.PutRequest(key=key).SerializeToString() for key in KEYS]
+    entry = commands.encode_batch(1, 1, bytes((commands.PUT,)) * len(puts), puts)
+    store.apply(1, 1, commands.decode_batch(entry), None, False)
+    yield store
+    store.close(commit=False)
+
+
+@pytest.mark.parametrize(
+    ("urgent", "expected"),
+    [(False, [(views.SLICE_KEYS, False)]), (True, [(YIELDING_SLICE_KEYS, False), *[(YIELDING_SLICE_KEYS, True)] * 3])],
+)
+def test_a_range_is_read_in_short_exclusive_slices_only_while_writes_are_urgent(
+    store: Store, monkeypatch: pytest.MonkeyPatch, urgent: bool, expected: list[tuple[int, bool]]
+) -> None:
+    slices: list[tuple[int, bool]] = []
+    look_up = views.look_up
+
+    def recorded(*arguments: Any) -> views.Rows:
+        slices.append((arguments[-1], LONG_READS.slice_lock.locked()))
+        return look_up(*arguments)
+
+    monkeypatch.setattr(views, "look_up", recorded)
+    read = store.start_one_of_many(rpc_pb2.RangeRequest(key=b"k", range_end=b"l"))
+    assert isinstance(read, ColdRead)
+    switching = GilSwitching()
+    switching.set_urgent(urgent)
+    try:
+        response = rpc_pb2.RangeResponse.FromString(read.run())
+    finally:
+        switching.set_urgent(False)
+    assert slices == expected
+    assert ([kv.key for kv in response.kvs], response.count) == (KEYS, len(KEYS))
