@@ -1,9 +1,11 @@
-"""What writes cost a whole member, in instructions of the processor: interpreter, engine, store, log, all threads.
+"""Counts the machine instructions that writes cost a whole member: interpreter, engine, store and log, on all threads.
 
-`test_turn_cost.py` counts what Python executes in five members, this what all of it comes to in one: a loss in the
-engine, in a codec or in a library is seen here alone. A member runs under callgrind, which counts only while it is told
-to; clients and start are not in it. On the same build the counts repeat within a few per cent, on any machine, since
-callgrind's processor is always the same. Where a limit is passed on purpose, write the new number here.
+`test_turn_cost.py` counts only Python's bytecode, so a regression in the engine, a codec or a library shows only here.
+The member runs under callgrind. Its start and its clients are not counted.
+
+A member normally ticks, drains its log buffer and commits its backend ten times a second. Under callgrind, that is a
+third of a lone put's count, and the share grows on a slow or busy machine. This member therefore drains and commits by
+size only, ticks rarely, and logs no request as slow. If a limit is exceeded on purpose, record the new count here.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -28,20 +31,33 @@ from raftkv_node.remote.target import Target, parse_endpoints
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 
-LOSS = 1.2
-"""A fifth more than measured fails."""
-LONE_PUT = 175_000 if compiled() else 495_000
-"""Instructions for a put that is alone (Debian's CPython 3.11)."""
-PUT_OF_MANY = 28_500 if compiled() else 47_000
-"""The same for each of a thousand in flight."""
-RENEWAL_OF_MANY = 33_000 if compiled() else 115_000
-"""A put, each of a thousand in flight, that holds only if nobody has changed the key since: what Kubernetes writes."""
-FILLED = 5_000
+MAX_GROWTH = 1.2
+"""The factor by which a count may exceed the recorded one."""
+LONE_PUT = 132_000 if compiled() else 495_000
+"""Instructions for a put with no other request in flight (Debian's CPython 3.11)."""
+PUT_OF_MANY = 28_300 if compiled() else 47_000
+"""Instructions for a put with a thousand in flight."""
+RENEWAL_OF_MANY = 32_500 if compiled() else 115_000
+"""Instructions for a compare-and-put, as Kubernetes writes it, with a thousand in flight."""
+FILLED_KEYS = 5_000
+FLUSH_BYTES = 256 << 10
+"""The amount of data that triggers a drain or a backend commit."""
 _TOTALS = re.compile(r"^totals: (\d+)", re.MULTILINE)
+_MEMBER = f"""
+import sys
+from raftkv_node.server import lifecycle
+from raftkv_node.store.backend.database import Backend
+
+def init(backend, *arguments, original=Backend.__init__, **options):
+    original(backend, *arguments, **{{**options, "commit_interval_seconds": 60.0, "urgent_bytes": {FLUSH_BYTES}}})
+
+Backend.__init__ = init
+sys.exit(lifecycle.main(sys.argv[1:]))
+"""
 
 pytestmark = [
     pytest.mark.skipif(shutil.which("valgrind") is None, reason="needs valgrind (`make packages`)"),
-    pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the numbers are of CPython 3.11"),
+    pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the counts are for CPython 3.11"),
 ]
 
 
@@ -50,36 +66,37 @@ class Counted(NodeProcess):
 
     def command(self) -> list[str]:
         counts = f"--callgrind-out-file={self.folder}/counts.%p"
-        return ["valgrind", "--tool=callgrind", "--instr-atstart=no", counts, sys.executable, *super().command()]
+        member = [sys.executable, "-c", _MEMBER, *super().command()[2:]]
+        return ["valgrind", "--tool=callgrind", "--instr-atstart=no", counts, *member]
 
-    def _tell(self, *words: str) -> None:
+    def control(self, *arguments: str) -> None:
+        """Runs `callgrind_control` for this member."""
         assert self.process is not None
-        subprocess.run(["callgrind_control", *words, str(self.process.pid)], check=True, capture_output=True)
+        subprocess.run(["callgrind_control", *arguments, str(self.process.pid)], check=True, capture_output=True)
 
-    def load(self, plan: LoadPlan, in_flight: int, number: int, new_per_mille: int = 500) -> Load:
-        """Made, and not started: its keys are known by then."""
+    def load(self, plan: LoadPlan, in_flight: int, calls: int, new_per_mille: int = 500) -> Load:
+        """Returns a load that has read the keys that it needs, and has not started."""
         size = Size(
             clients=in_flight,
             connections=max(1, in_flight // 20),
-            total=number,
-            key_space=FILLED,
+            total=calls,
+            key_space=FILLED_KEYS,
             new_keys=new_per_mille / 1000,
             call_timeout_seconds=60.0,
             seed=7,
         )
         return build(Target(parse_endpoints(self.endpoint)[0]), plan, size, Shape(PREFIX, KEY_BYTES, VALUE_BYTES))
 
-    def instructions(self, plan: LoadPlan, in_flight: int, number: int) -> float:
-        """For one of so many calls."""
+    def instructions(self, plan: LoadPlan, in_flight: int, calls: int) -> float:
+        """Runs a load and returns the instructions per call."""
         for old in self.folder.glob("counts.*"):
             old.unlink()
-        load = self.load(plan, in_flight, number)
-        self._tell("-i", "on")
+        load = self.load(plan, in_flight, calls)
+        self.control("--zero")
         finish(load)
-        self._tell("-i", "off")
-        self._tell("--dump")
+        self.control("--dump")
         wait_until("counts", self._totals)
-        return sum(self._totals()) / number
+        return sum(self._totals()) / calls
 
     def _totals(self) -> list[int]:
         files = list(self.folder.glob("counts.*"))
@@ -87,30 +104,40 @@ class Counted(NodeProcess):
 
 
 def finish(load: Load) -> None:
-    """All its calls, each answered."""
+    """Runs a load, and checks that all of its calls succeed."""
     load.start()
     assert load.wait(120.0)
     assert not load.snapshot().errors
 
 
-@pytest.fixture(scope="module")
-def member() -> Iterator[Counted]:
-    with tempfile.TemporaryDirectory(prefix="counted-") as folder, tempfile.TemporaryDirectory(dir="/dev/shm") as rings:
-        counted = Counted("n1", Path(folder), *free_ports(2))
+@contextmanager
+def counted_member() -> Iterator[Counted]:
+    """Yields a member that holds `FILLED_KEYS` keys and counts its instructions."""
+    with tempfile.TemporaryDirectory(prefix="counted-") as data, tempfile.TemporaryDirectory(dir="/dev/shm") as buffer:
+        counted = Counted("n1", Path(data), *free_ports(2))
         counted.arguments = [
-            *("--initial-cluster", f"n1={counted.peer_url}", "--adr-path", rings, "--minimum-durability", "process")
+            *(f"--initial-cluster=n1={counted.peer_url}", f"--adr-path={buffer}", "--minimum-durability=process"),
+            *("--heartbeat-interval=1000", "--election-timeout=10000", "--warning-unary-request-duration=10m"),
+            *("--adr-drain-interval=60s", f"--adr-drain-size={FLUSH_BYTES}"),
         ]
         counted.start()
         try:
-            wait_until("healthy member", counted.healthy)
-            finish(counted.load(workloads.put(), 1000, FILLED, new_per_mille=1000))
+            wait_until("healthy member", counted.healthy, 180.0)
+            finish(counted.load(workloads.put(), 1000, FILLED_KEYS, new_per_mille=1000))
+            counted.control("--instr=on")
             yield counted
         finally:
             counted.kill()
 
 
+@pytest.fixture(scope="module")
+def member() -> Iterator[Counted]:
+    with counted_member() as counted:
+        yield counted
+
+
 @pytest.mark.parametrize(
-    ("plan", "in_flight", "number", "measured"),
+    ("plan", "in_flight", "calls", "recorded"),
     [
         pytest.param(workloads.put(), 1, 300, LONE_PUT, id="lone put"),
         pytest.param(workloads.put(), 1000, 5_000, PUT_OF_MANY, id="puts"),
@@ -118,8 +145,8 @@ def member() -> Iterator[Counted]:
     ],
 )
 def test_a_write_costs_a_member_no_more_instructions_than_it_did(
-    member: Counted, plan: LoadPlan, in_flight: int, number: int, measured: int
+    member: Counted, plan: LoadPlan, in_flight: int, calls: int, recorded: int
 ) -> None:
-    counted = min(member.instructions(plan, in_flight, number) for _ in range(3))
-    assert counted <= LOSS * measured, f"{counted:.0f} instructions for a call, {measured} were measured"
-    assert counted >= measured / 2, "the count misses most of the work"
+    counted = min(member.instructions(plan, in_flight, calls) for _ in range(3))
+    assert counted <= MAX_GROWTH * recorded, f"{counted:.0f} instructions for a call, {recorded} were recorded"
+    assert counted >= recorded / 2, "the count misses most of the work"
