@@ -12,11 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import cache
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.quotas import Quota
@@ -24,6 +27,7 @@ from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide import Rest, Wait
 from raftkv_operator.loop import ClusterLoop, Pass
+from raftkv_operator.observe import reader
 from raftkv_operator.observe.admin_types import NodeIdentity, Role, Settings
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS, Resource
 from raftkv_operator.observe.object_views import ClaimView
@@ -32,6 +36,7 @@ from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.observe.zones import LABEL_ZONE
 
+from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.accounts import FakeAccounts
 from tests.support.operator.backups import Backups
 from tests.support.operator.hosts import DISK_MODE, HOSTS, Disk, Machines, buffer_volume
@@ -43,6 +48,7 @@ FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0")
 """The release that introduced each feature level."""
 SIDECAR = "istio-proxy"
 _RUNNER = asyncio.Runner()
+_SEED = choose_seed()
 
 
 class OperatorCrash(BaseException):
@@ -97,6 +103,8 @@ class World(Machines):
         self.out_of_memory: set[str] = set()
         """Uids of the claims whose member is OOM-killed at every start."""
         self._count = 0
+        self._ids = random.Random(_SEED)
+        """The source of the operator's IDs. The live voter with the lowest ID leads, so they affect every outcome."""
         self.accounts = FakeAccounts()
         self.move = Move()
         self.rules = Rules(self)
@@ -476,7 +484,8 @@ class World(Machines):
 
     def step(self, loop: ClusterLoop) -> Pass:
         """Runs one reconcile pass, then advances time by one second."""
-        result = _RUNNER.run(loop.step())
+        with mock.patch.object(reader, "secrets", SimpleNamespace(randbits=self._ids.getrandbits)):
+            result = _RUNNER.run(loop.step())
         self.tick()
         return result
 
