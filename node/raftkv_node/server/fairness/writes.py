@@ -87,6 +87,9 @@ class FairWrites:
         """The number and the total size of each client's writes in the queue."""
         self._released_for_entry = -1
         """The value of `Writes.entries_taken` at the last release."""
+        self._known_writes = 1
+        self._known_cost = 1
+        """The number and the estimated cost of the writes that were in progress after the last arrival."""
 
     def accept(
         self,
@@ -110,8 +113,7 @@ class FairWrites:
         cost = _cost_by_size(count, size_bytes)
         if extra_costs:
             cost += sum(extra_costs.values())
-        # The writes in progress are assumed to cost as much as the new ones.
-        cost_in_progress = (self._in_progress() + count) * cost // count
+        cost_in_progress = self._add_in_progress(count, cost)
         if cost_in_progress > SMALL_ENTRY_COST:
             load.saturate(cost_in_progress, now)
         elif not load.saturated:
@@ -141,6 +143,18 @@ class FairWrites:
 
     def _in_progress(self) -> int:
         return self.held + self._writes.waiting + self._writes.pending
+
+    def _add_in_progress(self, count: int, cost: int) -> int:
+        """Records `count` new writes, and returns the estimated cost of all writes in progress.
+
+        The earlier writes are assumed to finish at their average cost. An overestimate would last, because `WriteLoad`
+        compares clients only after they have written several times the highest estimate.
+        """
+        earlier = self._in_progress()
+        known = min(earlier, self._known_writes)
+        self._known_cost = self._known_cost * known // self._known_writes + (earlier - known) + cost
+        self._known_writes = earlier + count
+        return self._known_cost
 
     def _count_held(self, client: Client, count: int, size_bytes: int) -> None:
         self.held += count

@@ -204,3 +204,11 @@ def test_nothing_more_is_released_while_no_entry_can_be_proposed(pipeline: Pipel
         pipeline.fair.release(pipeline.now)
     assert pipeline.writes.waiting == FULL_ENTRY_COST
     assert not pipeline.fair.may_release(pipeline.now), "the event loop would spin"
+
+
+def test_one_expensive_write_does_not_suspend_fair_sharing(pipeline: Pipeline) -> None:
+    pipeline.send(FLOOD, 1000)
+    pipeline.send(OTHER + 1, 1, operations=FULL_ENTRY_COST)
+    pipeline.applied(2)
+    applied = pipeline.closed_loop({FLOOD: 1000, OTHER: 400}, 200, warm_up=400)
+    assert applied[FLOOD] / applied[OTHER] == pytest.approx(1, rel=0.02)
