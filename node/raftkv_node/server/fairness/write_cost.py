@@ -6,7 +6,7 @@ in `write_load.py`.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, final
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
@@ -18,6 +18,9 @@ KEYS_PER_COST: Final = 8
 MAX_COST: Final = 16 * FULL_ENTRY_COST
 """The maximum cost of one request. On a saturated member, the client's next writes wait until the other clients have
 written as much, and they should not time out."""
+MAX_COUNTED_RANGES: Final = 512
+"""A transaction with more ranges gets `MAX_COST`. Nested transactions can hold over 100,000 ranges, and counting their
+keys would block the event loop."""
 
 
 def deletion_cost(store: Store, payload: bytes) -> int:
@@ -33,21 +36,39 @@ def revocation_cost(store: Store, payload: bytes) -> int:
 
 def txn_cost(store: Store, request: rpc_pb2.TxnRequest) -> int:
     """Returns the cost of a transaction's comparisons, and of the operations of its more expensive branch."""
-    cost = 0
-    for compare in request.compare:
-        cost += 1 + (_range_cost(store, compare.key, compare.range_end) if compare.range_end else 0)
-    highest = 0
-    for branch in (request.success, request.failure):
-        branch_cost = 0
-        for op in branch:
-            branch_cost += 1
-            kind = op.WhichOneof("request")
-            if kind == "request_delete_range" and op.request_delete_range.range_end:
-                branch_cost += _range_cost(store, op.request_delete_range.key, op.request_delete_range.range_end)
-            elif kind == "request_txn":
-                branch_cost += txn_cost(store, op.request_txn)
-        highest = max(highest, branch_cost)
-    return min(cost + highest, MAX_COST)
+    return _TxnEstimate(store).cost_of(request)
+
+
+@final
+class _TxnEstimate:
+    """Computes the cost of one request, including its nested transactions."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._ranges = 0
+
+    def cost_of(self, request: rpc_pb2.TxnRequest) -> int:
+        cost = 0
+        for compare in request.compare:
+            cost += 1 + (self._cost_of_range(compare.key, compare.range_end) if compare.range_end else 0)
+        highest = 0
+        for branch in (request.success, request.failure):
+            branch_cost = 0
+            for op in branch:
+                branch_cost += 1
+                kind = op.WhichOneof("request")
+                if kind == "request_delete_range" and op.request_delete_range.range_end:
+                    branch_cost += self._cost_of_range(op.request_delete_range.key, op.request_delete_range.range_end)
+                elif kind == "request_txn":
+                    branch_cost += self.cost_of(op.request_txn)
+                if cost + branch_cost >= MAX_COST:
+                    return MAX_COST
+            highest = max(highest, branch_cost)
+        return min(cost + highest, MAX_COST)
+
+    def _cost_of_range(self, key: bytes, range_end: bytes) -> int:
+        self._ranges += 1
+        return _range_cost(self._store, key, range_end) if self._ranges <= MAX_COUNTED_RANGES else MAX_COST
 
 
 def _range_cost(store: Store, key: bytes, range_end: bytes) -> int:

@@ -13,6 +13,7 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.fairness.scheduler import Scheduler
+from raftkv_node.server.fairness.write_cost import MAX_COST, MAX_COUNTED_RANGES, txn_cost
 from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
@@ -82,3 +83,12 @@ def test_few_writes_over_many_keys_fill_an_entry(store: Store, method: int, writ
 def test_a_deletion_of_few_keys_costs_as_much_as_a_put(store: Store, key: bytes, range_end: bytes) -> None:
     delete = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end)
     assert writes_in_first_entry(store, Method.DELETE_RANGE, delete) == FULL_ENTRY_COST
+
+
+def test_a_transaction_with_too_many_ranges_to_count_gets_the_maximum_cost(store: Store) -> None:
+    def nested(ranges: int) -> rpc_pb2.TxnRequest:
+        deletes = txn(success=[{"request_delete_range": {"key": b"y", "range_end": b"z"}}] * (ranges // 2))
+        return txn(success=[{"request_txn": deletes}], failure=[{"request_txn": deletes}])
+
+    assert txn_cost(store, nested(MAX_COUNTED_RANGES)) == 1 + MAX_COUNTED_RANGES // 2
+    assert txn_cost(store, nested(MAX_COUNTED_RANGES + 2)) == MAX_COST
