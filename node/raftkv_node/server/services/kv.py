@@ -35,7 +35,7 @@ from raftkv_node.server.services.cold_reads import SMALL_RESPONSE_BYTES, ColdKey
 from raftkv_node.server.services.large_reads import LargeReads
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import authorize_read, encode_caller
-from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.errors import REPLICA_LOADING, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.reads.views import ColdRead
 from raftkv_node.store.store import Store
@@ -292,6 +292,9 @@ class KVService:
     def _respond(self, method: int, reads: Sequence[Read], user: str, current_user_of: CurrentUser | None) -> int:
         """Answers reads, or hands them to workers, until the time for ranges is used up. Returns their number."""
         store = self._member.store
+        if store.follows and store.following.loading:  # loading began while these reads were waiting
+            self._reject(method, [(call_id, REPLICA_LOADING) for call_id, _ in reads])
+            return len(reads)
         accounts = store.accounts
         ids: list[int] = []
         messages: list[bytes] = []

@@ -132,6 +132,8 @@ class Mvcc:
         self.puts_total = 0
         self.deletes_total = 0
         self.delete_ranges_total = 0
+        self.drops_total = 0
+        """The number of keys that `drop` has removed. A pin does not protect a read from it."""
         self.cache_misses_total = 0
         """The number of records that the apply thread had to read from the backend."""
         self.fetched: dict[bytes, bytes] = {}
@@ -341,6 +343,7 @@ class Mvcc:
         entry = self.index.entries.get(key)
         if entry is None:
             return []
+        self.drops_total += 1
         if self.quotas.active:
             self.quotas.count_delete(key)
         self.cache.forget(entry)

@@ -21,6 +21,7 @@ from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.apply.compare import compare_holds
 from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_in_path, txn_response
 from raftkv_node.store.encoding import field
+from raftkv_node.store.errors import REPLICA_LOADING
 from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES
 from raftkv_node.store.mvcc.pins import Pins
 from raftkv_node.store.yielding import LONG_READS
@@ -102,11 +103,12 @@ class _AllowanceExceeded(Exception):
 class PinnedView:
     """A `View` of the state at one pinned revision, for workers."""
 
-    __slots__ = ("_mvcc", "_revision", "_totals", "allowance_bytes")
+    __slots__ = ("_drops_total", "_mvcc", "_revision", "_totals", "allowance_bytes")
 
     def __init__(self, mvcc: Mvcc, revision: int) -> None:
         self._mvcc = mvcc
         self._revision = revision
+        self._drops_total = mvcc.drops_total
         self._totals: dict[tuple[bytes, bytes | None], int] = {}
         self.allowance_bytes = UNLIMITED
         """The total size of the records that may still be read."""
@@ -118,6 +120,11 @@ class PinnedView:
             if self.allowance_bytes <= 0:
                 raise _AllowanceExceeded
         return records
+
+    def check_complete(self) -> None:
+        """Raises `EtcdError` if a replica cluster has dropped keys since the view was created, to load a snapshot."""
+        if self._mvcc.drops_total != self._drops_total:
+            raise REPLICA_LOADING.fresh()
 
     def remember_total(self, key: bytes, end: bytes | None, total: int) -> None:
         """Records the known key count of [key, end) at this revision, so that a limited read need not count again."""
@@ -223,7 +230,10 @@ class ColdRead:
             self._view.allowance_bytes = allowance_bytes
         is_exceeded = False
         try:
-            return self._work()
+            response = self._work()
+            if self._view is not None:
+                self._view.check_complete()
+            return response
         except _AllowanceExceeded:
             is_exceeded = True
             return None

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
-from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.metrics.counters import Metrics
@@ -22,7 +22,8 @@ from raftkv_node.server.services.kv import KVService
 from raftkv_node.server.services.large_reads import EXCEEDS_MEMORY, MAX_WAIT_SECONDS, LargeReads
 from raftkv_node.server.streams.chunked_ranges import MAX_CHUNKED_RESPONSES, ChunkedRanges
 from raftkv_node.store import Store, commands
-from raftkv_node.store.errors import TOO_MANY_REQUESTS
+from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
+from raftkv_node.store.errors import REPLICA_LOADING, TOO_MANY_REQUESTS
 
 from tests.support.server.connections import CALLS_PER_CONNECTION, Connections
 from tests.support.server.workers import Workers
@@ -238,3 +239,28 @@ def test_a_read_does_not_wait_for_memory_indefinitely(server: Server) -> None:
     server.now = MAX_WAIT_SECONDS
     server.finish()
     assert server.engine.errors == {FLOOD: TOO_MANY_REQUESTS.message}
+
+
+def reload_replica(store: Store, gone: list[bytes]) -> None:
+    """Turns the store into a replica cluster's, and applies the first step of loading another snapshot."""
+    store.following.phase, store.following.source, store.follows = FOLLOWING, 9, True
+    step = admin_pb2.FollowStep(source_cluster_id=9, phase=LOADING, after=store.following.position, gone=gone)
+    batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((commands.FOLLOW,)), [step.SerializeToString()]))
+    store.apply(store.applied_index + 1, 1, batch, None, True)
+    assert store.following.loading
+
+
+def test_queued_reads_do_not_see_a_partly_loaded_snapshot(server: Server) -> None:
+    server.send(FLOOD, range_of(limit=10), calls=3)
+    server.short_turn()
+    reload_replica(server.store, [])
+    server.finish()
+    assert server.engine.errors == dict.fromkeys((FLOOD + 1, FLOOD + 2), REPLICA_LOADING.message)
+
+
+def test_a_read_on_a_worker_fails_if_a_reload_drops_keys_of_its_revision(server: Server) -> None:
+    server.send(FLOOD, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=range_of(limit=10))]))
+    server.kv.serve(float("inf"))
+    reload_replica(server.store, [b"k0001"])
+    server.finish()
+    assert server.engine.errors == {FLOOD: REPLICA_LOADING.message}
