@@ -169,6 +169,11 @@ class Observed:
         bound = (c for c in self.buffer_claims if c.volume and (c.number, c.template_suffix) == (number, template))
         return max(bound, key=lambda claim: claim.moves, default=None)
 
+    def lost_buffer_host(self, number: int) -> str:
+        """Returns the host of a member's ``next_buffer_claim`` if that host is lost and the disk is not local to it."""
+        host = self.disk_hosts.get(number, "") if number in self.buffer_hosts else ""
+        return host if host in self.hosts and not self.hosts[host].usable else ""
+
     def volumes(self, number: int) -> list[str]:
         """Returns the names of the PersistentVolumes that are bound to a member's disk and log buffer claims."""
         claims = (self.claims.get(number), self.next_buffer_claim(number))

@@ -50,7 +50,10 @@ def recovery_report(
     if not remaining:
         return None
     known = [member_status for member_status in remaining if member_status["disk"] == "there"]
-    best = max(known, key=lambda member_status: [member_status.get(name, 0) for name in _POSITION_FIELDS], default=None)
+    lost_hosts = {f"{observed.name}-{n}": host for n in observed.disk_hosts if (host := observed.lost_buffer_host(n))}
+    # The last reported position of a member includes the entries in its log buffer, which may now be out of reach.
+    preferred = [member_status for member_status in known if member_status["name"] not in lost_hosts] or known
+    best = max(preferred, key=lambda found: [found.get(name, 0) for name in _POSITION_FIELDS], default=None)
     without_buffer = {
         f"{observed.name}-{number}"
         for number, pod in observed.pods.items()
@@ -59,7 +62,7 @@ def recovery_report(
     return {
         "clusterID": hex_id(cluster_identity.cluster_id),
         "members": remaining,
-        "message": _message(remaining, best, without_buffer)
+        "message": _message(remaining, best, without_buffer, lost_hosts, _excluded_hosts(spec, observed))
         + (_DECLINED if best and cluster_identity.declined else ""),
         **(
             {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
@@ -102,9 +105,17 @@ def _disk(observed: Observed, number: int) -> str:
     if claim.deleting:
         return "being deleted"
     pod = observed.pods.get(number)
-    host = observed.disk_hosts.get(number) or (pod.host if pod is not None else "")
+    local_host = "" if number in observed.buffer_hosts else observed.disk_hosts.get(number)
+    host = local_host or (pod.host if pod is not None else "")
     view = observed.hosts.get(host)
     return "there" if view is None or view.usable else f"on host {host}, which does not answer"
+
+
+def _excluded_hosts(spec: ClusterSpec | None, observed: Observed) -> list[str]:
+    """Returns the usable hosts in ``leaveHosts`` that hold a local volume of a member whose pod is not scheduled."""
+    needed = {observed.disk_hosts.get(number, "") for number, pod in observed.pods.items() if not pod.host}
+    listed = needed.intersection(spec.leave_hosts if spec is not None else ())
+    return sorted(host for host in listed if host in observed.hosts and observed.hosts[host].usable)
 
 
 def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: ClusterIdentity, member: str) -> str:
@@ -124,17 +135,30 @@ def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: Clu
     return f"kubectl patch rkv {observed.name} -n {observed.namespace} --type merge -p '{text}'"
 
 
-def _message(members: Sequence[Object], best: Object | None, without_buffer: Collection[str]) -> str:
-    others = ", ".join(
-        f"{member['name']} ({'log buffer lost' if member['name'] in without_buffer else _disk_text(member['disk'])})"
-        for member in members
-        if member is not best
-    )
+def _message(
+    members: Sequence[Object],
+    best: Object | None,
+    without_buffer: Collection[str],
+    lost_hosts: Mapping[str, str],
+    excluded_hosts: Sequence[str],
+) -> str:
+    """Returns the report's message. ``lost_hosts`` has the lost host of each member's buffer claim, by member name."""
+
+    def state(member: Object) -> str:
+        if member["name"] in lost_hosts:
+            return f"log buffer on host {lost_hosts[member['name']]}, which does not answer"
+        return "log buffer lost" if member["name"] in without_buffer else _disk_text(member["disk"])
+
+    others = ", ".join(f"{member['name']} ({state(member)})" for member in members if member is not best)
     problem = (
         f"The quorum is lost. The cluster resumes automatically if enough of these members return: {others}"
         if others
         else "No leader responds"
     )
+    if excluded_hosts:
+        problem += (
+            f". To let members return to their volumes, remove {', '.join(excluded_hosts)} from scheduling.leaveHosts"
+        )
     if best is None:
         return f"{problem}. If none of the disks can be recovered, restore from a backup"
     revision = f", revision {best['revision']}" if "revision" in best else ""
@@ -142,6 +166,8 @@ def _message(members: Sequence[Object], best: Object | None, without_buffer: Col
     risk = ". Acknowledged writes that this member did not receive are then lost" if others else ""
     if best["name"] in without_buffer:
         risk = ". Its log buffer was lost, so the newest acknowledged writes may be missing"
+    if best["name"] in lost_hosts:
+        risk = f". Its log buffer is on host {lost_hosts[best['name']]}, so the newest acknowledged writes may be lost"
     return (
         f"{problem}. If the failure is permanent, re-create the cluster from the data of {best['name']} "
         f"({position}){risk}"

@@ -162,8 +162,9 @@ def host_lost(observed: Observed, member: MemberView) -> ReplacementCause | None
     counts.
     """
     pod, workload = member.pod, member.set
+    local_volume = "log buffer" if member.number in observed.buffer_hosts else "disk"
     needs = (
-        (observed.disk_hosts.get(member.number, ""), "the member's disk is on that host"),
+        (observed.disk_hosts.get(member.number, ""), f"the member's {local_volume} is on that host"),
         (pod.host if pod is not None else "", "the member's pod is stuck on that host"),
         (workload.host if workload is not None else "", "the member's log buffer may be on that host"),
     )

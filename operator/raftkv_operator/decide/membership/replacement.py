@@ -22,6 +22,7 @@ from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.member_view import MemberView, votes
 from raftkv_operator.decide.membership.evidence import ReplacementCause, named, replacement_cause
 from raftkv_operator.decide.membership.stop_safety import stop_objection
+from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
 
 MISSING: Final = "Missing"
 
@@ -126,6 +127,12 @@ def postponed(view: ClusterView) -> Wait | None:
 
 
 def _next_step(view: ClusterView, member: MemberView, why: ReplacementCause) -> str:
+    buffer_claim = view.observed.next_buffer_claim(member.number)
+    if buffer_claim and view.observed.lost_buffer_host(member.number) and recovery_preparation(view, member):
+        return (
+            "to recover from its disk alone and lose the entries that were not drained, run "
+            f"kubectl delete pvc {buffer_claim.name} --namespace {view.observed.namespace}"
+        )
     if view.configuration is None:
         return "the cluster has no leader without this member"
     if why.open and member.pod is not None and member.pod.blocked_reason:

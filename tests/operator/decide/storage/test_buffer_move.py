@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
+from raftkv_operator.observe.interfaces import CLAIMS
 
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS, buffer_claims, edit, numbers, pod_uids, run, settled_on
@@ -67,6 +70,45 @@ def test_a_member_with_an_undrained_buffer_waits_for_its_host_and_keeps_its_clai
     world.cordon(host, unschedulable=False)
     world.settle()
     _check_moved(world, host)
+
+
+def _run_until_reported(world: World) -> str:
+    """Runs the operator until it reports a lost quorum, and returns that report's message."""
+    run(world, 40)
+    world.now += timedelta(minutes=2)
+    run(world, 3)
+    return str(world.status["recovery"]["message"])
+
+
+def test_the_report_names_the_listed_host_that_the_quorum_needs() -> None:
+    world = World({**sample(1), "logBuffer": BUFFERS["claim"]})
+    world.settle()
+    host = world.host_of(f"{NAME}-1")
+    world.end_pod(world.pod_of(1), clean=False)
+    edit(world, scheduling={"leaveHosts": [host]})
+    assert f"remove {host} from scheduling.leaveHosts" in _run_until_reported(world)
+    edit(world, scheduling={})
+    world.settle()
+    world.check_settled()
+    assert numbers(world) == [1]
+
+
+def test_a_cluster_recovers_from_a_disk_after_the_hosts_of_all_buffer_claims_are_lost() -> None:
+    world = settled_on("claim")
+    hosts = [world.host_of(f"{NAME}-{number}") for number in (1, 2, 3)]
+    for host in hosts:
+        world.remove_host(host)
+    message = _run_until_reported(world)
+    assert f"{MEMBER} (log buffer on host {hosts[1]}, which does not answer)" in message
+    assert f"Its log buffer is on host {hosts[0]}, so the newest acknowledged writes may be lost" in message
+    edit(world, recovery={key: world.status["recovery"][key] for key in ("clusterID", "member")})
+    run(world, 40)
+    claim = world.status["message"].partition("kubectl delete pvc ")[2].split()[0]
+    assert world.local_host(world.get(CLAIMS, claim)) == hosts[0]
+    world.end_claim(world.get(CLAIMS, claim))
+    world.settle()
+    world.check_settled()
+    assert numbers(world)[0] == 1
 
 
 def test_a_running_member_stays_on_a_cordoned_host() -> None:
