@@ -10,11 +10,17 @@ then the member returns to its old claim if the host becomes available, because 
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv_operator.api.log_buffer import LogBuffer
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.observe.destinations import is_unavailable
 from raftkv_operator.observe.state import Observed
+
+MAX_CLAIMS_PER_MEMBER: Final = 4
+"""A member with this many bound buffer claims stops moving. A StorageClass that binds immediately may otherwise place
+claim after claim on unavailable hosts."""
 
 
 def desired_buffer(spec: ClusterSpec, observed: Observed, member: MemberView) -> LogBuffer:
@@ -39,6 +45,8 @@ def can_leave_claim(spec: ClusterSpec, observed: Observed, member: MemberView) -
     """
     host = observed.buffer_hosts.get(member.number)
     if host is None or member.set is None or not observed.destinations.get(member.number):
+        return False
+    if sum(bool(claim.volume) for claim in observed.buffer_claims_of(member.number)) >= MAX_CLAIMS_PER_MEMBER:
         return False
     if member.node is not None:
         return host in spec.leave_hosts

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
+from raftkv_operator.decide.storage.buffer_move import MAX_CLAIMS_PER_MEMBER
 from raftkv_operator.observe.interfaces import CLAIMS
 
 from tests.support.operator.hosts import HOSTS
@@ -164,3 +165,20 @@ def test_a_move_survives_a_crash_of_the_operator_at_any_side_effect(when: str) -
         world.crash_at = (at, when)
         world.settle()
         _check_moved(world, host)
+
+
+def test_a_member_stops_moving_if_every_new_claim_binds_on_the_unavailable_host() -> None:
+    """A StorageClass with `volumeBindingMode: Immediate` ignores where the pod can run."""
+    world = settled_on("claim")
+    host = world.host_of(MEMBER)
+    world.drain(host)
+    loop = world.operator()
+    for _ in range(100):
+        world.step(loop)
+        for claim in buffer_claims(world):
+            world._bind(claim, host)
+    assert len(buffer_claims(world)) == 2 + MAX_CLAIMS_PER_MEMBER
+    world.cordon(host, unschedulable=False)
+    world.settle()
+    world.check_settled()
+    assert (numbers(world), len(buffer_claims(world))) == ([1, 2, 3], 3)
