@@ -260,7 +260,7 @@ class Cluster:
                 except OSError:
                     continue
             time.sleep(0.1)
-        raise RuntimeError(f"no member of the {self.kind} cluster says that it leads")
+        raise RuntimeError(f"no member of the {self.kind} cluster reports itself as the leader")
 
     def _said(self, metric: str) -> list[int]:
         """Returns each member's value of a metric."""
@@ -269,7 +269,7 @@ class Cluster:
             page = self.get(member, "/metrics").decode()
             found = re.search(rf"^{metric}(?:\{{[^}}]*\}})? (\S+)", page, flags=re.MULTILINE)
             if found is None:
-                raise RuntimeError(f"{member.name} does not say {metric}")
+                raise RuntimeError(f"{member.name} does not report the metric {metric}")
             said.append(int(float(found[1])))
         return said
 
@@ -360,7 +360,7 @@ class RaftKVCluster(Cluster):
         for member in self.members:
             found = _LEVEL.findall(self.get(member, "/metrics").decode())
             if len(found) != 1:
-                raise RuntimeError(f"{member.name} does not say what a write survives that it acknowledged")
+                raise RuntimeError(f"{member.name} does not report exactly one durability level")
             levels.update(found)
         return levels
 

@@ -59,7 +59,7 @@ def started(kind: str, stack: ExitStack) -> Cluster:
     return cluster
 
 
-FIGURES = ("us a call", "CPU of all, us", "leader", "its busiest thread", "a follower")
+FIGURES = ("us per call", "CPU of all members, us", "leader", "leader's busiest thread", "mean follower")
 
 
 def burst(cluster: Cluster, seed: int, in_flight: int, renewals: bool) -> list[float]:
@@ -80,19 +80,19 @@ def burst(cluster: Cluster, seed: int, in_flight: int, renewals: bool) -> list[f
 
 
 def main() -> None:
-    """Print the table."""
+    """Runs the benchmark and prints a Markdown table."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument(
-        "--kinds", default=",".join(KINDS), help="etcd, interpreted, compiled, an earlier release, or a folder"
+        "--kinds", default=",".join(KINDS), help="etcd, interpreted, compiled, an earlier release, or a directory"
     )
     parser.add_argument("--in-flight", type=int, default=1)
-    parser.add_argument("--renewals", action="store_true", help="instead of puts")
+    parser.add_argument("--renewals", action="store_true", help="send compare-and-put requests instead of puts")
     chosen = parser.parse_args()
     kinds = chosen.kinds.split(",")
     end_as_interrupted()
     if "compiled" in kinds and not any((COMPILED / "raftkv_node" / "raft").glob("core.*.so")):
-        sys.exit("there is no compiled build: make compiled")
+        sys.exit("the compiled build is missing; run `make compiled`")
     with ExitStack() as stack:
         clusters = [started(kind, stack) for kind in kinds]
         for cluster in clusters:
@@ -101,7 +101,7 @@ def main() -> None:
             [burst(cluster, seed, chosen.in_flight, chosen.renewals) for cluster in clusters]
             for seed in range(chosen.rounds)
         ]
-    columns = [*FIGURES, *(f"{one} over the first" for one in FIGURES)]
+    columns = [*FIGURES, *(f"{one}, ratio to first row" for one in FIGURES)]
     print(f"| {chosen.in_flight} in flight | {' | '.join(columns)} |")
     print(f"| --- |{' ---: |' * len(columns)}")
     for at, kind in enumerate(kinds):

@@ -2,7 +2,8 @@
 
 Each kind of cluster is started fresh for each stage of each round, in alternation (A B A B), so that background load
 affects all equally. A result is the median over the rounds, with its spread. A verdict uses the ratio of the medians.
-Each column states which failures an acknowledged write survives, because only equal guarantees are comparable.
+Each column has a durability level, which names the worst failure that an acknowledged write survives. Only equal
+guarantees are comparable.
 
     make bench                            the default rows, which take half an hour on a quiet two-core machine
     make bench ROWS=puts-1000,one-client  selected rows; ROWS=all for all rows; ROUNDS=5 for more rounds
@@ -50,7 +51,7 @@ class Results:
     levels: dict[str, set[str]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     floor: dict[str, float] = field(default_factory=dict)
-    """The cost of a call that the engine answers alone, in microseconds."""
+    """The CPU time per call of the engine without Raft, store or log, in microseconds."""
 
     def add(self, stage: str, column: str, figures: dict[str, float]) -> None:
         """Records the measurements of one round."""
@@ -64,7 +65,7 @@ class Results:
             return  # etcd does not detect a level
         self.levels.setdefault(column, set()).update(found)
         said = COLUMNS[column].durability
-        failure = f"{stage}, {column}: members found level {_and(found)}, the column says {said}"
+        failure = f"{stage}, {column}: detected durability level {_and(found)}, expected {said}"
         if found != {said} and failure not in self.failures:  # report once, not in every round
             self.failures.append(failure)
 
@@ -101,7 +102,7 @@ class Judged:
 
 
 def judge(row: Row, results: Results) -> Judged:
-    """The verdict on a row."""
+    """Compares a row's results with its target."""
     subject = results.of(row, row.subject)
     base = results.of(row, row.base or row.beside) if row.base or row.beside else []
     unsynced = results.of(row, row.unsynced) if row.unsynced else []
@@ -120,7 +121,7 @@ def measure(rows: list[Row], setup: Setup, rounds: int, scale: float, results: R
         for number in range(min(rounds, stage.rounds or rounds)):
             for column in columns:
                 figures = frozenset(row.figure for row in of_stage if column in row.columns)
-                print(f"{stage_name}, round {number + 1}: {column or 'alone'}", file=sys.stderr, flush=True)
+                print(f"{stage_name}, round {number + 1}: {column or 'no cluster'}", file=sys.stderr, flush=True)
                 wanted = Wanted(figures, scale)
                 try:
                     results.add(stage_name, column, _one(stage_name, column, setup, wanted, results))
@@ -158,7 +159,7 @@ def _times(ratio: float | None) -> str:
 def table(judged: list[Judged]) -> str:
     """Formats the rows as Markdown. The last columns, etcd without fsync and RaftKV's ratio to it, have no verdict."""
     lines = [
-        "| row | figure | baseline | RaftKV | ratio | bar | two thirds | verdict | etcd, no fsync | ratio |",
+        "| row | figure | baseline | RaftKV | ratio | target | two thirds | verdict | etcd, no fsync | ratio |",
         "| --- | --- | ---: | ---: | ---: | ---: | ---: | --- | ---: | ---: |",
     ]
     for one in judged:
@@ -178,27 +179,25 @@ def table(judged: list[Judged]) -> str:
 
 
 def _survives(column: str, results: Results) -> str:
-    """Describes the failures that a column's acknowledged writes survive, using the detected level if there is one."""
+    """Describes a column's durability level. A level that its members detected takes precedence."""
     found, said = results.levels.get(column), COLUMNS[column].durability
     if not found:
         return said
-    return f"{_and(found)}, as its members found" + ("" if found == {said} else f" (not {said})")
+    return f"{_and(found)} (detected by its members" + (")" if found == {said} else f", expected {said})")
 
 
 def legend(rows: list[Row], results: Results) -> str:
-    """Describes the rows' columns and the failures that their acknowledged writes survive."""
+    """Describes the rows' columns, their durability levels, and the columns that each row compares."""
     used = dict.fromkeys(column for row in rows for column in row.columns if column)
-    lines = [
-        f"- {name}: {COLUMNS[name].title}; an acknowledged write survives: {_survives(name, results)}" for name in used
-    ]
+    lines = [f"- {name}: {COLUMNS[name].title}; durability level: {_survives(name, results)}" for name in used]
     pairs: dict[str, list[str]] = {}
     for row in rows:
         if row.base and row.subject:
-            pairs.setdefault(f"{row.subject} over {row.base}", []).append(row.name)
+            pairs.setdefault(f"{row.subject} relative to {row.base}", []).append(row.name)
         if row.beside:
-            pairs.setdefault(f"{row.subject} beside {row.beside}, not judged", []).append(row.name)
+            pairs.setdefault(f"{row.subject} with {row.beside} for reference", []).append(row.name)
         if row.unsynced:
-            pairs.setdefault(f"{row.subject} over {row.unsynced}, not judged", []).append(row.name)
+            pairs.setdefault(f"{row.subject} relative to {row.unsynced}, for reference", []).append(row.name)
     lines += [f"- {pair}: {', '.join(names)}" for pair, names in pairs.items()]
     lines += [f"- {row.name}: {row.note}" for row in rows if row.note]
     return "\n".join(lines)
@@ -269,14 +268,18 @@ def main() -> int:
     """Prints the table. Returns 0 if all targets are met, 1 if some are missed, and 2 if some could not be measured."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", default="", help="comma-separated names of rows or groups: all, media, large")
-    parser.add_argument("--rounds", type=int, default=_ROUNDS, help=f"at most so many (default {_ROUNDS})")
-    parser.add_argument("--scale", type=float, default=1.0, help="of the numbers of calls and keys; below 1: a trial")
-    parser.add_argument("--disk", type=Path, help="a folder on the plain disk (default: the temporary one)")
-    parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="where the results go")
-    parser.add_argument("--list", action="store_true", help="the rows there are")
+    parser.add_argument("--rounds", type=int, default=_ROUNDS, help=f"maximum number of rounds (default: {_ROUNDS})")
+    parser.add_argument(
+        "--scale", type=float, default=1.0, help="factor for call and key counts; below 1 for a trial run"
+    )
+    parser.add_argument("--disk", type=Path, help="directory on the regular disk (default: the temporary directory)")
+    parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="directory for the results")
+    parser.add_argument("--list", action="store_true", help="list the rows and exit")
     options = parser.parse_args()
     if options.list:
-        print("\n".join(f"{row.name:20} {row.title}{'' if row.by_default else ' (by name only)'}" for row in ROWS))
+        print(
+            "\n".join(f"{row.name:20} {row.title}{'' if row.by_default else ' (not run by default)'}" for row in ROWS)
+        )
         return 0
     try:
         rows = chosen(options.rows)
@@ -292,7 +295,7 @@ def main() -> int:
                 slow = stack.enter_context(SlowDisk(options.disk))
                 setup = replace(setup, slow=slow)
             except (NoSlowDisk, AssertionError, subprocess.SubprocessError) as error:
-                results.failures.append(f"no slow disk: {error}")
+                results.failures.append(f"cannot mount the slow disk: {error}")
                 rows = [row for row in rows if options.rows or not STAGES[row.stage].slow]
         try:
             results.floor = floor()
@@ -305,7 +308,7 @@ def main() -> int:
     for failure in results.failures:
         print(f"failed: {failure}")
     if options.scale < 1:
-        print("A trial, too short for verdicts: --scale is below 1.")
+        print("This trial run is too short for reliable verdicts, because --scale is below 1.")
     print(f"{seconds:.0f} s; samples in {_save(options.into, machine, judged, results, seconds, options.scale)}")
     verdicts = {one.verdict for one in judged}
     return 2 if "not measured" in verdicts else 0 if verdicts <= {"met", "no target"} else 1

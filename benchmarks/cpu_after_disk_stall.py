@@ -114,7 +114,7 @@ class Watcher:
         moments = [look.at for look in self.looks]
         first, last = (min(bisect_left(moments, at), len(moments) - 1) for at in (since, until))
         if last <= first:
-            raise RuntimeError(f"nobody looked between {since} and {until}")
+            raise RuntimeError(f"no sample was taken between {since} and {until}")
         return self.looks[first], self.looks[last]
 
 
@@ -136,7 +136,7 @@ def table(watcher: Watcher, ended_at: float) -> Table:
 
 def show(tables: list[Table]) -> None:
     """Prints the medians over the runs, and their sums."""
-    print("| processors used (waited for) | " + " | ".join(_SPANS) + " |")
+    print("| CPUs used (waited for) | " + " | ".join(_SPANS) + " |")
     print("| --- |" + " ---: |" * len(_SPANS))
     sums = {span: [0.0, 0.0] for span in _SPANS}
     for kind in tables[0]:
@@ -147,7 +147,7 @@ def show(tables: list[Table]) -> None:
             sums[span][0] += ran
             sums[span][1] += waited
         print(f"| {kind} | " + " | ".join(cells) + " |")
-    print("| together | " + " | ".join(f"{ran:.2f} ({waited:.2f})" for ran, waited in sums.values()) + " |")
+    print("| total | " + " | ".join(f"{ran:.2f} ({waited:.2f})" for ran, waited in sums.values()) + " |")
 
 
 def show_latency(seen: Stalled) -> None:
@@ -175,7 +175,7 @@ def main() -> int:
                 tables.append(table(watcher, seen.ended_at))
                 show_latency(seen)
     except NoSlowDisk as error:
-        print(f"no disk that stalls: {error}", file=sys.stderr)
+        print(f"cannot mount the slow disk: {error}", file=sys.stderr)
         return 2
     show(tables)
     return 0

@@ -51,7 +51,7 @@ def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         yield
-        assert process.poll() is None, f"the load of {name} ended by itself"
+        assert process.poll() is None, f"the load generator for {name} exited early"
     finally:
         process.send_signal(signal.SIGINT)
         process.wait(30)
@@ -75,7 +75,7 @@ def _live(kubectl: Kubectl, begin: float) -> list[Event]:
     note("disks stall")
     stalled.touch()
     time.sleep(_STALL_SECONDS)
-    note("and go on")
+    note("disks resume")
     stalled.unlink()
     time.sleep(_CALM_SECONDS)
     note("scaled to five")
@@ -147,9 +147,9 @@ def draw(document: Mapping[str, Any]) -> dict[str, str]:
 def main() -> int:
     """Collects the query results, unless saved results are given, and draws the images."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--draw", type=Path, help="a file of what was found earlier")
-    parser.add_argument("--images", type=Path, default=ROOT / "docs" / "images", help="where the pictures go")
-    parser.add_argument("--into", type=Path, default=ROOT / "build" / "bench", help="where goes what was found")
+    parser.add_argument("--draw", type=Path, help="file with the query results of an earlier run")
+    parser.add_argument("--images", type=Path, default=ROOT / "docs" / "images", help="directory for the images")
+    parser.add_argument("--into", type=Path, default=ROOT / "build" / "bench", help="directory for the query results")
     options = parser.parse_args()
     end_as_interrupted()
     if options.draw:
@@ -163,7 +163,7 @@ def main() -> int:
         options.into.mkdir(parents=True, exist_ok=True)
         path = options.into / "dashboards.json"
         path.write_text(json.dumps(document))
-        print(f"what was found is in {path}")
+        print(f"query results saved to {path}")
     for name, text in draw(document).items():
         (options.images / name).write_text(text)
         print(options.images / name)

@@ -1,4 +1,4 @@
-"""Measures the baseline cost of a put and a renewal that the engine answers immediately and alone.
+"""Measures the baseline cost of a put and a renewal when the engine replies immediately.
 
 There is no Raft, store or log, and one process instead of five. The gap between this baseline and a member's cost shows
 where to optimize next. ``make bench`` prints the baseline below its table.
@@ -24,7 +24,7 @@ _PLANS = {"put": workloads.put(), "renewal": LoadPlan([workloads.cas_operation()
 
 
 def serve() -> None:
-    """Answers on a free port, which it prints, until killed."""
+    """Listens on a free port, prints the port, and serves calls until the process is killed."""
     header = rpc_pb2.ResponseHeader(cluster_id=1 << 60, member_id=1 << 60, revision=1 << 20, raft_term=2)
     put = rpc_pb2.PutResponse(header=header)
     txn = rpc_pb2.TxnResponse(header=header, succeeded=True, responses=[rpc_pb2.ResponseOp(response_put=put)])
@@ -57,8 +57,8 @@ def floor(calls: int = _CALLS) -> dict[str, float]:
 
 def told(figures: dict[str, float]) -> str:
     """Formats the measurements as one sentence."""
-    each = ", ".join(f"a {name} {cost:.1f} us" for name, cost in figures.items())
-    return f"The floor, processor time when the engine answers alone: {each}."
+    each = ", ".join(f"{cost:.1f} us per {name}" for name, cost in figures.items())
+    return f"Baseline CPU time of the engine without Raft, store or log: {each}."
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ REQUESTS = {"engine": {1: 10_000, 100: 150_000, 1000: 400_000}, "grpcio": {1: 3_
 
 
 def serve_engine() -> None:
-    """Answers on a free port, which it prints, until killed."""
+    """Listens on a free port, prints the port, and serves calls until the process is killed."""
     from raftkv_node._engine import Engine
 
     engine = Engine()
@@ -170,12 +170,12 @@ def main() -> int:
         print("h2load was not found. Install Debian's nghttp2-client (or nghttp2 from its source)", file=sys.stderr)
         return 2
     figures = compare(options.rounds)
-    print("The engine alone: an empty unary call, h2load with one thread, Python's handler returns 20 bytes\n")
+    print("Engine only: an empty unary call from one h2load thread to a Python handler that returns 20 bytes\n")
     print(table(figures))
     thousand = figures[1000]
     ratio = thousand["engine"].per_second / thousand["grpcio"].per_second
     if ratio < options.minimum:
-        print(f"\nratio at 1,000 in flight: {ratio:.1f}, wanted {options.minimum}", file=sys.stderr)
+        print(f"\nratio at 1,000 in flight is {ratio:.1f}, below --minimum {options.minimum}", file=sys.stderr)
         return 1
     return 0
 

@@ -127,7 +127,7 @@ class StandInMember(admin_pb2_grpc.AdminServicer):
         return pb.ConfigurationChanged(configuration_index=group.index)
 
     async def RestartTicket(self, request: pb.RestartTicketRequest, context: Any) -> pb.RestartTicketResponse:
-        return pb.RestartTicketResponse(granted=False, reason="stand-ins do not restart")
+        return pb.RestartTicketResponse(granted=False, reason="fake members do not restart")
 
     async def Retire(self, request: pb.RetireRequest, context: Any) -> pb.RetireResponse:
         self._identity, self._disk = None, uuid.uuid4().bytes
@@ -154,7 +154,7 @@ class Fleet:
 
     def __init__(self, client: ApiClient, nodes: int) -> None:
         if not 1 <= nodes <= MAX_NODES:
-            raise ValueError(f"1 to {MAX_NODES} nodes")
+            raise ValueError(f"a fleet requires 1 to {MAX_NODES} nodes")
         self._client = client
         self._block = reserve_block()
         self._addresses = AddressPool(self._block.pods)

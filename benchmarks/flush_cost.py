@@ -5,7 +5,7 @@
 Five processes (the size of a benchmark cluster) each write batches to their own segment with the log's code, and sync
 each batch. The times cover the write and the sync, over all processes.
 
-Then one process runs alone while the counters of the directory's device are read (``/proc/diskstats``). Flushing a
+Then a single process runs while the counters of the directory's device are read (``/proc/diskstats``). Flushing a
 growing file requires a commit of the file system's journal in addition to the data. The counters include the writes of
 other processes.
 """
@@ -99,20 +99,20 @@ def alone(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> tuple
 
 
 def row(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int, calls_alone: int) -> str:
-    """One line of the table."""
+    """Measures one combination of batch size and zero-fill size, and returns its table row."""
     taken = together(folder, batch_bytes, ahead_bytes, calls)
     percentiles = statistics.quantiles(taken, n=100)
     times = [f"{value:,.0f}" for value in (statistics.mean(taken), percentiles[49], percentiles[98])]
-    ahead = f"{ahead_bytes >> 10:,} KiB" if ahead_bytes else "nothing"
+    ahead = f"{ahead_bytes >> 10:,} KiB" if ahead_bytes else "none"
     cells = [f"{batch_bytes:,}", ahead, *times, *alone(folder, batch_bytes, ahead_bytes, calls_alone)]
     return f"| {' | '.join(cells)} |"
 
 
 def main() -> None:
-    """Print the table."""
+    """Runs the benchmark and prints a Markdown table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--folder", type=Path, help="on the disk that is meant (default: the temporary folder)")
-    parser.add_argument("--calls", type=int, default=CALLS, help="of each process")
+    parser.add_argument("--folder", type=Path, help="directory on the disk to measure (default: temporary directory)")
+    parser.add_argument("--calls", type=int, default=CALLS, help="number of appends per process")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="flush-cost-", dir=options.folder) as made:
         print("| batch, bytes | zeros ahead | mean, us | p50, us | p99, us | device: writes | device: flushes |")

@@ -128,7 +128,7 @@ class Nodes:
         if snapshot.failure:
             raise RuntimeError(f"renewals failed: {snapshot.failure}")
         if snapshot.errors:  # the duration and the stage's later measurements are still useful
-            self.wanted.notes.append(f"renewals failed beside what was measured: {snapshot.errors[0]}")
+            self.wanted.notes.append(f"background renewals failed: {snapshot.errors[0]}")
             return took, math.inf
         return took, snapshot.operations[0].latency.percentile(99) / 1e9
 
@@ -140,7 +140,7 @@ class Nodes:
         for _ in range(2):
             _, p99 = self.beside(lambda: time.sleep(self.seconds(_LOOK_SECONDS)))
         if math.isinf(p99):
-            raise RuntimeError("renewals fail while nothing else is done")
+            raise RuntimeError("renewals failed without any other load")
         return p99
 
     def compact(self, revision: int) -> float:
@@ -160,7 +160,7 @@ def _whole(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
     if outcome.errors or snapshot.failure:
         raise RuntimeError(f"{outcome.errors} calls failed: {snapshot.failure or snapshot.errors[0][2]}")
     if snapshot.events.count < snapshot.events_expected and not may_miss_events:
-        raise RuntimeError(f"only {snapshot.events.count} of {snapshot.events_expected} events came")
+        raise RuntimeError(f"only {snapshot.events.count} of {snapshot.events_expected} events were received")
     return outcome
 
 
@@ -247,7 +247,7 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
             if more > 0:
                 found[name] = more / watchers
             else:
-                wanted.notes.append(f"what {watchers} watchers cost was lost in the noise")
+                wanted.notes.append(f"the cost of {watchers} watchers is below the measurement noise")
     if {"watcher", "watchers-100"} <= set(found):
         found["watcher-growth"] = found["watchers-100"] / found["watcher"]
     if wanted.any(["watcher-full"]):
@@ -257,7 +257,7 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
         missing = snapshot.events_expected - snapshot.events.count
         if missing:
             wanted.notes.append(
-                f"{missing:,} of {snapshot.events_expected:,} events had not come when nobody waited more"
+                f"{missing:,} of {snapshot.events_expected:,} events were not received before the timeout"
             )
         behind = snapshot.events_elapsed_seconds - snapshot.elapsed_seconds
         found["watchers-behind"] = math.inf if missing else max(1e-6, behind)
@@ -279,7 +279,7 @@ def _watcher_at_full_rate(nodes: Nodes, seconds: float) -> Figures:
     used = (leader.cpu_seconds() - began) * 1e6
     more = used - (before + alone()) / 2 * outcome.all_latencies().count
     if more <= 0 or not outcome.snapshot.events.count:
-        nodes.wanted.notes.append("what watchers cost at the full rate was lost in the noise")
+        nodes.wanted.notes.append("the cost of watchers at the full rate is below the measurement noise")
         return {}
     return {"watcher-full": more / outcome.snapshot.events.count}
 

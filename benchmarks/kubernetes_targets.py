@@ -24,17 +24,17 @@ _ROOM = ("--quota-backend-bytes", str(_QUOTA_MIB << 20))
 NODE_COLUMNS: dict[str, Column] = {
     "etcd-room": Column("etcd, quota of 32 GiB", "power", lambda s: EtcdCluster(5, s.etcd, s.disk, _ROOM)),
     "adr-room": Column(
-        "RaftKV, ring on tmpfs, quota of 32 GiB", "process", lambda s: RaftKVCluster(5, s.disk, _TMPFS, _ROOM)
+        "RaftKV, tmpfs log buffer, quota of 32 GiB", "process", lambda s: RaftKVCluster(5, s.disk, _TMPFS, _ROOM)
     ),
     # Ten minutes of history at the full rate occupy about 15 GB on each member's disk.
     "etcd-3": Column("etcd, three members, quota of 32 GiB", "power", lambda s: EtcdCluster(3, s.etcd, s.disk, _ROOM)),
     "adr-3": Column(
-        "RaftKV, three members, ring on tmpfs, quota of 32 GiB",
+        "RaftKV, three members, tmpfs log buffer, quota of 32 GiB",
         "process",
         lambda s: RaftKVCluster(3, s.disk, _TMPFS, _ROOM),
     ),
     "adr-15": Column(
-        "RaftKV, five members that vote and ten standbys, ring on tmpfs",
+        "RaftKV, five voters and ten standby members, tmpfs log buffer",
         "process",
         lambda s: ClusterWithStandbys(5, 10, s.disk, _TMPFS),
     ),
@@ -65,44 +65,44 @@ def _beside_etcd(stage: str, name: str, title: str, unit: str, bar: float) -> Ro
 
 
 def _ten_times(stage: str, name: str, what: str) -> Row:
-    return Row(name, f"CPU for a renewal with ten times {what}", stage, name, "x", "adr-room", None, 1.2, False, False)
+    return Row(
+        name, f"growth of CPU per renewal with 10x {what}", stage, name, "x", "adr-room", None, 1.2, False, False
+    )
 
 
 def _with_standbys(name: str, whose: str, figure: str, bar: float) -> Row:
-    title = f"CPU of {whose} for a renewal, five members and ten standbys over five"
+    title = f"CPU of {whose} per renewal, five voters with ten standby members relative to none"
     return Row(name, title, "members", figure, "us", "adr-15", "adr", bar, False, by_default=False)
 
 
-_MILLION = "a million leases and a million objects of 1 KB, leases being renewed"
-_FULL = "15 minutes of renewals at the full rate, a compaction each five"
-_LIST = "a list of a million leases while they are renewed"
-_P99 = "the same: renewals' p99 meanwhile over before"
+_MILLION = "a million leases and a million objects of 1 KB, during renewals"
+_FULL = "15 minutes of renewals at the full rate, compacted every 5 minutes"
+_LIST = "listing a million leases during renewals"
+_P99 = "the same: renewal p99 during the operation, relative to before"
 
 NODE_ROWS: list[Row] = [
     replace(_over_etcd("million", "million-memory", f"{_MILLION}: memory of a member", "MiB", 1.0), note=WITHOUT_RING),
     _over_etcd("million", "million-compacts", "the same: a compaction of a million old versions", "s", 1.0),
     _beside_etcd("million", "million-compaction", _P99, "x", 1.5),
-    _over_etcd("million", "million-restart", "the same: restart of a member, to serving", "s", 1.0),
+    _over_etcd("million", "million-restart", "the same: time until a restarted member serves", "s", 1.0),
     _beside_etcd("million", "million-restart-p99", _P99, "x", 1.5),
-    _over_etcd("million", "million-joins", "the same: from the start of a new member to serving", "s", 1.0),
+    _over_etcd("million", "million-joins", "the same: time until a new member serves", "s", 1.0),
     _beside_etcd("million", "million-joins-p99", _P99, "x", 1.5),
-    _over_etcd("full-rate", "full-rate", f"{_FULL}: renewals/s in the last five", "/s", 6.0, more=True),
-    _beside_etcd("full-rate", "full-compacts", "the same: a compaction, which must end before the next", "s", 300),
-    _over_etcd("full-rate", "full-disk", "the same: bytes written to disks for a renewal", "B", 1.0),
-    _over_etcd("full-rate", "full-size", "the same: size of the database for a renewal in its history", "B", 1.0),
-    _beside_etcd(
-        "full-rate", "full-quota", "the same: the database's size, which is to fit its quota", "MiB", _QUOTA_MIB
-    ),
+    _over_etcd("full-rate", "full-rate", f"{_FULL}: renewals/s in the last 5 minutes", "/s", 6.0, more=True),
+    _beside_etcd("full-rate", "full-compacts", "the same: compaction time, which must fit the interval", "s", 300),
+    _over_etcd("full-rate", "full-disk", "the same: bytes written to disk per renewal", "B", 1.0),
+    _over_etcd("full-rate", "full-size", "the same: database size per renewal in the history", "B", 1.0),
+    _beside_etcd("full-rate", "full-quota", "the same: database size, which must fit the quota", "MiB", _QUOTA_MIB),
     _beside_etcd("full-rate", "full-waits", "the same: how often a log buffer was full", "", 0.0),
-    _over_etcd("lease-watchers", "watcher", "10 watchers of all leases: CPU for an event and watcher", "us", 0.5),
+    _over_etcd("lease-watchers", "watcher", "10 watchers of all leases: CPU per event and watcher", "us", 0.5),
     _over_etcd("lease-watchers", "watcher-full", "the same at the full rate of renewals", "us", 0.5),
+    _beside_etcd("lease-watchers", "watchers-behind", "the same at the full rate: delay of the last event", "ms", 100),
     _beside_etcd(
-        "lease-watchers", "watchers-behind", "the same at full rate: last event after last renewal", "ms", 100
+        "lease-watchers", "watcher-growth", "CPU per event and watcher, 100 watchers relative to 10", "x", 1.2
     ),
-    _beside_etcd("lease-watchers", "watcher-growth", "the same with 100 watchers over 10", "x", 1.2),
     _over_etcd("pages", "pages-500", f"{_LIST}, pages of 500: keys/s", "/s", 1.5, more=True),
     _over_etcd("pages", "pages-10000", "the same in pages of 10,000: keys/s", "/s", 1.5, more=True),
-    _beside_etcd("pages", "pages-renewals", "the same: renewals' p99 over that without lists", "x", 2.0),
+    _beside_etcd("pages", "pages-renewals", "the same: renewal p99, relative to no listing", "x", 2.0),
     _ten_times("keys", "key-growth", "the leases"),
     _ten_times("history", "history-growth", "the history"),
     _with_standbys("member-growth", "a member", "member-cost", 1.2),

@@ -112,7 +112,7 @@ def pod_ranges(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def pod_defragmentation(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Measures the largest data directory over the live data, after deletion, compaction and defragmentation."""
+    """Measures the largest data directory relative to the live data, after deletion, compaction and defragmentation."""
     session = _PodSession(cluster, wanted)
     session.put_pods(_DEFRAGMENTED_BYTES)
     percents = _slices(100)
@@ -166,7 +166,9 @@ LARGE_ROWS: list[Row] = [
     _pods("pod-puts", "pod-puts", "pods of 12 KB: puts/s, 100 in flight", "/s", 4.0, more=True),
     _pods("pod-puts", "pod-written", "pods of 12 KB: bytes written to disk per byte put", "x", 1.0),
     replace(
-        _pods("pod-defrag", "pod-defrag", "data directory over live data after deleting 95% and defrag", "x", 1.5),
+        _pods(
+            "pod-defrag", "pod-defrag", "data directory relative to live data after deleting 95% and defrag", "x", 1.5
+        ),
         base=None,
         beside="etcd-pods",
         note="2.9 GB of pods are written; the retained log is not counted",

@@ -101,9 +101,9 @@ def main() -> None:
     """Runs the benchmark and prints the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--size", type=int, default=1, help="members")
+    parser.add_argument("--size", type=int, default=1, help="number of members")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--folder", type=Path, help="where the members' disks are")
+    parser.add_argument("--folder", type=Path, help="parent of the data directories")
     chosen = parser.parse_args()
     end_as_interrupted()
     kinds: dict[str, Callable[[], Cluster]] = {

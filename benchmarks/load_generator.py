@@ -102,7 +102,7 @@ def run_load(
     value_bytes: int = VALUE_BYTES,
     seed: int = 7,
 ) -> Result:
-    """Puts in a closed loop."""
+    """Sends puts in a closed loop."""
     return run_plan(
         target_of(endpoints),
         workloads.put(),

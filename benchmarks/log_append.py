@@ -68,11 +68,11 @@ def measure(folder: Path, adr_path: Path | None, size: int) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--folder", type=Path, default=Path(tempfile.gettempdir()), help="where segments go")
-    parser.add_argument("--ring", type=Path, default=Path("/dev/shm"), help="where the ring goes")
+    parser.add_argument("--folder", type=Path, default=Path(tempfile.gettempdir()), help="directory for the segments")
+    parser.add_argument("--ring", type=Path, default=Path("/dev/shm"), help="directory for the log buffer")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=options.ring) as ring:
-        print(f"ring in {options.ring}, drained to {options.folder}")
+        print(f"log buffer in {options.ring}, drained to {options.folder}")
         for size in BATCHES:
             print("  " + measure(options.folder, Path(ring), size))
     print(f"disk mode in {options.folder}")

@@ -58,7 +58,7 @@ def seconds_until(condition: Callable[[], bool]) -> float:
     began = time.monotonic()
     while not condition():
         if time.monotonic() - began > _SECONDS:
-            raise TimeoutError("it takes too long")
+            raise TimeoutError(f"the condition was not met within {_SECONDS:.0f} s")
         time.sleep(0.01)
     return time.monotonic() - began
 
@@ -71,12 +71,13 @@ def keep_alives(cluster: Cluster, plan: LoadPlan, leases: int, calls: int) -> No
         grown = entries(cluster.leader()) - before
         print(
             f"keep-alives, {in_flight:,} in flight: {result.per_second:,.0f}/s, p99 {result.p99_us / 1000:.1f} ms; "
-            f"{grown} entries for {calls:,}; the generator took {result.generator_cpu_seconds / result.seconds:.0%}"
+            f"{grown} log entries for {calls:,} calls; "
+            f"load generator CPU {result.generator_cpu_seconds / result.seconds:.0%}"
         )
 
 
 def main() -> None:
-    """Prints the figures."""
+    """Runs the benchmark and prints the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--leases", type=int, default=1_000_000)
     parser.add_argument("--keep-alives", type=int, default=1_000_000)
@@ -100,12 +101,12 @@ def main() -> None:
         follower = next(member for member in cluster.members if member is not leader)
         cluster.stop(follower)
         cluster.start(follower)
-        print(f"restart of a member, to serving: {seconds_until(lambda: serves(cluster, follower)):.1f} s")
+        print(f"time until a restarted member serves: {seconds_until(lambda: serves(cluster, follower)):.1f} s")
         assert leader.process is not None
         leader.process.kill()
         leader.process.wait()
         took = seconds_until(lambda: is_kept_alive(follower, plan.first_lease))
-        print(f"the leader is killed: keep-alives are answered again after {took:.1f} s")
+        print(f"time until keep-alives succeed after the leader is killed: {took:.1f} s")
 
 
 if __name__ == "__main__":

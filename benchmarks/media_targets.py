@@ -54,7 +54,7 @@ def on_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
     """Returns the stage that measures one client, 100 puts in flight and a stall, all with slow flushes."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
-        # Every column does the same up to the stall, so that its figures can be compared with the other columns'.
+        # Every column runs the same loads before the stall, so that the columns are comparable.
         stages.look_at_fresh(cluster)
         session = Session(cluster, wanted)
         found: Figures = {}
@@ -69,7 +69,7 @@ def on_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
             if stalls:
                 # Background work from the preceding puts would inflate the baseline.
                 if not stages.wait_for_rest(cluster, _REST_DEADLINE_SECONDS):
-                    wanted.notes.append("not at rest before the baseline of the stall")
+                    wanted.notes.append("the members were still busy when the stall's baseline was measured")
                 found |= through_stall(session, disk, found["puts-100"] / 2)
         return found
 
@@ -85,7 +85,7 @@ def _timed_puts(session: Session, in_flight: int, warm_up_puts: int) -> Result:
 def through_stall(session: Session, disk: SlowDisk, rate: float) -> Figures:
     """Measures the p99 of an open loop before, during and after a stall of all data volumes.
 
-    Each period is a load of its own, so that puts outside the stall do not dilute its percentile.
+    Each period is a separate load, so that puts outside the stall do not dilute its percentile.
     """
 
     def p99_seconds(seconds: float, seed: int) -> float:
@@ -149,24 +149,24 @@ def _latency(name: str, title: str, subject: str, base: str, target: float) -> R
 
 
 def _stall(name: str, medium: str, subject: str) -> Row:
-    title = f"p99 during a 2 s stall of all data volumes at half load, over p99 before: {medium}"
+    title = f"p99 during a 2 s stall of all data volumes at half load, relative to before: {medium}"
     return Row(name, title, _STAGE, "stall-p99", "x", subject, None, 2.0, False, False, beside="etcd-wal-slow")
 
 
 def _catch_up(name: str, medium: str, subject: str) -> Row:
-    title = f"p99 in the 2 s after that stall, over p99 before: {medium}"
+    title = f"p99 in the 2 s after that stall, relative to before: {medium}"
     return replace(_stall(name, medium, subject), title=title, figure="catch-up-p99", has_target=False)
 
 
-_FAST_DISK_MODE = "local disk over disk mode on the fast disk"
-_FAST_LOG = "local disk over etcd with --wal-dir on the fast disk"
-_TMPFS = "memory over a buffer on tmpfs"
+_FAST_DISK_MODE = "local disk relative to disk mode on the fast disk"
+_FAST_LOG = "local disk relative to etcd with --wal-dir on the fast disk"
+_TMPFS = "memory relative to a tmpfs log buffer"
 _EQUAL = "the target is equality, with 10% allowed for noise"
 
 MEDIA_ROWS: list[Row] = [
     _latency("local-one", _FAST_DISK_MODE, "local-slow", "disk", 1.25),
     _rate("local-100", _FAST_DISK_MODE, "local-slow", "disk", 1 / 1.25),
-    _rate("local-etcd-100", "local disk over etcd on the slow volume", "local-slow", "etcd-slow", 5.0),
+    _rate("local-etcd-100", "local disk relative to etcd on the slow volume", "local-slow", "etcd-slow", 5.0),
     replace(_latency("local-wal-one", _FAST_LOG, "local-slow", "etcd-wal-slow", 1.0), has_target=False),
     replace(_rate("local-wal-100", _FAST_LOG, "local-slow", "etcd-wal-slow", 1.0), has_target=False),
     _stall("local-stall", "local disk", "local-slow"),

@@ -3,8 +3,8 @@
 The playground's API server and controllers and the operator's process are real. Nodes and members are fakes
 (``fake_fleet.py``): pods are reported ready without a process, and the administration API is served without a member.
 The API server counts requests by sender, so kopf's own requests are included. Full reads happen every ten minutes,
-which is longer than a measurement, so their requests are calculated. Finally, real nodes are used to measure the time
-from ``kubectl apply`` to Available for five members (``time_to_available.py``).
+which is longer than a measurement, so their requests are calculated. Finally, real members are used to measure the time
+from ``kubectl apply`` to Available for a cluster of five (``time_to_available.py``).
 
     make bench-operator                                  CLUSTERS=200, REST=125 (seconds), MEMBERS=3, STARTS=5
     python -m benchmarks.operator_cost --clusters 20 --rest 30 --starts 0
@@ -213,7 +213,9 @@ async def measure(found: Bench, clusters: int, rest_seconds: float) -> Size:
     """Takes the measurements for one number of clusters."""
     began = time.monotonic()
     await found.grow(clusters)
-    print(f"{clusters} clusters are ready ({time.monotonic() - began:.0f} s); at rest ...", file=sys.stderr, flush=True)
+    print(
+        f"{clusters} clusters are ready ({time.monotonic() - began:.0f} s); measuring ...", file=sys.stderr, flush=True
+    )
     await asyncio.sleep(SETTLE_SECONDS)
     requests, cpu = await at_rest(found, rest_seconds)
     memory = found.operator.memory_bytes()
@@ -240,9 +242,9 @@ async def beside_broken_ones(found: Bench, rest_seconds: float) -> str:
     requests, cpu = await at_rest(found, rest_seconds)
     done = [seconds for _, seconds in (await edits(found, EDITS))[0]]
     return (
-        f"Beside {BROKEN} broken clusters an edit is carried out after {share(done, 0.5) * 1000:.0f} ms (p50), "
-        f"{share(done, 0.99) * 1000:.0f} ms (p99). All at rest then: {cpu / rest_seconds:.3f} processors "
-        f"({before / rest_seconds:.3f} without them) and {requests.total() / rest_seconds:.1f} requests a second."
+        f"With {BROKEN} broken clusters, an edit is applied after {share(done, 0.5) * 1000:.0f} ms (p50), "
+        f"{share(done, 0.99) * 1000:.0f} ms (p99). The idle operator uses {cpu / rest_seconds:.3f} CPUs "
+        f"({before / rest_seconds:.3f} without them) and sends {requests.total() / rest_seconds:.1f} requests/s."
     )
 
 
@@ -270,25 +272,25 @@ def verdict(sizes: Sequence[Size], figure: str, noise: float) -> str:
 def table(sizes: Sequence[Size]) -> str:
     """Formats all measurements, with one column for each fleet size."""
     rows: list[tuple[str, list[str], str]] = []
-    for name, figure in (("status speaks of it", "edit_seen_seconds"), ("carried out", "edit_done_seconds")):
+    for name, figure in (("observed", "edit_seen_seconds"), ("applied", "edit_done_seconds")):
         for label, part in (("p50", 0.5), ("p99", 0.99)):
             values = [f"{share(getattr(s, figure), part) * 1000:.0f}" for s in sizes]
             rows.append((f"one edit, {name}, {label}, ms", values, "-"))
     rows.append(("requests per edit", [f"{s.requests_per_edit:.1f}" for s in sizes], "-"))
     for kind in sorted({kind for s in sizes for kind in s.requests_per_hour}):
-        rows.append((f"at rest per hour: {kind}", [f"{s.requests_per_hour.get(kind, 0):.0f}" for s in sizes], "-"))
+        rows.append((f"per idle hour: {kind}", [f"{s.requests_per_hour.get(kind, 0):.0f}" for s in sizes], "-"))
     full = [f"{s.clusters * FULL_READ_REQUESTS * HOUR / FULL_READ_SECONDS:.0f}" for s in sizes]
-    rows.append(("at rest per hour: full reads (computed, see above)", full, "-"))
+    rows.append(("per idle hour: requests of full reads (calculated)", full, "-"))
     for label, figure, scale, noise in (
-        ("at rest per hour: all requests seen", "all_requests_per_hour", 1, 5.0),
-        ("at rest per hour: CPU seconds", "cpu_seconds_per_hour", 1, 0.2),
+        ("per idle hour: all measured requests", "all_requests_per_hour", 1, 5.0),
+        ("per idle hour: CPU seconds", "cpu_seconds_per_hour", 1, 0.2),
         ("resident memory, MiB", "memory_bytes", 1 << 20, 32 << 10),
     ):
         values = [f"{getattr(s, figure) / scale:.1f}" for s in sizes]
         rows.append((label, values, verdict(sizes, figure, noise)))
         each = [f"{value / scale:.2f}" for value in marginal(sizes, figure)]
-        rows.append((f"{label}, each further cluster", ["-", *each], "-"))
-    head = ["figure", *(f"{s.clusters} clusters" for s in sizes), "a cluster among many over one among few"]
+        rows.append((f"{label}, per additional cluster", ["-", *each], "-"))
+    head = ["figure", *(f"{s.clusters} clusters" for s in sizes), "cost per cluster, large fleet / small fleet"]
     lines = ["| " + " | ".join(head) + " |", "| " + " | ".join("---" for _ in head) + " |"]
     return "\n".join([*lines, *("| " + " | ".join([name, *values, word]) + " |" for name, values, word in rows)])
 
@@ -311,10 +313,10 @@ async def run(options: argparse.Namespace, folder: Path) -> tuple[list[Size], st
 def main() -> int:
     """Returns 0 if no cost per cluster grows with the fleet."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--clusters", type=int, default=200, help="the most of them; 0 leaves this part out")
-    parser.add_argument("--members", type=int, default=3, help="of each cluster")
-    parser.add_argument("--rest", type=float, default=125.0, help="seconds of rest that are measured")
-    parser.add_argument("--starts", type=int, default=5, help="how often a cluster of real nodes is started")
+    parser.add_argument("--clusters", type=int, default=200, help="maximum number of clusters; 0 skips this part")
+    parser.add_argument("--members", type=int, default=3, help="number of members per cluster")
+    parser.add_argument("--rest", type=float, default=125.0, help="duration of each idle measurement, in seconds")
+    parser.add_argument("--starts", type=int, default=5, help="number of cluster starts to time with real members")
     options = parser.parse_args()
     result: dict[str, Any] = {"options": vars(options), "load": os.getloadavg()}
     text = []

@@ -94,7 +94,7 @@ def measure_flushes(setup: Setup) -> FlushCosts:
 
 
 def draw_flushes(costs: FlushCosts) -> str:
-    """The chart of the percentiles over the cost of a flush."""
+    """Returns the chart of latency percentiles by added flush delay."""
     lines = [
         Line(f"{_short(column)}, {p:g}%", [(float(ms), found[f"{p:g}"]) for ms, found in by_cost.items()])
         for column, by_cost in costs.items()
@@ -102,7 +102,7 @@ def draw_flushes(costs: FlushCosts) -> str:
     ]
     return chart(
         f"Put latency, five members, {_OF_PERCENTILES} in flight",
-        Axis("a flush takes longer by, milliseconds"),
+        Axis("added flush delay, milliseconds"),
         Axis("milliseconds", logarithmic=True),
         lines,
     )
@@ -113,7 +113,7 @@ TimeLines = dict[str, list[tuple[float, float]]]
 
 
 def measure_stall(setup: Setup) -> TimeLines:
-    """One run through a stall for each kind of cluster."""
+    """Measures one disk stall for each kind of cluster."""
     lines: TimeLines = {}
     for column in _STALL_COLUMNS:
         print(f"stall: {column}", file=sys.stderr, flush=True)
@@ -179,12 +179,14 @@ def draw(samples: Samples) -> dict[str, str]:
 def main() -> int:
     """Measures, unless saved measurements are given, and draws the charts."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--draw", type=Path, help="a file of earlier samples")
+    parser.add_argument("--draw", type=Path, help="file with the samples of an earlier run")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--scale", type=float, default=1.0, help="below 1: a trial")
-    parser.add_argument("--disk", type=Path, help="a folder on the plain disk (default: the temporary one)")
-    parser.add_argument("--images", type=Path, default=_ROOT / "docs" / "images", help="where the charts go")
-    parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="where the samples go")
+    parser.add_argument(
+        "--scale", type=float, default=1.0, help="factor for call and key counts; below 1 for a trial run"
+    )
+    parser.add_argument("--disk", type=Path, help="directory on the regular disk (default: the temporary directory)")
+    parser.add_argument("--images", type=Path, default=_ROOT / "docs" / "images", help="directory for the charts")
+    parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="directory for the samples")
     options = parser.parse_args()
     end_as_interrupted()
     if options.draw:
@@ -206,7 +208,7 @@ def main() -> int:
                 document["flushes"] = measure_flushes(replace(setup, slow=slow))
                 document["stall"] = measure_stall(replace(setup, slow=slow))
         except NoSlowDisk as error:
-            print(f"no curves of slow disks: {error}", file=sys.stderr)
+            print(f"skipping the slow disk charts: {error}", file=sys.stderr)
         options.into.mkdir(parents=True, exist_ok=True)
         path = options.into / f"plots-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.json"
         path.write_text(json.dumps(document, indent=1))

@@ -64,18 +64,18 @@ def measure(cluster: RaftKVCluster, in_flight: int, calls: int) -> None:
     followers = [name for name in used if name != leader.name]
     print(f"{in_flight} in flight: {result.per_second:,.0f} puts/s, mean {result.mean_us:,.0f} us at the client")
     print("  stages, us: " + ", ".join(f"{stage} {per_put[stage]:.0f}" for stage in STAGES), end="; ")
-    print(f"together {sum(per_put.values()):.0f}")
-    print(f"  leader:     {used[leader.name]:.0f} us of processor time and {turns[leader.name]:.2f} turns a put")
+    print(f"total {sum(per_put.values()):.0f}")
+    print(f"  leader:     {used[leader.name]:.0f} us of CPU time and {turns[leader.name]:.2f} turns per put")
     mean_used = sum(used[name] for name in followers) / len(followers)
     mean_turns = sum(turns[name] for name in followers) / len(followers)
-    print(f"  a follower: {mean_used:.0f} us and {mean_turns:.2f} turns; all: {sum(used.values()):.0f} us", flush=True)
+    print(f"  follower:   {mean_used:.0f} us and {mean_turns:.2f} turns; all: {sum(used.values()):.0f} us", flush=True)
 
 
 def main() -> None:
     """Runs the benchmark and prints the results."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--size", type=int, default=5, help="members")
-    parser.add_argument("--folder", type=Path, default=Path("/dev/shm"), help="where the rings are")
+    parser.add_argument("--size", type=int, default=5, help="number of members")
+    parser.add_argument("--folder", type=Path, default=Path("/dev/shm"), help="directory for the log buffers")
     options = parser.parse_args()
     end_as_interrupted()
     with RaftKVCluster(options.size, adr_folder=options.folder) as cluster:

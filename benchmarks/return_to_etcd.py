@@ -22,7 +22,7 @@ def main() -> None:
     """Runs the benchmark and prints the result."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--size", type=int, default=256, help="bytes of a value")
+    parser.add_argument("--size", type=int, default=256, help="value size in bytes")
     parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
     chosen = parser.parse_args()
     with TemporaryDirectory(dir=chosen.folder) as made:

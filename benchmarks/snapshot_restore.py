@@ -68,10 +68,10 @@ def run(*command: object) -> tuple[float, float, float]:
 
 
 def main() -> None:
-    """Print the table."""
+    """Runs the benchmark and prints the results."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--size", type=int, default=256, help="bytes of a value")
+    parser.add_argument("--size", type=int, default=256, help="value size in bytes")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
     chosen = parser.parse_args()
@@ -93,7 +93,7 @@ def main() -> None:
                 shutil.rmtree(target, ignore_errors=True)
     for name, figures in results.items():
         seconds, processor, mebibytes = (statistics.median(one) for one in zip(*figures, strict=True))
-        print(f"{name}: {seconds:.1f} s, {processor:.1f} s of processor time, {mebibytes:.0f} MiB")
+        print(f"{name}: {seconds:.1f} s, {processor:.1f} s of CPU time, {mebibytes:.0f} MiB")
 
 
 if __name__ == "__main__":

@@ -102,7 +102,7 @@ def write(cluster: Cluster, puts: int, seed: int) -> Result:
 
 
 def main() -> None:
-    """Print the table."""
+    """Runs the benchmark and prints a Markdown table."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=3)
@@ -113,7 +113,9 @@ def main() -> None:
     if any((COMPILED / "raftkv_node" / "raft").glob("core.*.so")):
         os.environ["PYTHONPATH"] = str(COMPILED)
     else:
-        print("there is no compiled build (make compiled): RaftKV is slower than in a wheel", file=sys.stderr)
+        print(
+            "the compiled build is missing, so RaftKV is slower than in a wheel; run `make compiled`", file=sys.stderr
+        )
     quota = ("--quota-backend-bytes", str(8 << 30))
     with ExitStack() as stack:
         file = Path(stack.enter_context(TemporaryDirectory(dir=chosen.folder))) / "snapshot.db"
@@ -129,7 +131,7 @@ def main() -> None:
             look_at_fresh(cluster)
             puts[name] = int(write(cluster, 5000, 0).per_second * SECONDS)
             wait_for_rest(cluster)
-        print("| | size | a snapshot | puts/s alone, meanwhile | p99 alone, meanwhile | its process |")
+        print("| | size | snapshot time | puts/s before, during | p99 before, during | snapshot process memory |")
         print("| --- | ---: | ---: | ---: | ---: | ---: |")
         seen: dict[str, list[tuple[Result, Result, Saving]]] = {name: [] for name in made}
         for seed in range(chosen.rounds):

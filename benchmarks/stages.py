@@ -116,7 +116,7 @@ class Session:
     def settle(self) -> None:
         """Waits until the members have finished their background work. Requires an earlier `look_at_fresh`."""
         if not wait_for_rest(self.cluster, REST_DEADLINE_SECONDS * self.wanted.scale):
-            self.wanted.notes.append("not at rest when it was to be measured")
+            self.wanted.notes.append("still busy when the measurement started")
 
 
 def look_at_fresh(cluster: Cluster) -> None:
@@ -140,13 +140,13 @@ def wait_for_rest(cluster: Cluster, deadline_seconds: float = REST_DEADLINE_SECO
         RuntimeError: if `look_at_fresh` has not been called.
     """
     if cluster.fresh_processors is None:
-        raise RuntimeError(f"what {cluster.kind} uses at rest is not known: look_at_fresh comes first")
+        raise RuntimeError(f"the idle CPU usage of {cluster.kind} is unknown; call look_at_fresh first")
     deadline = time.monotonic() + deadline_seconds
     limit, idle = cluster.fresh_processors + _IDLE_PROCESSORS, 0
     while idle < _IDLE_LOOKS and time.monotonic() < deadline:
         idle = idle + 1 if _processors(cluster) < limit else 0
     if idle < _IDLE_LOOKS:
-        print(f"{cluster.kind} was not at rest when it was to be measured", file=sys.stderr)
+        print(f"{cluster.kind} was still busy when the measurement started", file=sys.stderr)
     return idle >= _IDLE_LOOKS
 
 
@@ -218,7 +218,7 @@ def _refused_seconds(session: Session) -> float:
     before = session.cluster.cpu_seconds()
     result = session.load(LoadPlan([replace(workloads.cas_operation(), captures=())]), 1000, 60_000, seed=73)
     if result.outcome.snapshot.operations[0].missed != result.ok:
-        raise RuntimeError("renewals were taken that compared a wrong revision")
+        raise RuntimeError("some renewals succeeded although they compared a wrong revision")
     return max(session.cluster.cpu_seconds() - before, _TICK_SECONDS)
 
 
@@ -320,7 +320,7 @@ def stall(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
 
 
 def large_range(cluster: Cluster, wanted: Wanted) -> Figures:
-    """One client that reads 10,000 keys of 1 KiB in one Range."""
+    """Measures one client that reads 10,000 keys of 1 KiB in one Range."""
     look_at_fresh(cluster)
     session = Session(cluster, wanted)
     session.fill(10_000, value_bytes=1024)
@@ -328,7 +328,7 @@ def large_range(cluster: Cluster, wanted: Wanted) -> Figures:
     result = session.load(workloads.read(serializable=False, limit=0), 1, 30, seed=29)
     received = result.outcome.snapshot.operations[0].answer_bytes
     if received < result.ok * session.keys * 1024:
-        raise RuntimeError(f"{received} bytes cannot be {result.ok} answers of {session.keys} keys")
+        raise RuntimeError(f"{received} bytes are too few for {result.ok} responses of {session.keys} keys")
     return {"range-10000": result.p50_us / 1e6}
 
 
@@ -350,12 +350,12 @@ def range_stream(cluster: Cluster, wanted: Wanted) -> Figures:
     result = session.load(plan, 1, 50, seed=29)
     received = result.outcome.snapshot.operations[0].answer_bytes
     if received < result.ok * session.keys * 1024:
-        raise RuntimeError(f"{received} bytes cannot be {result.ok} answers of {session.keys} keys")
+        raise RuntimeError(f"{received} bytes are too few for {result.ok} responses of {session.keys} keys")
     return {"range-stream": result.p50_us / 1e6, "range-stream-memory": leader.peak_bytes() - before}
 
 
 def watch_latency(cluster: Cluster, wanted: Wanted) -> Figures:
-    """1,000 watchers on 50 streams see every put of an open loop of 20 per second."""
+    """Measures the latency from put to event for 1,000 watchers on 50 streams, at 20 puts per second."""
     session = Session(cluster, wanted)
     session.fill(1_000)
     result = session.load(workloads.put(Watchers(1_000, 50)), 10, 200, seed=31, rate=20.0)
@@ -364,7 +364,7 @@ def watch_latency(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def watch_events(cluster: Cluster, wanted: Wanted) -> Figures:
-    """10,000 watchers on 100 streams see puts at full speed."""
+    """Measures the events per second that 10,000 watchers on 100 streams receive during puts at the full rate."""
     session = Session(cluster, wanted)
     session.fill(1_000)
     result = session.load(workloads.put(Watchers(10_000, 100)), 20, 200, seed=37)
@@ -375,7 +375,7 @@ def watch_events(cluster: Cluster, wanted: Wanted) -> Figures:
 def _all_events(result: Result) -> Histogram:
     snapshot = result.outcome.snapshot
     if snapshot.events.count != snapshot.events_expected:
-        raise RuntimeError(f"{snapshot.events.count} of {snapshot.events_expected} events came")
+        raise RuntimeError(f"{snapshot.events.count} of {snapshot.events_expected} events were received")
     return snapshot.events
 
 
@@ -455,7 +455,7 @@ def check_perf(etcdctl: Path, load: str) -> Callable[[Cluster, Wanted], Figures]
 def _said(pattern: str, text: str) -> float:
     found = re.search(pattern, text)
     if found is None:
-        raise RuntimeError(f"etcdctl check perf does not say {pattern}: {text[-500:]}")
+        raise RuntimeError(f"the output of etcdctl check perf does not match {pattern}: {text[-500:]}")
     return float(found[1])
 
 
@@ -523,5 +523,5 @@ def ring_recovery(disk: Path | None, ring: Path) -> Figures:
         _, written, _, _ = run("fill")
         taken, _, replayed, last = run("open")
         if last != written or replayed * 300 < 48 * _MEBIBYTE:
-            raise RuntimeError(f"the ring was not full: {written} written, {last} recovered, {replayed} replayed")
+            raise RuntimeError(f"the log buffer was not full: {written} written, {last} recovered, {replayed} replayed")
         return {"ring-recovery": taken}

@@ -86,7 +86,7 @@ def bench(keys: int, folder: Path) -> None:
     order = list(range(keys))
     rng.shuffle(order)
     some = [rng.randrange(keys) for _ in range(50_000)]
-    print(f"-- {keys} distinct keys, values of {len(VALUE)} bytes, commits running beside")
+    print(f"-- {keys} distinct keys, values of {len(VALUE)} bytes, commits in the background")
     run(store, "put, new keys in random order, with responses", batches(order, put, commands.PUT), True)
     run(store, "put, existing keys, with responses", batches(some, put, commands.PUT), True)
     run(store, "put, existing keys, without responses", batches(some, put, commands.PUT), False)
@@ -124,7 +124,7 @@ def bench(keys: int, folder: Path) -> None:
     store = Store.open(folder / str(keys), value_cache_bytes=0)
     spent = time.thread_time() - started
     used = memory_bytes(None, "RssAnon") - before
-    print(f"{'open again':58} {spent * 1e3:8.1f} ms, {used / keys:.0f} bytes per key and index")
+    print(f"{'reopen':58} {spent * 1e3:8.1f} ms, {used / keys:.0f} bytes per key and index")
     store.close()
 
 

@@ -67,7 +67,7 @@ def _scale(values: Sequence[float], axis: Axis, start: float, end: float) -> Sca
     low, high = min(values), max(values)
     if axis.logarithmic:
         if low <= 0:
-            raise ValueError(f"{axis.title}: a logarithmic axis has no {low}")
+            raise ValueError(f"{axis.title}: a logarithmic axis cannot show {low}")
         low, high = low / 1.2, high * 1.2
     else:
         low, high = min(0.0, low), high * 1.05
@@ -84,7 +84,7 @@ def chart(title: str, x: Axis, y: Axis, lines: Sequence[Line]) -> str:
     if not points:
         raise ValueError(f"{title}: nothing to draw")
     if len(lines) > len(_COLOURS):
-        raise ValueError(f"{title}: {len(lines)} lines, and marks for {len(_COLOURS)}")
+        raise ValueError(f"{title}: {len(lines)} lines exceed the maximum of {len(_COLOURS)}")
     heights = [p[1] for p in points] + [v for line in lines for pair in line.spread for v in pair]
     across = _scale([p[0] for p in points], x, _LEFT, _WIDTH - _RIGHT)
     up = _scale(heights, y, _HEIGHT - _BOTTOM, _TOP)

@@ -10,12 +10,12 @@ from benchmarks.clusters import Cluster
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Figures, Wanted
 
-WITHOUT_RING = "without the pages of the rings: with persistent memory they are no memory of the system's"
+WITHOUT_RING = "excludes the log buffers, which use no system memory when they are on persistent memory"
 
 
 @dataclass(frozen=True)
 class Setup:
-    """The programs and disks that are available on this machine."""
+    """The binaries and disks that are available on this machine."""
 
     etcd: Path
     """The directory of etcd's binaries."""
@@ -31,7 +31,7 @@ class Setup:
             NoSlowDisk: if there is none.
         """
         if self.slow is None:
-            raise NoSlowDisk("there is no slow disk")
+            raise NoSlowDisk("the slow disk is not mounted")
         return self.slow
 
 

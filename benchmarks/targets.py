@@ -24,9 +24,9 @@ _FIVE = 5
 
 COLUMNS: dict[str, Column] = {
     "etcd": Column("etcd", "power", lambda s: EtcdCluster(_FIVE, s.etcd, s.disk)),
-    "adr": Column("RaftKV, ring on tmpfs", "process", lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS)),
+    "adr": Column("RaftKV, tmpfs log buffer", "process", lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS)),
     "adr-large": Column(
-        "RaftKV, ring on tmpfs, quota of 8 GiB",
+        "RaftKV, tmpfs log buffer, quota of 8 GiB",
         "process",
         lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS, ("--quota-backend-bytes", str(8 << 30))),
     ),
@@ -37,11 +37,11 @@ COLUMNS: dict[str, Column] = {
         "etcd, no fsync, tmpfs, TLS", "nothing", lambda s: EtcdCluster(_FIVE, s.etcd, _TMPFS, _NO_FSYNC, tls=True)
     ),
     "adr-tls": Column(
-        "RaftKV, ring on tmpfs, TLS", "process", lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS, tls=True)
+        "RaftKV, tmpfs log buffer, TLS", "process", lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS, tls=True)
     ),
     "etcd-slow": Column("etcd, slow disk", "power", lambda s: EtcdCluster(_FIVE, s.etcd, s.slow_disk().folder)),
     "adr-slow": Column(
-        "RaftKV, ring on tmpfs, slow disk",
+        "RaftKV, tmpfs log buffer, slow disk",
         "process",
         lambda s: RaftKVCluster(_FIVE, s.slow_disk().folder, _TMPFS),
     ),
@@ -54,7 +54,7 @@ COLUMNS: dict[str, Column] = {
     "etcd-1-nofsync": Column(
         "etcd, one member, no fsync, tmpfs", "nothing", lambda s: EtcdCluster(1, s.etcd, _TMPFS, _NO_FSYNC)
     ),
-    "adr-1": Column("RaftKV, one member, ring on tmpfs", "process", lambda s: RaftKVCluster(1, s.disk, _TMPFS)),
+    "adr-1": Column("RaftKV, one member, tmpfs log buffer", "process", lambda s: RaftKVCluster(1, s.disk, _TMPFS)),
     **NODE_COLUMNS,
     **MEDIA_COLUMNS,
     **LARGE_COLUMNS,
@@ -88,8 +88,8 @@ STAGES: dict[str, Stage] = {
 
 
 _L = "linearizable"
-_RENEWALS = "renewals/s (a put if nobody has changed the key since)"
-_PACED = "8,000 puts/s as check perf l asks for, from a steady client"
+_RENEWALS = "renewals/s (compare-and-put on the last seen revision)"
+_PACED = "the 8,000 puts/s of check perf --load=l, sent at a steady rate"
 
 
 def _rate(name: str, title: str, figure: str, subject: str, base: str, bar: float, *, stage: str = "writes") -> Row:
@@ -101,7 +101,7 @@ def _time(name: str, title: str, figure: str, subject: str, base: str, bar: floa
 
 
 def _growth(name: str, keys: str, stage: str, column: str = "adr") -> Row:
-    title, figure = f"CPU per put with {keys} keys over that with 10,000", f"cpu-growth-{keys.replace(',', '')}"
+    title, figure = f"CPU per put with {keys} keys, relative to 10,000", f"cpu-growth-{keys.replace(',', '')}"
     return Row(name, title, stage, figure, "x", column, None, 1.5, False, by_default=False)
 
 
@@ -118,28 +118,54 @@ def _paced(
 
 _ROWS: list[Row] = [
     _rate("puts-1000", "puts/s, 1,000 in flight", "puts-1000", "adr", "etcd", 7.0),
-    _rate("puts-1000-nofsync", "the same, over etcd without fsync", "puts-1000", "adr", "etcd-nofsync", 2.5),
+    _rate("puts-1000-nofsync", "the same, relative to etcd without fsync", "puts-1000", "adr", "etcd-nofsync", 2.5),
     _rate("puts-100", "puts/s, 100 in flight", "puts-100", "adr", "etcd", 7.0),
-    _rate("puts-100-nofsync", "the same, over etcd without fsync", "puts-100", "adr", "etcd-nofsync", 3.5),
+    _rate("puts-100-nofsync", "the same, relative to etcd without fsync", "puts-100", "adr", "etcd-nofsync", 3.5),
     _time("one-client", "one client, mean put latency", "one-client", "adr", "etcd", 0.35),
-    _time("one-client-nofsync", "the same, over etcd without fsync", "one-client", "adr", "etcd-nofsync", 0.4),
+    _time("one-client-nofsync", "the same, relative to etcd without fsync", "one-client", "adr", "etcd-nofsync", 0.4),
     _rate("disk-1000", "disk mode, puts/s, 1,000 in flight", "puts-1000", "disk", "etcd", 5.0),
     _rate("disk-100", "disk mode, puts/s, 100 in flight", "puts-100", "disk", "etcd", 5.0),
     _rate("slow-100", "5 ms flush, puts/s, 100 in flight", "puts-100", "adr-slow", "etcd-slow", 6.0, stage="slow-5ms"),
     _time("slow-one", "5 ms flush, one client", "one-client", "adr-slow", "etcd-slow", 0.08, stage="slow-5ms"),
-    _rate("slow-ring-100", "the same, ring over disk mode", "puts-100", "adr-slow", "disk-slow", 2.5, stage="slow-5ms"),
+    _rate(
+        "slow-ring-100",
+        "5 ms flush, puts/s, log buffer relative to disk mode",
+        "puts-100",
+        "adr-slow",
+        "disk-slow",
+        2.5,
+        stage="slow-5ms",
+    ),
     _time(
-        "slow-ring-one", "the same, ring over disk mode", "one-client", "adr-slow", "disk-slow", 0.1, stage="slow-5ms"
+        "slow-ring-one",
+        "5 ms flush, one client, log buffer relative to disk mode",
+        "one-client",
+        "adr-slow",
+        "disk-slow",
+        0.1,
+        stage="slow-5ms",
     ),
     _rate(
-        "slow-disk-100", "the same, disk mode over etcd", "puts-100", "disk-slow", "etcd-slow", 2.0, stage="slow-5ms"
+        "slow-disk-100",
+        "5 ms flush, puts/s, disk mode relative to etcd",
+        "puts-100",
+        "disk-slow",
+        "etcd-slow",
+        2.0,
+        stage="slow-5ms",
     ),
     _time(
-        "slow-disk-one", "the same, disk mode over etcd", "one-client", "disk-slow", "etcd-slow", 1.0, stage="slow-5ms"
+        "slow-disk-one",
+        "5 ms flush, one client, disk mode relative to etcd",
+        "one-client",
+        "disk-slow",
+        "etcd-slow",
+        1.0,
+        stage="slow-5ms",
     ),
-    _stall("stall-p99", "all disks stall for 2 s at half load: p99 over p99 before", "stall-p99", "x", 1.5),
+    _stall("stall-p99", "all disks stall for 2 s at half load: p99 relative to before", "stall-p99", "x", 1.5),
     _stall("stall-slowest", "the same: slowest put", "stall-slowest", "ms", 50.0),
-    _stall("stall-elections", "the same: changes of the leader", "stall-elections", "", 0.0),
+    _stall("stall-elections", "the same: leader changes", "stall-elections", "", 0.0),
     _rate("tls-1000", "TLS and client certificates, puts/s, 1,000 in flight", "puts-1000", "adr-tls", "etcd-tls", 2.0),
     _rate("tls-100", "TLS and client certificates, puts/s, 100 in flight", "puts-100", "adr-tls", "etcd-tls", 2.0),
     Row("cpu", "CPU per put, all members, 1,000 in flight", "writes", "cpu", "us", "adr", "etcd", 0.45, False),
@@ -157,7 +183,7 @@ _ROWS: list[Row] = [
     ),
     Row(
         "renewal-refused",
-        "the same: CPU of all members for one whose compare fails, over one that is taken",
+        "the same: CPU of all members per failed renewal, relative to a successful renewal",
         *("renewals", "renewal-refused", "x", "adr", None, 1.0, False),
     ),
     _rate("renewals-100", f"{_RENEWALS}, 100 in flight", "renewals-100", "adr", "etcd", 6.0, stage="renewals"),
@@ -190,7 +216,7 @@ _ROWS: list[Row] = [
     _time("range-10000", "a Range of 10,000 keys of 1 KiB", "range-10000", "adr", "etcd", 1.0, stage="large-range"),
     _time(
         "range-stream",
-        "RangeStream of 100,000 keys of 1 KiB, over etcd's Range",
+        "RangeStream of 100,000 keys of 1 KiB, relative to etcd's Range",
         "range-stream",
         "adr",
         "etcd",
@@ -199,7 +225,7 @@ _ROWS: list[Row] = [
     ),
     Row(
         "range-stream-memory",
-        "the same: what the member's memory grows by",
+        "the same: growth of the member's memory",
         *("range-stream", "range-stream-memory", "MiB", "adr", None, 32.0, False),
         beside="etcd",
     ),
@@ -214,9 +240,9 @@ _ROWS: list[Row] = [
     ),
     Row(
         "memory-100000-ring",
-        "the same with the pages of the rings, of 64 MiB each",
+        "the same, including the log buffers of 64 MiB each",
         *("memory-100000", "memory-100000-ring", "MiB", "adr", "etcd", 1.0, False),
-        note="a ring on tmpfs is memory",
+        note="a log buffer on tmpfs uses system memory",
     ),
     Row(
         "memory-100000-disk",
@@ -225,10 +251,10 @@ _ROWS: list[Row] = [
     ),
     Row(
         "memory-300000",
-        "resident memory of all members, 300,000 keys, rings counted",
+        "resident memory of all members, 300,000 keys, including the log buffers",
         *("memory-300000", "memory-300000-ring", "MiB", "adr", "etcd", 0.8, False),
         by_default=False,
-        note="a ring on tmpfs is memory",
+        note="a log buffer on tmpfs uses system memory",
     ),
     Row(
         "memory-1000000",
@@ -239,14 +265,24 @@ _ROWS: list[Row] = [
     ),
     Row(
         "restart",
-        "restart of one member with 1,000,000 keys, to serving",
+        "time until a restarted member with 1,000,000 keys serves",
         *("restart", "restart", "s", "adr-1", "etcd-1", 2.5, False),
         by_default=False,
     ),
-    Row("ring-recovery", "recovery of a full 64 MiB ring", "ring-recovery", "ring-recovery", "s", "", None, 2.0, False),
+    Row(
+        "ring-recovery",
+        "recovery of a full 64 MiB log buffer",
+        "ring-recovery",
+        "ring-recovery",
+        "s",
+        "",
+        None,
+        2.0,
+        False,
+    ),
     Row(
         "check-perf-l",
-        "etcdctl check perf, l (1: PASS)",
+        "etcdctl check perf --load=l (1 means PASS)",
         *("check-perf-l", "check-perf-l", "", "adr", None, 1.0, True),
         beside="etcd",
     ),
@@ -258,7 +294,7 @@ _ROWS: list[Row] = [
     _paced("paced-disk-stddev", "the same, disk mode: standard deviation", "paced-stddev", "ms", 100.0, "disk"),
     Row(
         "check-perf-xl",
-        "etcdctl check perf, xl, puts/s",
+        "etcdctl check perf --load=xl, puts/s",
         *("check-perf-xl", "check-perf-xl-rate", "/s", "adr", "etcd", 1.0, True),
         by_default=False,
     ),
@@ -303,5 +339,5 @@ def chosen(names: str) -> list[Row]:
         wanted += [row.name for row in _GROUPS[name]] if name in _GROUPS else [name]
     for name in wanted:
         if name not in known:
-            raise ValueError(f"no row is called {name!r}; there are: {', '.join(known)}")
+            raise ValueError(f"unknown row {name!r}; choose from {', '.join(known)}")
     return [known[name] for name in dict.fromkeys(wanted)]

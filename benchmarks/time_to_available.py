@@ -96,7 +96,7 @@ def report(found: Sequence[Mapping[str, float]]) -> str:
 
 
 def main() -> None:
-    """Three starts, as a table."""
+    """Times a number of cluster starts (three by default) and prints a Markdown table."""
     count = int(sys.argv[1]) if len(sys.argv) > 1 else 3
     print(report(starts(count)))
 

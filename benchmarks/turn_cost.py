@@ -109,7 +109,7 @@ class LoopTransport:
         other._next.events.append((_engine.EV_PEER_UP, link_id, hello_reply))
 
     def peer_reject(self, inbound_id: int, reason: bytes) -> None:
-        raise RuntimeError(f"a node is refused: {reason.decode()}")
+        raise RuntimeError(f"a peer connection was rejected: {reason.decode()}")
 
     def peer_send(self, frames: Sequence[tuple[int, bytes]]) -> list[int]:
         sizes = []
@@ -169,7 +169,7 @@ class Group:
         deadline = time.monotonic() + START_SECONDS
         while not self._settled():
             if time.monotonic() > deadline:
-                raise RuntimeError("the nodes found no leader")
+                raise RuntimeError("the members did not elect a leader")
             self.run(lambda: False, rounds=1)
             time.sleep(0.001)
         return self
@@ -236,7 +236,7 @@ def main() -> None:
         puts(group, 2000, 1)
         for together, number in ((1, 3000), (100, 30_000), (1000, 60_000)):
             best = min(puts(group, number, together) for _ in range(3))
-            print(f"{together:5} together: {best * 1e6:7.1f} us of processor time for a put")
+            print(f"{together:5} per batch: {best * 1e6:7.1f} us of CPU time per put")
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""Development tools that the Makefile runs: test levels, generated files, and downloads of external programs."""
+"""Development tools that the Makefile runs: test levels, generated files, and downloads of external binaries."""

@@ -1,6 +1,6 @@
-"""Programs from conda-forge, unpacked beside the system by micromamba.
+"""Installs binaries from conda-forge with micromamba.
 
-For servers that Debian does not have. Nothing is installed outside the cache directory.
+The tests use this for servers that Debian does not package. Nothing is installed outside the cache directory.
 """
 
 from __future__ import annotations

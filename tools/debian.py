@@ -1,4 +1,4 @@
-"""Programs from Debian's newer suites, unpacked without installing them.
+"""Downloads binaries from Debian's newer suites, and unpacks them without installing them.
 
 Debian stable has etcd 3.4 and a Prometheus without Kubernetes service discovery, but the tests need newer versions.
 Packages from a newer suite are therefore downloaded with a separate apt configuration and unpacked into a cache

@@ -150,7 +150,7 @@ def main() -> None:
         text = page.read_text()
         if written(text) != text:
             page.write_text(written(text))
-            print(f"written: {page.relative_to(ROOT)}")
+            print(f"wrote {page.relative_to(ROOT)}")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The runner of the bars: verdicts, and that each row's figure is one that its stage measures."""
+"""The runner of the benchmark targets: its verdicts, and that every stage measures the figures of its rows."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_ratio_is_of_medians_and_times_are_in_the_unit_of_the_row() -> None:
     assert judge(_ALONE, results).verdict == "not measured"
     beside = replace(_LESS, base=None, bar=35.0, beside="etcd")
     assert (judge(beside, results).value, judge(beside, results).base) == (40.0, [10.0, 1.0, 20.0])
-    assert judge(beside, results).verdict == "missed", "an absolute bar, whatever stands beside it"
+    assert judge(beside, results).verdict == "missed", "an absolute target ignores the reference column"
     lines = table([judged, judge(_ALONE, results)]).splitlines()
     assert "| 10.0 (1.0..20.0) /s | 40.0 (30.0..1,000.0) /s | 4.00x | 2.50x | 2.00x | met | - | - |" in lines[2]
     assert "| - | - | - | 2 s | - | not measured | - | - |" in lines[3]
@@ -77,7 +77,7 @@ _RINGS = {
     "tls-1000 tls-100": "etcd-tls-nofsync",
     "one-member restart": "etcd-1-nofsync",
 }
-"""Rows of a ring on tmpfs over etcd with fsync or beside it, and the column of etcd without that each has beside it."""
+"""Maps the rows that compare a tmpfs log buffer with etcd to their reference column of etcd without fsync."""
 
 
 def test_a_ring_on_tmpfs_has_etcd_without_fsync_beside_it() -> None:
@@ -99,7 +99,7 @@ def test_a_ring_on_tmpfs_has_etcd_without_fsync_beside_it() -> None:
 
 @dataclass(frozen=True)
 class _Stood:
-    """In place of a cluster: its members found these levels."""
+    """A fake cluster whose members detected the given durability levels."""
 
     column: str
     levels: set[str]
@@ -143,7 +143,7 @@ def test_etcd_without_fsync_is_measured_and_shown_but_not_judged(
     assert (judged.value, judged.verdict) == (3.0, "met"), "over etcd with fsync"
     assert (judged.unsynced, judged.unsynced_ratio) == ([2.0, 2.0], 1.5)
     assert table([judged]).splitlines()[2].endswith("| met | 2.00 (2.00..2.00) /s | 1.50x |")
-    assert "adr over etcd-nofsync, not judged: puts-1000" in legend([row], results)
+    assert "adr relative to etcd-nofsync, for reference: puts-1000" in legend([row], results)
     saved = json.loads(compare_with_etcd._save(tmp_path, {}, [judged], results, 1.0, 1.0).read_text())
     assert saved["rows"][0]["unsynced_samples"] == [2.0, 2.0]
     assert saved["samples"]["writes"]["etcd-nofsync"] == {"puts-1000": [2.0, 2.0]}
@@ -164,12 +164,12 @@ def test_levels_are_those_that_members_found(monkeypatch: pytest.MonkeyPatch, tm
     rows = chosen("disk-1000,puts-1000")
     results = Results()
     measure(rows, Setup(tmp_path, None), 2, 1.0, results)
-    assert results.failures == ["writes, disk: members found level kernel, the column says power"]
+    assert results.failures == ["writes, disk: detected durability level kernel, expected power"]
     assert "not measured" not in [judge(row, results).verdict for row in rows], "measured all the same"
     text = legend(rows, results)
-    assert "RaftKV, disk mode; an acknowledged write survives: kernel, as its members found (not power)\n" in text
-    assert "RaftKV, ring on tmpfs; an acknowledged write survives: process, as its members found\n" in text
-    assert "- etcd: etcd; an acknowledged write survives: power\n" in text
+    assert "RaftKV, disk mode; durability level: kernel (detected by its members, expected power)\n" in text
+    assert "RaftKV, tmpfs log buffer; durability level: process (detected by its members)\n" in text
+    assert "- etcd: etcd; durability level: power\n" in text
 
 
 def test_the_level_of_members_is_read_from_them(member: RaftKVCluster) -> None:
@@ -190,7 +190,7 @@ class _Time:
 
 
 class _Busy:
-    """In place of a cluster: what its members use of processors, now."""
+    """A fake cluster whose CPU usage follows the fake clock."""
 
     kind = "busy"
     fresh_processors: float | None = None
@@ -235,14 +235,14 @@ def test_members_are_waited_for_until_they_rest(
     assert clock.now == stages._FRESH_LOOKS * stages._LOOK_SECONDS
     session.settle()
     assert clock.now == (stages._FRESH_LOOKS + rested_after) * stages._LOOK_SECONDS
-    said = "not at rest when it was to be measured"
+    said = "still busy when the measurement started"
     assert capsys.readouterr().err == (f"busy was {said}\n" if until == 1e9 else "")
     assert wanted.notes == ([said] if until == 1e9 else [])
 
 
 def test_rest_is_not_guessed_for_members_that_were_not_looked_at_fresh(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster: Any = _Busy(_Time(), 0.0, 0.0, 0.0)
-    with pytest.raises(RuntimeError, match="look_at_fresh comes first"):
+    with pytest.raises(RuntimeError, match="call look_at_fresh first"):
         stages.wait_for_rest(cluster)
 
 
@@ -314,7 +314,7 @@ def test_rows_are_chosen_by_name() -> None:
     assert {row.stage for row in chosen("large,pod-puts")} == set(LARGE_STAGES)
     assert {row.stage for row in chosen("media")} == {*MEDIA_STAGES}
     assert all(row.by_default for row in chosen(""))
-    with pytest.raises(ValueError, match="no row is called 'puts-9'"):
+    with pytest.raises(ValueError, match="unknown row 'puts-9'"):
         chosen("puts-9")
 
 

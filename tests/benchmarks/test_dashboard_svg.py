@@ -1,4 +1,4 @@
-"""Pictures of dashboards: every panel that is shipped can be drawn, with what Grafana would show."""
+"""Dashboard images: every shipped panel can be drawn, with the values that Grafana would show."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ def test_no_two_lines_look_alike() -> None:
     paths = [one.attrib for one in root.iter(f"{_SVG}path") if one.attrib.get("stroke-width") == "2"]
     looks = {(one["stroke"], one.get("stroke-dasharray", "")) for one in paths}
     assert len(looks) == 8
-    with pytest.raises(ValueError, match="9 lines, and marks for 8"):
+    with pytest.raises(ValueError, match="9 lines exceed the maximum of 8"):
         chart("t", Axis("x"), Axis("y"), lines)
 
 
@@ -90,7 +90,7 @@ def test_a_time_line_shows_the_intervals_in_which_something_was_answered() -> No
         {"etcd-slow": [(0.1, 2.0), (2.2, 2000.0)], "adr-slow": [(0.1, 1.0), (0.2, 1.5), (2.2, 3.0)]}
     )
     assert len(_circles(text)) == 5
-    assert ">etcd<" in text and ">RaftKV, ring on tmpfs<" in text
+    assert ">etcd<" in text and ">RaftKV, tmpfs log buffer<" in text
 
 
 def test_the_cost_of_a_flush_has_a_line_for_each_percentile_and_column() -> None:
