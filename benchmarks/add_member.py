@@ -86,9 +86,9 @@ class Putter:
         return {"puts": len(found), **{name: round(value, 2) for name, value in at.items()}}
 
 
-def join(leader: NodeProcess, folder: Path) -> NodeProcess:
+def join(leader: NodeProcess, directory: Path) -> NodeProcess:
     """Adds a fourth member as a learner and starts it."""
-    joiner = NodeProcess("n4", folder, *free_ports(2))
+    joiner = NodeProcess("n4", directory, *free_ports(2))
     with channel(leader.endpoint) as connection:
         stub = rpc_pb2_grpc.ClusterStub(connection)
         request = rpc_pb2.MemberAddRequest(peerURLs=[joiner.peer_url], isLearner=True)
@@ -141,8 +141,8 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--value-bytes", type=int, default=256)
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
-        print(json.dumps(measure(arguments.keys, arguments.value_bytes, Path(folder))))
+    with tempfile.TemporaryDirectory() as directory:
+        print(json.dumps(measure(arguments.keys, arguments.value_bytes, Path(directory))))
 
 
 if __name__ == "__main__":

@@ -36,28 +36,28 @@ def process_resident_bytes(pid: int, *, shared: bool = True) -> int:
 class Certificates:
     """The certificates of the members and clients of a TLS cluster."""
 
-    authority: Authority
+    ca: Authority
     member: Pair
     client: Pair
 
     @staticmethod
-    def make(folder: Path) -> Certificates:
+    def make(directory: Path) -> Certificates:
         """Creates temporary certificates in a directory."""
-        authority = Authority(folder)
-        return Certificates(authority, authority.pair("member"), authority.pair("client"))
+        ca = Authority(directory)
+        return Certificates(ca, ca.pair("member"), ca.pair("client"))
 
     def flags(self) -> list[str]:
         """Returns the member flags, identical for etcd and RaftKV, that require certificates from clients and peers."""
         return [
             *("--client-cert-auth", "--cert-file", self.member.cert, "--key-file", self.member.key),
-            *("--trusted-ca-file", self.authority.file, "--peer-client-cert-auth"),
+            *("--trusted-ca-file", self.ca.file, "--peer-client-cert-auth"),
             *("--peer-cert-file", self.member.cert, "--peer-key-file", self.member.key),
-            *("--peer-trusted-ca-file", self.authority.file),
+            *("--peer-trusted-ca-file", self.ca.file),
         ]
 
     def context(self) -> ssl.SSLContext:
         """Returns the TLS context for a Python client."""
-        context = ssl.create_default_context(cafile=self.authority.file)
+        context = ssl.create_default_context(cafile=self.ca.file)
         context.load_cert_chain(self.client.cert, self.client.key)
         return context
 
@@ -69,7 +69,7 @@ class Member:
     name: str
     client_port: int
     peer_port: int
-    folder: Path
+    directory: Path
     command: list[str] = field(default_factory=list)
     process: subprocess.Popen[bytes] | None = None
     joins: bool = False
@@ -101,7 +101,7 @@ class Member:
         assert self.process is not None
         return process_resident_bytes(self.process.pid, shared=shared)
 
-    def forget_peak(self) -> None:
+    def reset_peak(self) -> None:
         """Resets the recorded peak of resident memory."""
         assert self.process is not None
         Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
@@ -112,7 +112,7 @@ class Member:
         return memory_bytes(self.process.pid, "VmHWM")
 
 
-def end_as_interrupted() -> None:
+def interrupt_on_sigterm() -> None:
     """Makes SIGTERM interrupt this process like Ctrl-C. Otherwise the members that it started would keep running."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
@@ -123,16 +123,16 @@ class Cluster:
     kind = "cluster"
     range_stream = False
     """Whether the members support RangeStream."""
-    has_ring = False
+    has_log_buffer = False
     """Whether the members' pages on tmpfs belong to log buffers. If not, they are a backend's mapped files."""
 
-    def __init__(self, size: int, folder: Path | None = None, *, tls: bool = False) -> None:
-        self._root = Path(tempfile.mkdtemp(prefix=f"{self.kind}-", dir=folder))
+    def __init__(self, size: int, directory: Path | None = None, *, tls: bool = False) -> None:
+        self._root = Path(tempfile.mkdtemp(prefix=f"{self.kind}-", dir=directory))
         ports = free_ports(2 * size)
         self.members = [
             Member(f"n{i + 1}", ports[2 * i], ports[2 * i + 1], self._root / f"n{i + 1}") for i in range(size)
         ]
-        self.fresh_processors: float | None = None
+        self.idle_cpus: float | None = None
         """The number of CPUs that all members use together before any load, or None if not yet measured."""
         self._certificates = Certificates.make(self._root) if tls else None
         self._scheme = "https" if tls else "http"
@@ -150,7 +150,7 @@ class Cluster:
         client = f"{self._scheme}://127.0.0.1:{member.client_port}"
         peer = f"{self._scheme}://127.0.0.1:{member.peer_port}"
         return [
-            *("--name", member.name, "--data-dir", str(member.folder / "data")),
+            *("--name", member.name, "--data-dir", str(member.directory / "data")),
             *("--listen-client-urls", client, "--advertise-client-urls", client),
             *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
             *("--initial-cluster", self.initial_cluster()),
@@ -164,8 +164,8 @@ class Cluster:
         if self._certificates is None:
             return Target(parse_endpoints(endpoints)[0])
         urls = ",".join(f"https://{one}" for one in endpoints.split(","))
-        authority, client = Path(self._certificates.authority.file), self._certificates.client
-        return Target(*parse_endpoints(urls), authority, Path(client.cert), Path(client.key))
+        ca, client = Path(self._certificates.ca.file), self._certificates.client
+        return Target(*parse_endpoints(urls), ca, Path(client.cert), Path(client.key))
 
     def get(self, member: Member, path: str) -> bytes:
         """An HTTP GET on a member's client port."""
@@ -176,7 +176,7 @@ class Cluster:
     def __enter__(self) -> Cluster:
         try:
             for member in self.members:
-                member.folder.mkdir(parents=True, exist_ok=True)
+                member.directory.mkdir(parents=True, exist_ok=True)
                 self.start(member)
             self.wait_healthy()
         except BaseException:
@@ -208,7 +208,7 @@ class Cluster:
 
     def start(self, member: Member) -> None:
         """Starts the member's process. Its output goes to ``log`` in its directory."""
-        with (member.folder / "log").open("ab") as log:
+        with (member.directory / "log").open("ab") as log:
             member.process = subprocess.Popen(self._command(member), stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def replace(self, member: Member) -> None:
@@ -226,7 +226,7 @@ class Cluster:
         member.joins = True
 
     def _wipe(self, member: Member) -> None:
-        shutil.rmtree(member.folder / "data")
+        shutil.rmtree(member.directory / "data")
 
     def wait_healthy(self, seconds: float = _START_SECONDS) -> None:
         """Waits until every member answers ``/health`` with success, i.e. linearizable reads work on each."""
@@ -235,7 +235,7 @@ class Cluster:
             while not self._healthy(member):
                 assert member.process is not None
                 if member.process.poll() is not None or time.monotonic() > deadline:
-                    text = (member.folder / "log").read_text(errors="replace")[-2000:]
+                    text = (member.directory / "log").read_text(errors="replace")[-2000:]
                     raise RuntimeError(f"{self.kind} member {member.name} did not become healthy:\n{text}")
                 time.sleep(0.05)
 
@@ -262,28 +262,28 @@ class Cluster:
             time.sleep(0.1)
         raise RuntimeError(f"no member of the {self.kind} cluster reports itself as the leader")
 
-    def _said(self, metric: str) -> list[int]:
+    def _metric_values(self, metric: str) -> list[int]:
         """Returns each member's value of a metric."""
-        said = []
+        values = []
         for member in self.members:
             page = self.get(member, "/metrics").decode()
             found = re.search(rf"^{metric}(?:\{{[^}}]*\}})? (\S+)", page, flags=re.MULTILINE)
             if found is None:
                 raise RuntimeError(f"{member.name} does not report the metric {metric}")
-            said.append(int(float(found[1])))
-        return said
+            values.append(int(float(found[1])))
+        return values
 
     def leader_changes(self) -> int:
         """Returns the sum of the leader changes that the members have seen."""
-        return sum(self._said("etcd_server_leader_changes_seen_total"))
+        return sum(self._metric_values("etcd_server_leader_changes_seen_total"))
 
     def database_bytes(self) -> int:
         """Returns the size of the largest member's database, to which the quota applies."""
-        return max(self._said("etcd_mvcc_db_total_size_in_bytes"))
+        return max(self._metric_values("etcd_mvcc_db_total_size_in_bytes"))
 
-    def ring_waits(self) -> int:
+    def log_buffer_waits(self) -> int:
         """Returns how often appends had to wait for a full log buffer."""
-        return sum(self._said("adr_ring_full_total")) if self.has_ring else 0
+        return sum(self._metric_values("adr_ring_full_total")) if self.has_log_buffer else 0
 
     def durability_levels(self) -> set[str]:
         """Returns the durability levels that the members detected. The set is empty if they detect none."""
@@ -307,12 +307,12 @@ class EtcdCluster(Cluster):
         self,
         size: int,
         binaries: Path,
-        folder: Path | None = None,
+        directory: Path | None = None,
         extra: tuple[str, ...] = (),
         *,
         tls: bool = False,
     ) -> None:
-        super().__init__(size, folder, tls=tls)
+        super().__init__(size, directory, tls=tls)
         self._binaries = binaries
         self._extra = extra
 
@@ -321,34 +321,34 @@ class EtcdCluster(Cluster):
 
 
 class RaftKVCluster(Cluster):
-    """A RaftKV cluster with log buffers in ``adr_folder``, or in disk mode if that is unset."""
+    """A RaftKV cluster with log buffers in ``adr_directory``, or in disk mode if that is unset."""
 
     kind = "raftkv"
     range_stream = True
-    has_ring = True
+    has_log_buffer = True
 
     def __init__(
         self,
         size: int,
-        folder: Path | None = None,
-        adr_folder: Path | None = None,
+        directory: Path | None = None,
+        adr_directory: Path | None = None,
         extra: tuple[str, ...] = (),
         *,
         tls: bool = False,
-        program: Path | None = None,
+        binary: Path | None = None,
     ) -> None:
-        super().__init__(size, folder, tls=tls)
-        self._program = program or Path(sys.executable).with_name("raftkv")
-        self._adr = Path(tempfile.mkdtemp(prefix="raftkv-adr-", dir=adr_folder)) if adr_folder else None
+        super().__init__(size, directory, tls=tls)
+        self._binary = binary or Path(sys.executable).with_name("raftkv")
+        self._adr = Path(tempfile.mkdtemp(prefix="raftkv-adr-", dir=adr_directory)) if adr_directory else None
         self._extra = extra
 
     def _command(self, member: Member) -> list[str]:
         adr: list[str] = []
         if self._adr is not None:
-            ring = self._adr / member.name
-            ring.mkdir(exist_ok=True)
-            adr = ["--adr-path", str(ring), "--minimum-durability", "process"]
-        return [str(self._program), "node", *self._urls(member), *adr, *self._extra]
+            log_buffer = self._adr / member.name
+            log_buffer.mkdir(exist_ok=True)
+            adr = ["--adr-path", str(log_buffer), "--minimum-durability", "process"]
+        return [str(self._binary), "node", *self._urls(member), *adr, *self._extra]
 
     def durability_levels(self) -> set[str]:
         """Returns the durability levels that the members detected.
@@ -378,8 +378,8 @@ class RaftKVCluster(Cluster):
 class ClusterWithStandbys(RaftKVCluster):
     """A cluster with voters and standby members. Standby members hold all data and serve clients, but do not vote."""
 
-    def __init__(self, voters: int, standbys: int, folder: Path | None, adr_folder: Path) -> None:
-        super().__init__(voters + standbys, folder, adr_folder, ("--max-learners", str(max(1, standbys))))
+    def __init__(self, voters: int, standbys: int, directory: Path | None, adr_directory: Path) -> None:
+        super().__init__(voters + standbys, directory, adr_directory, ("--max-learners", str(max(1, standbys))))
         self._standbys = self.members[voters:]
         del self.members[voters:]
 
@@ -399,6 +399,6 @@ class ClusterWithStandbys(RaftKVCluster):
             rpc_pb2_grpc.ClusterStub(channel).MemberAdd(request, timeout=_START_SECONDS)
         self.members.append(member)
         member.joins = True
-        member.folder.mkdir(parents=True, exist_ok=True)
+        member.directory.mkdir(parents=True, exist_ok=True)
         self.start(member)
         self.wait_healthy()

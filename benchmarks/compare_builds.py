@@ -24,10 +24,10 @@ from pathlib import Path
 
 from raftkv_node.bench import workloads
 
-from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.load_generator import run_plan
-from benchmarks.stages import look_at_fresh, wait_for_rest
+from benchmarks.stages import record_idle_cpus, wait_until_idle
 from tools.releases import RELEASES, release
 
 KEYS = 50_000
@@ -45,14 +45,14 @@ def started(kind: str, stack: ExitStack) -> Cluster:
         binaries = etcd_directory()
         made = EtcdCluster(5, binaries, TMPFS, ("--unsafe-no-fsync",))
     elif kind in RELEASES:
-        made = RaftKVCluster(5, TMPFS, TMPFS, program=release(kind).raftkv)
+        made = RaftKVCluster(5, TMPFS, TMPFS, binary=release(kind).raftkv)
     else:
         made = RaftKVCluster(5, TMPFS, TMPFS)
     if kind == "compiled" or "/" in kind:
         os.environ["PYTHONPATH"] = str(COMPILED) if kind == "compiled" else kind
     cluster = stack.enter_context(made)
     os.environ.pop("PYTHONPATH", None)
-    look_at_fresh(cluster)
+    record_idle_cpus(cluster)
     target = cluster.target(leader_only=True)
     run_plan(target, workloads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
     run_plan(target, workloads.put(), in_flight=1, requests=2 * BURST, existing_keys=KEYS)
@@ -90,13 +90,13 @@ def main() -> None:
     parser.add_argument("--renewals", action="store_true", help="send compare-and-put requests instead of puts")
     chosen = parser.parse_args()
     kinds = chosen.kinds.split(",")
-    end_as_interrupted()
+    interrupt_on_sigterm()
     if "compiled" in kinds and not any((COMPILED / "raftkv_node" / "raft").glob("core.*.so")):
         sys.exit("the compiled build is missing; run `make compiled`")
     with ExitStack() as stack:
         clusters = [started(kind, stack) for kind in kinds]
         for cluster in clusters:
-            wait_for_rest(cluster)
+            wait_until_idle(cluster)
         seen = [
             [burst(cluster, seed, chosen.in_flight, chosen.renewals) for cluster in clusters]
             for seed in range(chosen.rounds)

@@ -28,8 +28,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from benchmarks.clusters import end_as_interrupted
-from benchmarks.engine_baseline import floor, told
+from benchmarks.clusters import interrupt_on_sigterm
+from benchmarks.engine_baseline import format_baseline, measure_baseline
 from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Wanted
@@ -50,7 +50,7 @@ class Results:
     samples: dict[str, dict[str, dict[str, list[float]]]] = field(default_factory=dict)
     levels: dict[str, set[str]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
-    floor: dict[str, float] = field(default_factory=dict)
+    engine_baseline: dict[str, float] = field(default_factory=dict)
     """The CPU time per call of the engine without Raft, store or log, in microseconds."""
 
     def add(self, stage: str, column: str, figures: dict[str, float]) -> None:
@@ -64,9 +64,9 @@ class Results:
         if not found:
             return  # etcd does not detect a level
         self.levels.setdefault(column, set()).update(found)
-        said = COLUMNS[column].durability
-        failure = f"{stage}, {column}: detected durability level {_and(found)}, expected {said}"
-        if found != {said} and failure not in self.failures:  # report once, not in every round
+        expected = COLUMNS[column].durability
+        failure = f"{stage}, {column}: detected durability level {_and(found)}, expected {expected}"
+        if found != {expected} and failure not in self.failures:  # report once, not in every round
             self.failures.append(failure)
 
     def of(self, row: Row, column: str) -> list[float]:
@@ -141,7 +141,7 @@ def _one(stage_name: str, column: str, setup: Setup, wanted: Wanted, results: Re
         return stage.measure(setup)(cluster, wanted)
 
 
-def _form(values: list[float], unit: str) -> str:
+def _format_samples(values: list[float], unit: str) -> str:
     if not values:
         return "-"
     median = statistics.median(values)
@@ -152,7 +152,7 @@ def _form(values: list[float], unit: str) -> str:
     return f"{text} {unit}".strip()
 
 
-def _times(ratio: float | None) -> str:
+def _format_ratio(ratio: float | None) -> str:
     return "-" if ratio is None else f"{ratio:.2f}x"
 
 
@@ -165,31 +165,37 @@ def table(judged: list[Judged]) -> str:
     for one in judged:
         row = one.row
         if row.base is None:
-            bars = [f"{row.bar:g} {row.unit}".strip(), "-"]
+            targets = [f"{row.target:g} {row.unit}".strip(), "-"]
             ratio = "-"
         else:
-            bars = [f"{row.bar:.2f}x", "-" if row.floor == row.bar else f"{row.floor:.2f}x"]
-            ratio = _times(one.value)
+            targets = [f"{row.target:.2f}x", "-" if row.two_thirds == row.target else f"{row.two_thirds:.2f}x"]
+            ratio = _format_ratio(one.value)
         if not row.has_target:
-            bars = ["-", "-"]
-        cells = [_form(one.base, row.unit), _form(one.subject, row.unit), ratio, *bars, one.verdict]
-        cells += [_form(one.unsynced, row.unit), _times(one.unsynced_ratio)]
+            targets = ["-", "-"]
+        cells = [
+            _format_samples(one.base, row.unit),
+            _format_samples(one.subject, row.unit),
+            ratio,
+            *targets,
+            one.verdict,
+        ]
+        cells += [_format_samples(one.unsynced, row.unit), _format_ratio(one.unsynced_ratio)]
         lines.append(f"| {row.name} | {row.title} | {' | '.join(cells)} |")
     return "\n".join(lines)
 
 
-def _survives(column: str, results: Results) -> str:
+def _durability(column: str, results: Results) -> str:
     """Describes a column's durability level. A level that its members detected takes precedence."""
-    found, said = results.levels.get(column), COLUMNS[column].durability
+    found, expected = results.levels.get(column), COLUMNS[column].durability
     if not found:
-        return said
-    return f"{_and(found)} (detected by its members" + (")" if found == {said} else f", expected {said})")
+        return expected
+    return f"{_and(found)} (detected by its members" + (")" if found == {expected} else f", expected {expected})")
 
 
 def legend(rows: list[Row], results: Results) -> str:
     """Describes the rows' columns, their durability levels, and the columns that each row compares."""
     used = dict.fromkeys(column for row in rows for column in row.columns if column)
-    lines = [f"- {name}: {COLUMNS[name].title}; durability level: {_survives(name, results)}" for name in used]
+    lines = [f"- {name}: {COLUMNS[name].title}; durability level: {_durability(name, results)}" for name in used]
     pairs: dict[str, list[str]] = {}
     for row in rows:
         if row.base and row.subject:
@@ -226,9 +232,9 @@ def this_machine() -> dict[str, Any]:
 
 
 def _save(
-    folder: Path, machine: dict[str, Any], judged: list[Judged], results: Results, seconds: float, scale: float
+    directory: Path, machine: dict[str, Any], judged: list[Judged], results: Results, seconds: float, scale: float
 ) -> Path:
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     document = {
         "machine": machine,
         "scale": scale,
@@ -245,8 +251,8 @@ def _save(
                 "subject_samples": one.subject,
                 "ratio": one.value if one.row.base else None,
                 "value": one.value,
-                "bar": one.row.bar if one.row.has_target else None,
-                "two_thirds": one.row.floor if one.row.has_target else None,
+                "bar": one.row.target if one.row.has_target else None,
+                "two_thirds": one.row.two_thirds if one.row.has_target else None,
                 "verdict": one.verdict,
                 "unsynced": one.row.unsynced,
                 "unsynced_samples": one.unsynced,
@@ -256,10 +262,10 @@ def _save(
         ],
         "samples": results.samples,
         "levels": {column: sorted(found) for column, found in results.levels.items()},
-        "floor": results.floor,
+        "floor": results.engine_baseline,
         "failures": results.failures,
     }
-    path = folder / f"bars-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.json"
+    path = directory / f"bars-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.json"
     path.write_text(json.dumps(document, indent=1))
     return path
 
@@ -287,7 +293,7 @@ def main() -> int:
     except (ValueError, PackageUnavailable) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 2
-    end_as_interrupted()
+    interrupt_on_sigterm()
     machine, results, began = this_machine() | {"etcd": etcd_version(setup.etcd)}, Results(), time.monotonic()
     with contextlib.ExitStack() as stack:
         if any(STAGES[row.stage].slow for row in rows):
@@ -298,13 +304,13 @@ def main() -> int:
                 results.failures.append(f"cannot mount the slow disk: {error}")
                 rows = [row for row in rows if options.rows or not STAGES[row.stage].slow]
         try:
-            results.floor = floor()
+            results.engine_baseline = measure_baseline()
             measure(rows, setup, options.rounds, options.scale, results)
         except KeyboardInterrupt:
             results.failures.append("interrupted")
     judged = [judge(row, results) for row in rows]
     seconds = time.monotonic() - began
-    print(f"{table(judged)}\n\n{legend(rows, results)}\n\n{told(results.floor)}\n")
+    print(f"{table(judged)}\n\n{legend(rows, results)}\n\n{format_baseline(results.engine_baseline)}\n")
     for failure in results.failures:
         print(f"failed: {failure}")
     if options.scale < 1:

@@ -22,13 +22,13 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.clusters import Cluster, Member, end_as_interrupted
+from benchmarks.clusters import Cluster, Member, interrupt_on_sigterm
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import STALL_SECONDS, Stalled, Wanted, run_through_stall
 from benchmarks.target_types import Setup
 from benchmarks.targets import COLUMNS
 
-_LOOK_SECONDS = 0.05
+_SAMPLE_SECONDS = 0.05
 _SPANS = {
     "before": (-STALL_SECONDS - 1.1, -STALL_SECONDS - 0.2),
     "stalled": (-1.5, -0.1),
@@ -47,7 +47,7 @@ _IDLE, _IOWAIT, _STEAL = 3, 4, 7
 
 
 @dataclass
-class Look:
+class Sample:
     """A sample of the cumulative times, in seconds, by kind of thread."""
 
     at: float
@@ -78,7 +78,7 @@ class Watcher:
         self._members, self._leader = cluster.members, cluster.leader()
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._run)
-        self.looks: list[Look] = []
+        self.samples: list[Sample] = []
 
     def __enter__(self) -> Watcher:
         self._thread.start()
@@ -89,33 +89,33 @@ class Watcher:
         self._thread.join()
 
     def _run(self) -> None:
-        while not self._ended.wait(_LOOK_SECONDS):
-            self.looks.append(self._look())
+        while not self._ended.wait(_SAMPLE_SECONDS):
+            self.samples.append(self._take_sample())
 
-    def _look(self) -> Look:
-        look = Look(time.monotonic())
+    def _take_sample(self) -> Sample:
+        sample = Sample(time.monotonic())
         for member in self._members:
             assert member.process is not None
-            look.add(member.process.pid, self._kinds(member), "members' other threads")
-        look.add(os.getpid(), {}, "load generator")
-        look.add_machine()
-        return look
+            sample.add(member.process.pid, self._kinds(member), "members' other threads")
+        sample.add(os.getpid(), {}, "load generator")
+        sample.add_machine()
+        return sample
 
     def _kinds(self, member: Member) -> dict[str, str]:
         role = "leader" if member is self._leader else "followers"
         return {name: f"{kind}, {role}" for name, kind in _KINDS.items()}
 
-    def between(self, since: float, until: float) -> tuple[Look, Look]:
+    def between(self, since: float, until: float) -> tuple[Sample, Sample]:
         """Returns the first sample after each of two times.
 
         Raises:
             RuntimeError: if no sample was taken between them.
         """
-        moments = [look.at for look in self.looks]
+        moments = [sample.at for sample in self.samples]
         first, last = (min(bisect_left(moments, at), len(moments) - 1) for at in (since, until))
         if last <= first:
             raise RuntimeError(f"no sample was taken between {since} and {until}")
-        return self.looks[first], self.looks[last]
+        return self.samples[first], self.samples[last]
 
 
 Table = dict[str, dict[str, tuple[float, float]]]
@@ -165,7 +165,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     tables: list[Table] = []
     try:
         for _ in range(options.rounds):

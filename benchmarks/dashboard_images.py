@@ -21,8 +21,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.clusters import end_as_interrupted
-from benchmarks.dashboard_svg import Event, Picture, Series
+from benchmarks.clusters import interrupt_on_sigterm
+from benchmarks.dashboard_svg import DashboardImage, Event, Series
 from tests.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
 from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
 from tests.e2e.trials import DISK, RING, Trial
@@ -35,7 +35,7 @@ _VARIABLES = {
     # Four scrape intervals, as in Grafana.
     "__rate_interval": f"{4 * _SCRAPE_SECONDS}s",
 }
-_CALM_SECONDS = 90.0
+_PAUSE_SECONDS = 90.0
 """The pause before and after each event."""
 _STALL_SECONDS = 50.0
 _QUICK = {"heartbeatInterval": "100ms", "electionTimeout": "1s"}
@@ -57,7 +57,7 @@ def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
         process.wait(30)
 
 
-def _live(kubectl: Kubectl, begin: float) -> list[Event]:
+def _run_events(kubectl: Kubectl, begin: float) -> list[Event]:
     """Disrupts and scales the observed cluster, and returns these events."""
     trial = Trial(kubectl, NAME)
     events = []
@@ -66,30 +66,30 @@ def _live(kubectl: Kubectl, begin: float) -> list[Event]:
         events.append(Event(time.time() - begin, what))
         print(f"{events[-1].at:4.0f} s: {what}", flush=True)
 
-    time.sleep(_CALM_SECONDS)
+    time.sleep(_PAUSE_SECONDS)
     leader = trial.leader()
     note("leader killed")
     trial.signal(leader, signal.SIGKILL)
-    time.sleep(_CALM_SECONDS)
+    time.sleep(_PAUSE_SECONDS)
     stalled = kubectl.folder / "state" / "disks-stalled"
     note("disks stall")
     stalled.touch()
     time.sleep(_STALL_SECONDS)
     note("disks resume")
     stalled.unlink()
-    time.sleep(_CALM_SECONDS)
+    time.sleep(_PAUSE_SECONDS)
     note("scaled to five")
     trial.scale(5)
     trial.wait("five members", trial.as_wished)
-    time.sleep(_CALM_SECONDS)
+    time.sleep(_PAUSE_SECONDS)
     return events
 
 
 def find() -> dict[str, Any]:
     """Runs the clusters and returns the results of each dashboard's queries, by panel."""
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-dashboards-")))
-        kubectl = stack.enter_context(playground(folder))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-dashboards-")))
+        kubectl = stack.enter_context(playground(directory))
         Trial(kubectl, NAME, logBuffer={**RING, "size": "64Mi"}, consensus=_QUICK).make()
         Trial(kubectl, "sessions", logBuffer={**RING, "size": "16Mi"}, consensus=_QUICK).make()
         Trial(kubectl, "settings", replicas=1, logBuffer=DISK).make()
@@ -98,20 +98,24 @@ def find() -> dict[str, Any]:
             trial.wait("members", trial.as_wished)
         for name, rate, ratio in ((NAME, 800, "1:1"), ("sessions", 200, "1:3"), ("settings", 50, "1:9")):
             stack.enter_context(_load(kubectl, name, rate, ratio))
-        prometheus = stack.enter_context(scraping(kubectl, folder, _SCRAPE_SECONDS))
+        prometheus = stack.enter_context(scraping(kubectl, directory, _SCRAPE_SECONDS))
         wait_until("scraped members", lambda: len(prometheus.series("rate(etcd_mvcc_put_total[20s])")) >= 7, 120)
         time.sleep(8 * _SCRAPE_SECONDS)  # until the rates reflect the full load
         begin = time.time()
-        events = _live(kubectl, begin)
+        events = _run_events(kubectl, begin)
         end = time.time()
         return {
             "seconds": end - begin,
             "events": [[event.at, event.what] for event in events],
-            "found": {path.name: _ask(prometheus, json.loads(path.read_text()), begin, end) for path in DASHBOARDS},
+            "found": {
+                path.name: _query_panels(prometheus, json.loads(path.read_text()), begin, end) for path in DASHBOARDS
+            },
         }
 
 
-def _ask(prometheus: Prometheus, dashboard: Mapping[str, Any], begin: float, end: float) -> dict[str, list[Any]]:
+def _query_panels(
+    prometheus: Prometheus, dashboard: Mapping[str, Any], begin: float, end: float
+) -> dict[str, list[Any]]:
     variables = _variables(dashboard)
     found: dict[str, list[Any]] = {}
     for panel in dashboard["panels"]:
@@ -139,8 +143,8 @@ def draw(document: Mapping[str, Any]) -> dict[str, str]:
         found = {int(panel): [Series(*one) for one in some] for panel, some in document["found"][path.name].items()}
         chosen = [one for one in dashboard["templating"]["list"] if one["type"] == "query"]
         values = [f"{one['label']} {'All' if one.get('includeAll') else _VARIABLES[one['name']]}" for one in chosen]
-        picture = Picture(dashboard, document["seconds"], _SCRAPE_SECONDS, events)
-        drawn[f"dashboard-{path.stem.removeprefix('raftkv-')}.svg"] = picture.draw(found, " · ".join(values))
+        image = DashboardImage(dashboard, document["seconds"], _SCRAPE_SECONDS, events)
+        drawn[f"dashboard-{path.stem.removeprefix('raftkv-')}.svg"] = image.draw(found, " · ".join(values))
     return drawn
 
 
@@ -151,7 +155,7 @@ def main() -> int:
     parser.add_argument("--images", type=Path, default=ROOT / "docs" / "images", help="directory for the images")
     parser.add_argument("--into", type=Path, default=ROOT / "build" / "bench", help="directory for the query results")
     options = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     if options.draw:
         document = json.loads(options.draw.read_text())
     else:

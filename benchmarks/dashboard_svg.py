@@ -146,7 +146,7 @@ def _clock(seconds: float) -> str:
 
 
 @dataclass(frozen=True)
-class Picture:
+class DashboardImage:
     """A dashboard over a time range that has a value at every step."""
 
     dashboard: Mapping[str, Any]
@@ -201,13 +201,13 @@ class Picture:
             value = one.values[-1]
             colour = _THRESHOLDS[[s for s in steps if s["value"] is None or value >= s["value"]][-1]["color"]]
             texts = {"name": one.name, "value": shown(value, defaults["unit"])}
-            told = [texts[what] for what in ("name", "value") if what in mode]
+            lines = [texts[what] for what in ("name", "value") if what in mode]
             if options["graphMode"] == "area" and len(one.values) > 1:
                 below = _Box(box.x + wide * number + 1, box.bottom - 36, wide - 2, 35)
                 up = Scale(min(one.values), max(*one.values, min(one.values) + 1e-9), below.bottom, below.y, False)
                 parts += self._line(one, colour, below, up, f'fill="{_mixed(colour, 15)}"')
-            size = min(34, int((wide - 16) / (0.6 * max(map(len, told)))))
-            for line, text in enumerate(told):
+            size = min(34, int((wide - 16) / (0.6 * max(map(len, lines)))))
+            for line, text in enumerate(lines):
                 parts.append(
                     _text(box.x + wide * (number + 0.5), box.y + 66 + line * size, text, colour, size, "middle")
                 )
@@ -219,10 +219,12 @@ class Picture:
         unit, custom = defaults["unit"], defaults["custom"]
         coloured = [(one, _LINES[number % len(_LINES)]) for number, one in enumerate(found)]
         if legend["placement"] == "right":
-            room = max(len(one.name) for one in found) * _LETTER + 26 + _COLUMN_OF_TABLE * len(legend["calcs"])
-            room = min(room, 0.55 * box.width)
-            plot = _Box(box.x + 66, box.y + 34, box.width - 84 - room, box.height - 62)
-            parts = _table(_Box(plot.right + 10, box.y + 30, room, box.height - 34), coloured, legend["calcs"], unit)
+            legend_width = max(len(one.name) for one in found) * _LETTER + 26 + _COLUMN_OF_TABLE * len(legend["calcs"])
+            legend_width = min(legend_width, 0.55 * box.width)
+            plot = _Box(box.x + 66, box.y + 34, box.width - 84 - legend_width, box.height - 62)
+            parts = _table(
+                _Box(plot.right + 10, box.y + 30, legend_width, box.height - 34), coloured, legend["calcs"], unit
+            )
         else:
             plot = _Box(box.x + 66, box.y + 34, box.width - 80, box.height - 84)
             parts = _list(box.x + 12, box.bottom - 12, coloured)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.large_delete import REQUESTS, Other, connect
 
@@ -64,7 +64,7 @@ def main() -> None:
     parser.add_argument("--kept-percent", type=int, default=5, choices=range(101), metavar="0-100")
     parser.add_argument("--folder", type=Path, help="parent of the data directories")
     args = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     kinds: dict[str, Callable[[], Cluster]] = {
         "etcd": lambda: EtcdCluster(1, etcd_directory(), args.folder),
         "RaftKV": lambda: RaftKVCluster(1, args.folder),

@@ -38,7 +38,7 @@ def serve() -> None:
             engine.reply(call_ids, [replies[method]] * len(messages))
 
 
-def floor(calls: int = _CALLS) -> dict[str, float]:
+def measure_baseline(calls: int = _CALLS) -> dict[str, float]:
     """Returns the CPU time of each kind of call in microseconds, with 1,000 calls in flight."""
     command = [sys.executable, __file__, "--serve"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -55,7 +55,7 @@ def floor(calls: int = _CALLS) -> dict[str, float]:
             process.kill()
 
 
-def told(figures: dict[str, float]) -> str:
+def format_baseline(figures: dict[str, float]) -> str:
     """Formats the measurements as one sentence."""
     each = ", ".join(f"{cost:.1f} us per {name}" for name, cost in figures.items())
     return f"Baseline CPU time of the engine without Raft, store or log: {each}."
@@ -64,4 +64,4 @@ def told(figures: dict[str, float]) -> str:
 if __name__ == "__main__":
     if "--serve" in sys.argv:
         serve()
-    print(told(floor()))
+    print(format_baseline(measure_baseline()))

@@ -130,8 +130,8 @@ def compare(rounds: int) -> dict[int, dict[str, Sample]]:
     """Returns the medians by number of calls in flight and by server."""
     samples: dict[int, dict[str, list[Sample]]] = {n: {kind: [] for kind in REQUESTS} for n in LOADS}
     with contextlib.ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory())
-        body = Path(folder) / "body"
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
+        body = Path(directory) / "body"
         body.write_bytes(struct.pack(">BI", 0, len(REQUEST)) + REQUEST)
         servers = {kind: stack.enter_context(running(kind)) for kind in REQUESTS}
         for kind, server in servers.items():

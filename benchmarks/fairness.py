@@ -29,7 +29,7 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.target import Target, parse_endpoints
 
-from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 
 MAX_P99_RATIO = 3.0
@@ -222,13 +222,13 @@ def main() -> None:
         parser.error(f"unknown flood, member or server: {', '.join(sorted(unknown))}")
     if options.size < 2 and "follower" in vias:
         parser.error("a flood through a follower requires at least two members")
-    end_as_interrupted()
+    interrupt_on_sigterm()
     if "etcd" in names:
         etcd_directory()  # prints the version before the table
     servers: dict[str, Callable[[], Cluster]] = {
         "etcd": lambda: EtcdCluster(options.size, etcd_directory(), options.directory, SERVER_FLAGS),
         "RaftKV": lambda: RaftKVCluster(
-            options.size, options.directory, options.adr_directory, SERVER_FLAGS, program=options.program
+            options.size, options.directory, options.adr_directory, SERVER_FLAGS, binary=options.program
         ),
     }
     print(

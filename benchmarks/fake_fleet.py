@@ -71,7 +71,7 @@ class Group:
         )
 
 
-class StandInMember(admin_pb2_grpc.AdminServicer):
+class FakeMember(admin_pb2_grpc.AdminServicer):
     """The administration API of one member (``raftkv.admin.v1.Admin``), without a member behind it."""
 
     def __init__(self, groups: dict[int, Group], number: int, host: str) -> None:
@@ -160,7 +160,7 @@ class Fleet:
         self._addresses = AddressPool(self._block.pods)
         self._nodes = {f"stand-in-{i}": self._addresses.host(i) for i in range(1, nodes + 1)}
         self._groups: dict[int, Group] = {}
-        self._members: dict[str, StandInMember] = {}
+        self._members: dict[str, FakeMember] = {}
         """Keyed by pod name, because a re-created pod keeps its disk."""
         self._servers: dict[str, grpc.aio.Server] = {}
         """Keyed by pod UID."""
@@ -171,7 +171,7 @@ class Fleet:
 
     async def __aenter__(self) -> Fleet:
         agents = [
-            _RoomyAgent(self._client, name, f"zone-{'abc'[i % 3]}", address, 10250)
+            _LargeNodeAgent(self._client, name, f"zone-{'abc'[i % 3]}", address, 10250)
             for i, (name, address) in enumerate(self._nodes.items())
         ]
         for agent in agents:
@@ -198,12 +198,12 @@ class Fleet:
         if kind == "DELETED" or node not in self._nodes:
             return
         if deleting(pod):
-            self._keep(self._told(self._end, pod))
+            self._keep(self._record_failure(self._stop, pod))
         elif uid not in self._servers and not (pod.get("status") or {}).get("podIP"):
             self._servers[uid] = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-            self._keep(self._told(self._start, pod))
+            self._keep(self._record_failure(self._start, pod))
 
-    async def _told(self, work: Callable[[Object], Awaitable[None]], pod: Object) -> None:
+    async def _record_failure(self, work: Callable[[Object], Awaitable[None]], pod: Object) -> None:
         try:
             await work(pod)
         except (ApiError, RuntimeError) as error:
@@ -212,7 +212,7 @@ class Fleet:
     async def _start(self, pod: Object) -> None:
         meta, node = pod["metadata"], pod["spec"]["nodeName"]
         number = int((meta.get("labels") or {}).get(constants.LABEL_NUMBER, "0"))
-        member = self._members.setdefault(meta["name"], StandInMember(self._groups, number, node))
+        member = self._members.setdefault(meta["name"], FakeMember(self._groups, number, node))
         address, server = self._addresses.take(meta["uid"]), self._servers[meta["uid"]]
         _REGISTER(member, server)
         server.add_insecure_port(f"{address}:{constants.CLIENT_PORT}")
@@ -227,7 +227,7 @@ class Fleet:
             api.PODS, meta["name"], meta["namespace"], {"status": status}, "merge", subresource="status"
         )
 
-    async def _end(self, pod: Object) -> None:
+    async def _stop(self, pod: Object) -> None:
         meta = pod["metadata"]
         server = self._servers.pop(meta["uid"], None)
         if server is None:
@@ -238,11 +238,11 @@ class Fleet:
             await self._client.delete(api.PODS, meta["name"], meta["namespace"], grace=0)
 
 
-class _RoomyAgent(NodeAgent):
+class _LargeNodeAgent(NodeAgent):
     """A node with capacity for any number of pods, because a playground has few nodes and the fleet is large."""
 
     async def _report(self) -> None:
         await super()._report()
-        room = {"pods": str(PODS_PER_NODE * 100)}
-        patch = {"status": {"capacity": room, "allocatable": room}}
+        capacity = {"pods": str(PODS_PER_NODE * 100)}
+        patch = {"status": {"capacity": capacity, "allocatable": capacity}}
         await self._client.patch(api.NODES, self.name, None, patch, "merge", subresource="status")

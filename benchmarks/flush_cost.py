@@ -48,9 +48,9 @@ class Counted:
     flushes: int
 
 
-def device_counts(folder: Path) -> Counted | None:
+def device_counts(directory: Path) -> Counted | None:
     """Returns the counters of a directory's device, or None if the device is not found or does not count flushes."""
-    device = folder.stat().st_dev
+    device = directory.stat().st_dev
     wanted = [str(os.major(device)), str(os.minor(device))]
     for line in _DISKSTATS.read_text().splitlines():
         fields = line.split()
@@ -59,11 +59,11 @@ def device_counts(folder: Path) -> Counted | None:
     return None
 
 
-def append(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
+def append(directory: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
     """Appends batches to a new segment and syncs each. Returns the duration of each in microseconds."""
     batch = b"r" * batch_bytes
     taken = []
-    with tempfile.TemporaryDirectory(dir=folder) as made:
+    with tempfile.TemporaryDirectory(dir=directory) as made:
         segments = Segments(Files(), Path(made), Owner(1, 1, 1, bytes(16)))
         segments.zero_ahead_bytes = ahead_bytes
         segments.start(Generation(1, bytes(16), bytes(16)), 0)
@@ -76,35 +76,35 @@ def append(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list
     return taken
 
 
-def _append_together(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
+def _append_together(directory: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
     _READY.wait()
-    return append(folder, batch_bytes, ahead_bytes, calls)
+    return append(directory, batch_bytes, ahead_bytes, calls)
 
 
-def together(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
+def together(directory: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> list[float]:
     """Runs `append` in five processes that start simultaneously. Returns the durations of all of them."""
     with _FORK.Pool(PROCESSES) as pool:
-        each = pool.starmap(_append_together, [(folder, batch_bytes, ahead_bytes, calls)] * PROCESSES, chunksize=1)
+        each = pool.starmap(_append_together, [(directory, batch_bytes, ahead_bytes, calls)] * PROCESSES, chunksize=1)
     return [one for taken in each for one in taken]
 
 
-def alone(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> tuple[str, str]:
+def alone(directory: Path, batch_bytes: int, ahead_bytes: int, calls: int) -> tuple[str, str]:
     """Returns the device's writes and flushes per fdatasync of one process, or "-" if it has no such counters."""
-    before = device_counts(folder)
-    append(folder, batch_bytes, ahead_bytes, calls)
-    after = device_counts(folder)
+    before = device_counts(directory)
+    append(directory, batch_bytes, ahead_bytes, calls)
+    after = device_counts(directory)
     if before is None or after is None:
         return "-", "-"
     return f"{(after.writes - before.writes) / calls:.2f}", f"{(after.flushes - before.flushes) / calls:.2f}"
 
 
-def row(folder: Path, batch_bytes: int, ahead_bytes: int, calls: int, calls_alone: int) -> str:
+def row(directory: Path, batch_bytes: int, ahead_bytes: int, calls: int, calls_alone: int) -> str:
     """Measures one combination of batch size and zero-fill size, and returns its table row."""
-    taken = together(folder, batch_bytes, ahead_bytes, calls)
+    taken = together(directory, batch_bytes, ahead_bytes, calls)
     percentiles = statistics.quantiles(taken, n=100)
     times = [f"{value:,.0f}" for value in (statistics.mean(taken), percentiles[49], percentiles[98])]
     ahead = f"{ahead_bytes >> 10:,} KiB" if ahead_bytes else "none"
-    cells = [f"{batch_bytes:,}", ahead, *times, *alone(folder, batch_bytes, ahead_bytes, calls_alone)]
+    cells = [f"{batch_bytes:,}", ahead, *times, *alone(directory, batch_bytes, ahead_bytes, calls_alone)]
     return f"| {' | '.join(cells)} |"
 
 

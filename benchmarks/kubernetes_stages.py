@@ -24,14 +24,14 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.target import Target
 
 from benchmarks.clusters import Cluster, Member
-from benchmarks.stages import Figures, Session, Wanted, busiest_seconds, look_at_fresh
+from benchmarks.stages import Figures, Session, Wanted, busiest_seconds, record_idle_cpus
 
 _DIGITS = 8
 _MILLION = 1_000_000
 _PACE = 2_000.0
 """Background renewals per second, which corresponds to 20,000 nodes."""
-_LOOK_SECONDS = 20.0
-_PATIENCE_SECONDS = 900.0
+_MEASURE_SECONDS = 20.0
+_TIMEOUT_SECONDS = 900.0
 """The timeout for a member to catch up with millions of objects and serve, and for a compaction."""
 _FULL = 1_000
 """Calls in flight at the full rate."""
@@ -64,9 +64,9 @@ class Nodes:
 
     def __post_init__(self) -> None:
         self.target = self.cluster.target(leader_only=True)
-        self.have(LEASES)
+        self.write_objects(LEASES)
 
-    def have(self, shape: Shape) -> None:
+    def write_objects(self, shape: Shape) -> None:
         """Writes one object of this shape per lease, overwriting existing objects.
 
         Uses transactions, because etcd takes minutes for a million single puts.
@@ -78,7 +78,7 @@ class Nodes:
                 request = rpc_pb2.TxnRequest()
                 for number in range(first, min(first + _PUTS_PER_TXN, self.leases)):
                     request.success.add(request_put={"key": shape.key(number), "value": value})
-                under_way.append(stub.Txn.future(request, timeout=_PATIENCE_SECONDS))
+                under_way.append(stub.Txn.future(request, timeout=_TIMEOUT_SECONDS))
                 if len(under_way) > _TXNS_UNDER_WAY:
                     under_way.popleft().result()
             for one in under_way:
@@ -99,17 +99,17 @@ class Nodes:
         """Renews leases for a duration, at the full rate if ``rate`` is None."""
         size = replace(self._size, duration_seconds=seconds, rate=rate)
         plan = LoadPlan([workloads.cas_operation(stamped=True)], Watchers(watchers, watchers), knows_revisions=True)
-        return _whole(run(self.target, plan, size, LEASES), may_miss_events=may_miss_events)
+        return _checked(run(self.target, plan, size, LEASES), may_miss_events=may_miss_events)
 
-    def renew_so_many(self, calls: int) -> Outcome:
+    def renew_in_order(self, calls: int) -> Outcome:
         """Renews leases in key order at the full rate."""
-        return _whole(run(self.target, workloads.cas(), replace(self._size, total=calls, sequential=True), LEASES))
+        return _checked(run(self.target, workloads.cas(), replace(self._size, total=calls, sequential=True), LEASES))
 
     @property
     def _size(self) -> Size:
         return Size(_FULL, _FULL // 20, total=None, key_space=self.leases, call_timeout_seconds=60.0)
 
-    def beside(self, what: Callable[[], object]) -> tuple[float, float]:
+    def during_renewals(self, what: Callable[[], object]) -> tuple[float, float]:
         """Runs an action during background renewals. Returns its duration and the renewals' p99 latency."""
         load = build(
             self.target, workloads.cas(), replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE), LEASES
@@ -138,7 +138,7 @@ class Nodes:
         It is measured twice and the first result is discarded, to exclude background work from the preceding writes.
         """
         for _ in range(2):
-            _, p99 = self.beside(lambda: time.sleep(self.seconds(_LOOK_SECONDS)))
+            _, p99 = self.during_renewals(lambda: time.sleep(self.seconds(_MEASURE_SECONDS)))
         if math.isinf(p99):
             raise RuntimeError("renewals failed without any other load")
         return p99
@@ -148,11 +148,11 @@ class Nodes:
         began = time.monotonic()
         with self.target.channel(self.target.endpoints[0]) as channel:
             request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
-            rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=_PATIENCE_SECONDS)
+            rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=_TIMEOUT_SECONDS)
         return time.monotonic() - began
 
 
-def _whole(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
+def _checked(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
     """Returns the outcome. Raises if a call failed or an event is missing."""
     snapshot = outcome.snapshot
     if outcome.interrupted:
@@ -170,18 +170,20 @@ def million(cluster: Cluster, wanted: Wanted) -> Figures:
     The cluster holds a million leases of 300 bytes, each written twice, and a million objects of 1 KB.
     """
     nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
-    nodes.have(OBJECTS)
-    nodes.have(LEASES)
+    nodes.write_objects(OBJECTS)
+    nodes.write_objects(LEASES)
     alone = nodes.p99_alone()
-    found: Figures = {"million-memory": cluster.resident_bytes(shared=not cluster.has_ring) / len(cluster.members)}
+    found: Figures = {
+        "million-memory": cluster.resident_bytes(shared=not cluster.has_log_buffer) / len(cluster.members)
+    }
     follower = next(one for one in cluster.members if one.endpoint != str(nodes.target.endpoints[0]))
     if wanted.any(["million-compacts", "million-compaction"]):
-        found["million-compacts"], p99 = nodes.beside(lambda: nodes.compact(nodes.target.revision()))
+        found["million-compacts"], p99 = nodes.during_renewals(lambda: nodes.compact(nodes.target.revision()))
         found["million-compaction"] = p99 / alone
     for name, away in (("million-restart", cluster.stop), ("million-joins", cluster.replace)):
         if wanted.any([name, f"{name}-p99"]):
             away(follower)
-            found[name], p99 = nodes.beside(lambda: _until_it_serves(cluster, follower))
+            found[name], p99 = nodes.during_renewals(lambda: _until_it_serves(cluster, follower))
             found[f"{name}-p99"] = p99 / alone
     return found
 
@@ -189,7 +191,7 @@ def million(cluster: Cluster, wanted: Wanted) -> Figures:
 def _until_it_serves(cluster: Cluster, member: Member) -> None:
     """Starts a member and waits for its first linearizable read."""
     cluster.start(member)
-    cluster.wait_healthy(_PATIENCE_SECONDS)
+    cluster.wait_healthy(_TIMEOUT_SECONDS)
 
 
 def full_rate(cluster: Cluster, wanted: Wanted) -> Figures:
@@ -206,8 +208,8 @@ def full_rate(cluster: Cluster, wanted: Wanted) -> Figures:
     nodes.compact(filled)
     nodes.renew(share, rate=None)
     second, written = nodes.target.revision(), _written(cluster)
-    with ThreadPoolExecutor(1) as beside:
-        compaction = beside.submit(nodes.compact, first)
+    with ThreadPoolExecutor(1) as executor:
+        compaction = executor.submit(nodes.compact, first)
         seconds = nodes.renew(share, rate=None).snapshot.elapsed_seconds
         took = compaction.result()
     third, largest = nodes.target.revision(), cluster.database_bytes()
@@ -217,7 +219,7 @@ def full_rate(cluster: Cluster, wanted: Wanted) -> Figures:
         "full-disk": (_written(cluster) - written) / (third - second),
         "full-size": largest / max(second - filled, third - first),
         "full-quota": largest,
-        "full-waits": cluster.ring_waits(),
+        "full-waits": cluster.log_buffer_waits(),
     }
 
 
@@ -231,7 +233,7 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
     The cost excludes the renewal itself. Also measures how far the last event lags the last renewal at the full rate.
     """
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 5))
-    seconds, found, leader = nodes.seconds(_LOOK_SECONDS / 2), Figures(), cluster.leader()
+    seconds, found, leader = nodes.seconds(_MEASURE_SECONDS / 2), Figures(), cluster.leader()
 
     def cost(watchers: int) -> float:
         # Stay far below saturation, where more work only makes the members' batches larger at the same cost.
@@ -299,7 +301,7 @@ def pages(cluster: Cluster, wanted: Wanted) -> Figures:
     for page in 500, 10_000:
         plan = LoadPlan(workloads.list_operations(page))
         size = Size(1, 1, total=1, key_space=nodes.leases, call_timeout_seconds=60.0)
-        took, p99 = nodes.beside(lambda plan=plan, size=size: _whole(run(nodes.target, plan, size, LEASES)))  # type: ignore[misc]
+        took, p99 = nodes.during_renewals(lambda plan=plan, size=size: _checked(run(nodes.target, plan, size, LEASES)))  # type: ignore[misc]
         found[f"pages-{page}"], slowest = nodes.leases / took, max(slowest, p99)
     return {**found, "pages-renewals": slowest / alone}
 
@@ -310,7 +312,7 @@ def _renewal_cost(nodes: Nodes) -> float:
     load = build(nodes.target, workloads.cas(), size, LEASES)
     before = nodes.cluster.cpu_seconds()
     load.start()
-    load.wait(_PATIENCE_SECONDS)
+    load.wait(_TIMEOUT_SECONDS)
     used, snapshot = nodes.cluster.cpu_seconds() - before, load.snapshot()
     if snapshot.failure or snapshot.errors:
         raise RuntimeError(f"renewals failed: {snapshot.failure or snapshot.errors[0]}")
@@ -325,18 +327,18 @@ def history(cluster: Cluster, wanted: Wanted) -> Figures:
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES))
     costs = []
     for revisions in 400_000, 4 * _MILLION:
-        nodes.renew_so_many(max(1, wanted.calls(revisions - _MEASURED_CALLS // 2) - nodes.target.revision()))
+        nodes.renew_in_order(max(1, wanted.calls(revisions - _MEASURED_CALLS // 2) - nodes.target.revision()))
         costs.append(_renewal_cost(nodes))
     return {"history-growth": costs[1] / costs[0]}
 
 
 def keys(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures the ratio of the CPU time per renewal with a million leases to that with 100,000."""
-    look_at_fresh(cluster)
+    record_idle_cpus(cluster)
     costs = []
     for leases in _LEASES, _MILLION:
         nodes = Nodes(cluster, wanted, wanted.calls(leases))
-        nodes.have(LEASES)  # the first renewal of a key costs more than later ones
+        nodes.write_objects(LEASES)  # the first renewal of a key costs more than later ones
         Session(cluster, wanted).settle()
         costs.append(_renewal_cost(nodes))
     return {"key-growth": costs[1] / costs[0]}
@@ -347,11 +349,11 @@ def members(cluster: Cluster, wanted: Wanted) -> Figures:
 
     The members' idle usage is subtracted from the average. The thread's work grows with the number of followers.
     """
-    look_at_fresh(cluster)
-    assert cluster.fresh_processors is not None
+    record_idle_cpus(cluster)
+    assert cluster.idle_cpus is not None
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 10))
-    seconds, leader = nodes.seconds(_LOOK_SECONDS), cluster.leader()
+    seconds, leader = nodes.seconds(_MEASURE_SECONDS), cluster.leader()
     threads = leader.thread_seconds()
-    used = _cpu(cluster, lambda: nodes.renew(seconds)) - cluster.fresh_processors / _PACE * 1e6
+    used = _cpu(cluster, lambda: nodes.renew(seconds)) - cluster.idle_cpus / _PACE * 1e6
     found: Figures = {"leader-cost": busiest_seconds(leader, threads) / (seconds * _PACE) * 1e6}
     return found | {"member-cost": used / len(cluster.members)} if used > 0 else found

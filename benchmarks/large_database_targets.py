@@ -18,7 +18,7 @@ from raftkv_node.remote.target import parse_endpoints
 from benchmarks import pods
 from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster
 from benchmarks.load_generator import PREFIX, Result, run_plan
-from benchmarks.stages import Figures, Session, Wanted, look_at_fresh
+from benchmarks.stages import Figures, Session, Wanted, record_idle_cpus
 from benchmarks.target_types import Column, Row, Stage, plain
 
 _QUOTA = ("--quota-backend-bytes", str(16 << 30))
@@ -37,7 +37,7 @@ class _PodSession(Session):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        look_at_fresh(self.cluster)
+        record_idle_cpus(self.cluster)
         variants = min(pods.VARIANTS, self.wanted.calls(pods.VARIANTS))
         self.plan, self.pod_bytes = pods.put_pods(variants), pods.mean_bytes(variants)
 
@@ -127,12 +127,12 @@ def pod_defragmentation(cluster: Cluster, wanted: Wanted) -> Figures:
         with session.channel(member) as channel:
             rpc_pb2_grpc.MaintenanceStub(channel).Defragment(rpc_pb2.DefragmentRequest(), timeout=_CALL_SECONDS)
     session.settle()
-    return {"pod-defrag": max(bytes_outside_log(member.folder / "data") for member in cluster.members) / live}
+    return {"pod-defrag": max(bytes_outside_log(member.directory / "data") for member in cluster.members) / live}
 
 
 def spread_reads(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures linearizable reads that are spread evenly over 100,000 keys of 256 bytes."""
-    look_at_fresh(cluster)
+    record_idle_cpus(cluster)
     session = Session(cluster, wanted)
     session.fill(100_000)
     session.settle()

@@ -19,7 +19,7 @@ from pathlib import Path
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 
 PUTS_IN_TXN = 128
@@ -105,7 +105,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--folder", type=Path, help="parent of the data directories")
     chosen = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     kinds: dict[str, Callable[[], Cluster]] = {
         "etcd": lambda: EtcdCluster(chosen.size, etcd_directory(), chosen.folder),
         "RaftKV": lambda: RaftKVCluster(chosen.size, chosen.folder),

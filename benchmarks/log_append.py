@@ -23,9 +23,9 @@ BATCHES = (1, 30, 300)
 SECONDS = 2.0
 
 
-def measure(folder: Path, adr_path: Path | None, size: int) -> str:
+def measure(directory: Path, adr_path: Path | None, size: int) -> str:
     """Appends batches of `size` for a while, and returns one line of results."""
-    with tempfile.TemporaryDirectory(dir=folder) as data:
+    with tempfile.TemporaryDirectory(dir=directory) as data:
         log, _ = Log.open(
             LogOptions(
                 data_dir=Path(data),

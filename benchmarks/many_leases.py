@@ -21,7 +21,7 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.clusters import Cluster, Member, RaftKVCluster, end_as_interrupted
+from benchmarks.clusters import Cluster, Member, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.compare_with_etcd import this_machine
 from benchmarks.load_generator import KEY_BYTES, PREFIX, run_plan
 
@@ -83,7 +83,7 @@ def main() -> None:
     parser.add_argument("--keep-alives", type=int, default=1_000_000)
     parser.add_argument("--members", type=int, default=3)
     options = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     machine = this_machine()
     print(f"{machine['processors']} x {machine['processor']}; load {os.getloadavg()[0]:.1f}; {machine['commit']}")
     plan = workloads.keep_alives()

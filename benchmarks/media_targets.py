@@ -29,7 +29,7 @@ _KEYS = 20_000
 _WARM_UP_PUTS = 200
 _LOAD_SECONDS = 4.0
 _BASELINE_SECONDS = 4.0
-_REST_DEADLINE_SECONDS = 25.0
+_IDLE_DEADLINE_SECONDS = 25.0
 # A local disk uses at least 4 KiB of the buffer for each sync, so it needs a larger buffer to absorb a stall.
 LOCAL_DISK = ("--adr-medium=local-disk", "--adr-size=256Mi")
 MEMORY = ("--adr-medium=memory",)
@@ -55,7 +55,7 @@ def on_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         # Every column runs the same loads before the stall, so that the columns are comparable.
-        stages.look_at_fresh(cluster)
+        stages.record_idle_cpus(cluster)
         session = Session(cluster, wanted)
         found: Figures = {}
         with disk.flushes_take(_FLUSH_MILLISECONDS):
@@ -68,7 +68,7 @@ def on_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
                 found["puts-100"] = _timed_puts(session, 100, _KEYS // 4).per_second
             if stalls:
                 # Background work from the preceding puts would inflate the baseline.
-                if not stages.wait_for_rest(cluster, _REST_DEADLINE_SECONDS):
+                if not stages.wait_until_idle(cluster, _IDLE_DEADLINE_SECONDS):
                     wanted.notes.append("the members were still busy when the stall's baseline was measured")
                 found |= through_stall(session, disk, found["puts-100"] / 2)
         return found
@@ -121,17 +121,17 @@ MEDIA_COLUMNS: dict[str, Column] = {
     "local-slow": Column(
         "RaftKV, log buffer on the fast disk, slow data volume",
         "kernel",
-        lambda s: RaftKVCluster(_MEMBERS, s.slow_disk().folder, _fast_disk(s), LOCAL_DISK),
+        lambda s: RaftKVCluster(_MEMBERS, s.slow_disk().directory, _fast_disk(s), LOCAL_DISK),
     ),
     "memory-slow": Column(
         "RaftKV, medium memory, slow data volume",
         "process",
-        lambda s: RaftKVCluster(_MEMBERS, s.slow_disk().folder, Path("/dev/shm"), MEMORY),
+        lambda s: RaftKVCluster(_MEMBERS, s.slow_disk().directory, Path("/dev/shm"), MEMORY),
     ),
     "etcd-wal-slow": Column(
         "etcd, --wal-dir on the fast disk, slow data volume",
         "power",
-        lambda s: EtcdWithFastLog(_MEMBERS, s.etcd, s.slow_disk().folder, _fast_disk(s)),
+        lambda s: EtcdWithFastLog(_MEMBERS, s.etcd, s.slow_disk().directory, _fast_disk(s)),
     ),
 }
 

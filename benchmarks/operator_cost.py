@@ -179,13 +179,13 @@ class Bench:
 
 
 @asynccontextmanager
-async def bench(folder: Path, members: int) -> AsyncIterator[Bench]:
+async def bench(directory: Path, members: int) -> AsyncIterator[Bench]:
     """Runs the playground, the operator and the fakes. Raises RuntimeError on exit if the fakes had failures."""
-    with playground(folder, "--no-kubelet", "--ready-file", str(folder / "ready")) as kubectl:
-        while not (folder / "ready").exists():
+    with playground(directory, "--no-kubelet", "--ready-file", str(directory / "ready")) as kubectl:
+        while not (directory / "ready").exists():
             await asyncio.sleep(0.1)
         async with ApiClient.from_kubeconfig(kubectl.kubeconfig) as client, Fleet(client, FLEET_NODES) as fleet:
-            found = Bench(client, Operator(client, folder / "state"), members)
+            found = Bench(client, Operator(client, directory / "state"), members)
             try:
                 yield found
             finally:
@@ -194,7 +194,7 @@ async def bench(folder: Path, members: int) -> AsyncIterator[Bench]:
                 raise RuntimeError("; ".join(fleet.failures[:5]))
 
 
-async def at_rest(found: Bench, seconds: float) -> tuple[Requests, float]:
+async def measure_idle(found: Bench, seconds: float) -> tuple[Requests, float]:
     """Returns the operator's requests and CPU time during an idle period."""
     requests, cpu = await found.operator.requests(), found.operator.cpu_seconds()
     await asyncio.sleep(seconds)
@@ -217,7 +217,7 @@ async def measure(found: Bench, clusters: int, rest_seconds: float) -> Size:
         f"{clusters} clusters are ready ({time.monotonic() - began:.0f} s); measuring ...", file=sys.stderr, flush=True
     )
     await asyncio.sleep(SETTLE_SECONDS)
-    requests, cpu = await at_rest(found, rest_seconds)
+    requests, cpu = await measure_idle(found, rest_seconds)
     memory = found.operator.memory_bytes()
     taken, asked, seconds = await edits(found, EDITS)
     meanwhile = requests.total() / rest_seconds * seconds
@@ -232,23 +232,23 @@ async def measure(found: Bench, clusters: int, rest_seconds: float) -> Size:
     )
 
 
-async def beside_broken_ones(found: Bench, rest_seconds: float) -> str:
+async def with_broken_clusters(found: Bench, rest_seconds: float) -> str:
     """Reports the cost of clusters that cannot start, and the duration of edits to the other clusters meanwhile."""
-    _, before = await at_rest(found, rest_seconds)
+    _, before = await measure_idle(found, rest_seconds)
     for number in range(BROKEN):
         spec = {"replicas": 3, "storage": {"storageClassName": "no-such-class"}}
         await found.client.create(CLUSTERS, {"metadata": {"name": f"broken{number}"}, "spec": spec}, NAMESPACE)
     await asyncio.sleep(SETTLE_SECONDS)
-    requests, cpu = await at_rest(found, rest_seconds)
+    requests, cpu = await measure_idle(found, rest_seconds)
     done = [seconds for _, seconds in (await edits(found, EDITS))[0]]
     return (
-        f"With {BROKEN} broken clusters, an edit is applied after {share(done, 0.5) * 1000:.0f} ms (p50), "
-        f"{share(done, 0.99) * 1000:.0f} ms (p99). The idle operator uses {cpu / rest_seconds:.3f} CPUs "
+        f"With {BROKEN} broken clusters, an edit is applied after {percentile(done, 0.5) * 1000:.0f} ms (p50), "
+        f"{percentile(done, 0.99) * 1000:.0f} ms (p99). The idle operator uses {cpu / rest_seconds:.3f} CPUs "
         f"({before / rest_seconds:.3f} without them) and sends {requests.total() / rest_seconds:.1f} requests/s."
     )
 
 
-def share(values: Sequence[float], part: float) -> float:
+def percentile(values: Sequence[float], part: float) -> float:
     """A percentile, by the nearest rank."""
     found = sorted(values)
     return found[min(len(found) - 1, int(len(found) * part))]
@@ -274,7 +274,7 @@ def table(sizes: Sequence[Size]) -> str:
     rows: list[tuple[str, list[str], str]] = []
     for name, figure in (("observed", "edit_seen_seconds"), ("applied", "edit_done_seconds")):
         for label, part in (("p50", 0.5), ("p99", 0.99)):
-            values = [f"{share(getattr(s, figure), part) * 1000:.0f}" for s in sizes]
+            values = [f"{percentile(getattr(s, figure), part) * 1000:.0f}" for s in sizes]
             rows.append((f"one edit, {name}, {label}, ms", values, "-"))
     rows.append(("requests per edit", [f"{s.requests_per_edit:.1f}" for s in sizes], "-"))
     for kind in sorted({kind for s in sizes for kind in s.requests_per_hour}):
@@ -300,14 +300,14 @@ def sizes_of(most: int) -> list[int]:
     return sorted({1, max(1, most // 4), most})
 
 
-async def run(options: argparse.Namespace, folder: Path) -> tuple[list[Size], str]:
+async def run(options: argparse.Namespace, directory: Path) -> tuple[list[Size], str]:
     """Measures all sizes in ascending order on one operator. Also returns the report on broken clusters."""
-    async with bench(folder, options.members) as found:
+    async with bench(directory, options.members) as found:
         sizes = []
         for count in sizes_of(options.clusters):
             sizes.append(await measure(found, count, options.rest))
             print(table(sizes), file=sys.stderr, flush=True)
-        return sizes, await beside_broken_ones(found, options.rest)
+        return sizes, await with_broken_clusters(found, options.rest)
 
 
 def main() -> int:
@@ -321,8 +321,8 @@ def main() -> int:
     result: dict[str, Any] = {"options": vars(options), "load": os.getloadavg()}
     text = []
     if options.clusters:
-        with tempfile.TemporaryDirectory() as folder:
-            sizes, broken = asyncio.run(run(options, Path(folder)))
+        with tempfile.TemporaryDirectory() as directory:
+            sizes, broken = asyncio.run(run(options, Path(directory)))
         result["sizes"] = [asdict(size) for size in sizes]
         text += [table(sizes), broken]
     if options.starts:

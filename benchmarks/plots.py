@@ -20,11 +20,11 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.clusters import end_as_interrupted
+from benchmarks.clusters import interrupt_on_sigterm
 from benchmarks.compare_with_etcd import this_machine
 from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
-from benchmarks.stages import STALL_AFTER_SECONDS, STALL_SECONDS, Session, Wanted, look_at_fresh, run_through_stall
+from benchmarks.stages import STALL_AFTER_SECONDS, STALL_SECONDS, Session, Wanted, record_idle_cpus, run_through_stall
 from benchmarks.svg import Axis, Line, chart
 from benchmarks.target_types import Setup
 from benchmarks.targets import COLUMNS
@@ -59,7 +59,7 @@ def measure(setup: Setup, rounds: int, scale: float) -> Samples:
         for column in _COLUMNS:
             print(f"round {number + 1} of {rounds}: {column}", file=sys.stderr, flush=True)
             with COLUMNS[column].make(setup) as cluster:
-                look_at_fresh(cluster)
+                record_idle_cpus(cluster)
                 session = Session(cluster, Wanted(frozenset(), scale))
                 session.fill(50_000)
                 for clients, calls in _CLIENTS.items():
@@ -188,7 +188,7 @@ def main() -> int:
     parser.add_argument("--images", type=Path, default=_ROOT / "docs" / "images", help="directory for the charts")
     parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="directory for the samples")
     options = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     if options.draw:
         document = json.loads(options.draw.read_text())
     else:

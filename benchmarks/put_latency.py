@@ -17,9 +17,9 @@ from pathlib import Path
 from raftkv_node.bench import workloads
 from raftkv_node.server.metrics.counters import STAGES
 
-from benchmarks.clusters import Member, RaftKVCluster, end_as_interrupted
+from benchmarks.clusters import Member, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.load_generator import run_plan
-from benchmarks.stages import look_at_fresh, wait_for_rest
+from benchmarks.stages import record_idle_cpus, wait_until_idle
 
 KEYS = 50_000
 _SAMPLE = re.compile(r'^raftkv_commit_duration_seconds_sum\{.*?stage="(\w+)".*?\} (\S+)$', flags=re.MULTILINE)
@@ -27,7 +27,7 @@ _TURNS = re.compile(r"^raftkv_turns_total (\S+)$", flags=re.MULTILINE)
 
 
 @dataclass(frozen=True)
-class Look:
+class Sample:
     """A sample of the members' cumulative counters."""
 
     stages: dict[str, float]
@@ -35,19 +35,19 @@ class Look:
     turns: dict[str, float]
 
 
-def look(cluster: RaftKVCluster, leader: Member) -> Look:
+def take_sample(cluster: RaftKVCluster, leader: Member) -> Sample:
     """Takes a sample. CPU time is read first, to exclude the cost of serving this sample's metrics pages."""
     cpu = {member.name: member.cpu_seconds() for member in cluster.members}
     pages = {member.name: cluster.get(member, "/metrics").decode() for member in cluster.members}
     sums = {stage: float(value) for stage, value in _SAMPLE.findall(pages[leader.name])}
     turns = {name: float(_TURNS.findall(page)[0]) for name, page in pages.items()}
-    return Look(sums, cpu, turns)
+    return Sample(sums, cpu, turns)
 
 
 def measure(cluster: RaftKVCluster, in_flight: int, calls: int) -> None:
     """Runs one load and prints its rows."""
     leader = cluster.leader()
-    before = look(cluster, leader)
+    before = take_sample(cluster, leader)
     result = run_plan(
         cluster.target(leader_only=True),
         workloads.put(),
@@ -57,7 +57,7 @@ def measure(cluster: RaftKVCluster, in_flight: int, calls: int) -> None:
         new_per_mille=500,
         seed=in_flight,
     )
-    after = look(cluster, leader)
+    after = take_sample(cluster, leader)
     per_put = {stage: (after.stages[stage] - before.stages[stage]) / calls * 1e6 for stage in STAGES}
     used = {name: (after.cpu[name] - before.cpu[name]) / calls * 1e6 for name in after.cpu}
     turns = {name: (after.turns[name] - before.turns[name]) / calls for name in after.turns}
@@ -77,13 +77,13 @@ def main() -> None:
     parser.add_argument("--size", type=int, default=5, help="number of members")
     parser.add_argument("--folder", type=Path, default=Path("/dev/shm"), help="directory for the log buffers")
     options = parser.parse_args()
-    end_as_interrupted()
-    with RaftKVCluster(options.size, adr_folder=options.folder) as cluster:
-        look_at_fresh(cluster)
+    interrupt_on_sigterm()
+    with RaftKVCluster(options.size, adr_directory=options.folder) as cluster:
+        record_idle_cpus(cluster)
         target = cluster.target(leader_only=True)
         run_plan(target, workloads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
         run_plan(target, workloads.put(), in_flight=1, requests=1000, existing_keys=KEYS)
-        wait_for_rest(cluster)  # exclude background work from the preceding puts
+        wait_until_idle(cluster)  # exclude background work from the preceding puts
         for in_flight, calls in ((1, 5_000), (100, 60_000), (1000, 120_000)):
             measure(cluster, in_flight, calls)
 

@@ -31,7 +31,7 @@ class SlowDisk:
             raise NoSlowDisk(why)
         self._root = Path(tempfile.mkdtemp(prefix="slow-disk-", dir=beneath))
         self._disk = Disk(self._root)
-        self.folder = self._disk.mount
+        self.directory = self._disk.mount
 
     def __enter__(self) -> SlowDisk:
         try:

@@ -77,8 +77,8 @@ def main() -> None:
     chosen = parser.parse_args()
     etcdutl = etcd_directory() / "etcdutl"
     with TemporaryDirectory(dir=chosen.folder) as made:
-        folder = Path(made)
-        file, target = folder / "snapshot.db", folder / "data"
+        directory = Path(made)
+        file, target = directory / "snapshot.db", directory / "data"
         make(file, chosen.keys, chosen.size)
         print(f"{chosen.keys} keys, values of {chosen.size} bytes, {file.stat().st_size >> 20} MiB")
         commands = {
@@ -92,8 +92,8 @@ def main() -> None:
                 results[name].append(run(*command))
                 shutil.rmtree(target, ignore_errors=True)
     for name, figures in results.items():
-        seconds, processor, mebibytes = (statistics.median(one) for one in zip(*figures, strict=True))
-        print(f"{name}: {seconds:.1f} s, {processor:.1f} s of CPU time, {mebibytes:.0f} MiB")
+        seconds, cpu_seconds, mebibytes = (statistics.median(one) for one in zip(*figures, strict=True))
+        print(f"{name}: {seconds:.1f} s, {cpu_seconds:.1f} s of CPU time, {mebibytes:.0f} MiB")
 
 
 if __name__ == "__main__":

@@ -22,11 +22,11 @@ from tempfile import TemporaryDirectory
 
 from raftkv_node.bench import workloads
 
-from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.load_generator import Result, run_plan
 from benchmarks.snapshot_restore import make
-from benchmarks.stages import look_at_fresh, wait_for_rest
+from benchmarks.stages import record_idle_cpus, wait_until_idle
 from tests.support.machine import memory_bytes
 
 COMPILED = Path(__file__).parents[1] / "build" / "compiled"
@@ -83,15 +83,15 @@ class Saving:
                 self.child_bytes = max([self.child_bytes, *found])
 
 
-def restore(cluster: Cluster, file: Path, program: Path) -> None:
+def restore(cluster: Cluster, file: Path, binary: Path) -> None:
     """Restores the data directories of all members from a snapshot."""
     for member in cluster.members:
         peer = f"http://127.0.0.1:{member.peer_port}"
         command = [
-            *(program, "snapshot", "restore", file, "--data-dir", member.folder / "data", "--name", member.name),
+            *(binary, "snapshot", "restore", file, "--data-dir", member.directory / "data", "--name", member.name),
             *("--initial-cluster", cluster.initial_cluster(), "--initial-advertise-peer-urls", peer),
         ]
-        member.folder.mkdir(parents=True)
+        member.directory.mkdir(parents=True)
         subprocess.run(list(map(str, command)), check=True, capture_output=True)
 
 
@@ -108,7 +108,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
     chosen = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     binaries = etcd_directory()
     if any((COMPILED / "raftkv_node" / "raft").glob("core.*.so")):
         os.environ["PYTHONPATH"] = str(COMPILED)
@@ -128,9 +128,9 @@ def main() -> None:
         for name, cluster in made.items():
             restore(cluster, file, binaries / "etcdutl" if name == "etcd" else RAFTKV)
             stack.enter_context(cluster)
-            look_at_fresh(cluster)
+            record_idle_cpus(cluster)
             puts[name] = int(write(cluster, 5000, 0).per_second * SECONDS)
-            wait_for_rest(cluster)
+            wait_until_idle(cluster)
         print("| | size | snapshot time | puts/s before, during | p99 before, during | snapshot process memory |")
         print("| --- | ---: | ---: | ---: | ---: | ---: |")
         seen: dict[str, list[tuple[Result, Result, Saving]]] = {name: [] for name in made}
@@ -140,7 +140,7 @@ def main() -> None:
                 with Saving(cluster, binaries / "etcdctl") as saving:
                     meanwhile = write(cluster, puts[name], seed + 1000)
                 seen[name].append((alone, meanwhile, saving))
-                wait_for_rest(cluster)
+                wait_until_idle(cluster)
     for name, rounds in seen.items():
         figures = [
             [statistics.median(getattr(one[at], figure) for one in rounds) for at in (0, 1)]

@@ -31,16 +31,16 @@ from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES, Result, ru
 from benchmarks.slow_disk import SlowDisk
 
 Figures = dict[str, float]
-REST_DEADLINE_SECONDS = 240.0
-_LOOK_SECONDS = 1.0
-_IDLE_LOOKS = 7
+IDLE_DEADLINE_SECONDS = 240.0
+_SAMPLE_SECONDS = 1.0
+_IDLE_SAMPLES = 7
 """The number of consecutive samples in which the members must be idle, so that periodic work has also finished."""
-_IDLE_PROCESSORS = 0.04
+_IDLE_MARGIN_CPUS = 0.04
 """Members are idle if their total CPU usage exceeds that of the fresh cluster by less than this.
 
 A member that is collapsing memory uses 0.05 CPUs.
 """
-_FRESH_LOOKS = 5
+_BASELINE_SAMPLES = 5
 STALL_AFTER_SECONDS = 1.5
 STALL_SECONDS = 2.0
 _LOOP_SECONDS = 5.0
@@ -114,46 +114,46 @@ class Session:
         self.keys += keys
 
     def settle(self) -> None:
-        """Waits until the members have finished their background work. Requires an earlier `look_at_fresh`."""
-        if not wait_for_rest(self.cluster, REST_DEADLINE_SECONDS * self.wanted.scale):
+        """Waits until the members have finished their background work. Requires an earlier `record_idle_cpus`."""
+        if not wait_until_idle(self.cluster, IDLE_DEADLINE_SECONDS * self.wanted.scale):
             self.wanted.notes.append("still busy when the measurement started")
 
 
-def look_at_fresh(cluster: Cluster) -> None:
+def record_idle_cpus(cluster: Cluster) -> None:
     """Records the CPU usage of members before any load. Heartbeats and timers cost more on a slower host."""
-    cluster.fresh_processors = statistics.median(_processors(cluster) for _ in range(_FRESH_LOOKS))
+    cluster.idle_cpus = statistics.median(_cpus_in_use(cluster) for _ in range(_BASELINE_SAMPLES))
 
 
-def _processors(cluster: Cluster) -> float:
+def _cpus_in_use(cluster: Cluster) -> float:
     """Returns the number of CPUs that all members use during one sampling interval."""
     before = cluster.cpu_seconds()
-    time.sleep(_LOOK_SECONDS)
-    return (cluster.cpu_seconds() - before) / _LOOK_SECONDS
+    time.sleep(_SAMPLE_SECONDS)
+    return (cluster.cpu_seconds() - before) / _SAMPLE_SECONDS
 
 
-def wait_for_rest(cluster: Cluster, deadline_seconds: float = REST_DEADLINE_SECONDS) -> bool:
+def wait_until_idle(cluster: Cluster, deadline_seconds: float = IDLE_DEADLINE_SECONDS) -> bool:
     """Waits until the members have finished their background work: drains, commits and memory management.
 
     Returns False and prints a line to stderr if they are still busy at the deadline.
 
     Raises:
-        RuntimeError: if `look_at_fresh` has not been called.
+        RuntimeError: if `record_idle_cpus` has not been called.
     """
-    if cluster.fresh_processors is None:
-        raise RuntimeError(f"the idle CPU usage of {cluster.kind} is unknown; call look_at_fresh first")
+    if cluster.idle_cpus is None:
+        raise RuntimeError(f"the idle CPU usage of {cluster.kind} is unknown; call record_idle_cpus first")
     deadline = time.monotonic() + deadline_seconds
-    limit, idle = cluster.fresh_processors + _IDLE_PROCESSORS, 0
-    while idle < _IDLE_LOOKS and time.monotonic() < deadline:
-        idle = idle + 1 if _processors(cluster) < limit else 0
-    if idle < _IDLE_LOOKS:
+    limit, idle = cluster.idle_cpus + _IDLE_MARGIN_CPUS, 0
+    while idle < _IDLE_SAMPLES and time.monotonic() < deadline:
+        idle = idle + 1 if _cpus_in_use(cluster) < limit else 0
+    if idle < _IDLE_SAMPLES:
         print(f"{cluster.kind} was still busy when the measurement started", file=sys.stderr)
-    return idle >= _IDLE_LOOKS
+    return idle >= _IDLE_SAMPLES
 
 
 def writes(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures puts on a growing set of 50,000 keys with 1,000, 100 and 1 in flight, then reads and a mixed load."""
     if wanted.any(["one-client"]):
-        look_at_fresh(cluster)
+        record_idle_cpus(cluster)
     session = Session(cluster, wanted)
     session.fill(50_000)
     found: Figures = {}
@@ -248,7 +248,7 @@ def slow_flushes(disk: SlowDisk, milliseconds: int) -> Callable[[Cluster, Wanted
     """
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
-        look_at_fresh(cluster)
+        record_idle_cpus(cluster)
         session = Session(cluster, wanted)
         session.fill(20_000)
         with disk.flushes_take(milliseconds):
@@ -278,7 +278,7 @@ def run_through_stall(cluster: Cluster, wanted: Wanted, disk: SlowDisk) -> Stall
 
     The rate is half of the cluster's throughput with 100 in flight. Latencies count from a put's scheduled time.
     """
-    look_at_fresh(cluster)
+    record_idle_cpus(cluster)
     session = Session(cluster, wanted)
     session.fill(20_000)
     rate = session.puts(100, 20_000, seed=13).per_second / 2
@@ -321,7 +321,7 @@ def stall(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
 
 def large_range(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures one client that reads 10,000 keys of 1 KiB in one Range."""
-    look_at_fresh(cluster)
+    record_idle_cpus(cluster)
     session = Session(cluster, wanted)
     session.fill(10_000, value_bytes=1024)
     session.settle()
@@ -338,14 +338,14 @@ def range_stream(cluster: Cluster, wanted: Wanted) -> Figures:
     Uses RangeStream if it is supported (etcd 3.7 and later), and otherwise Range. The first read warms the cache and is
     not measured.
     """
-    look_at_fresh(cluster)
+    record_idle_cpus(cluster)
     session = Session(cluster, wanted)
     session.fill(100_000, value_bytes=1024)
     plan = workloads.read(serializable=False, limit=0, stream=cluster.range_stream)
     run_plan(session.target, plan, in_flight=1, requests=1, existing_keys=session.keys)
     session.settle()
     leader = cluster.leader()
-    leader.forget_peak()
+    leader.reset_peak()
     before = leader.resident_bytes()
     result = session.load(plan, 1, 50, seed=29)
     received = result.outcome.snapshot.operations[0].answer_bytes
@@ -383,12 +383,12 @@ def memory(keys: int) -> Callable[[Cluster, Wanted], Figures]:
     """Returns a stage that measures the resident memory of all idle members, with and without their log buffers."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
-        look_at_fresh(cluster)
+        record_idle_cpus(cluster)
         session = Session(cluster, wanted)
         session.fill(keys)
         session.settle()
         return {
-            f"memory-{keys}": cluster.resident_bytes(shared=not cluster.has_ring),
+            f"memory-{keys}": cluster.resident_bytes(shared=not cluster.has_log_buffer),
             f"memory-{keys}-ring": cluster.resident_bytes(),
         }
 
@@ -410,7 +410,7 @@ def cpu_growth(*sizes: int) -> Callable[[Cluster, Wanted], Figures]:
     """Returns a stage that measures the CPU time per put for each number of keys, relative to the smallest number."""
 
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
-        look_at_fresh(cluster)
+        record_idle_cpus(cluster)
         session = Session(cluster, wanted)
         found: Figures = {}
         for keys in sizes:
@@ -442,9 +442,9 @@ def check_perf(etcdctl: Path, load: str) -> Callable[[Cluster, Wanted], Figures]
             raise RuntimeError(f"etcdctl check perf: {text[-500:]}")
         return {
             f"check-perf-{load}": float(re.search(r"^PASS$", text, flags=re.MULTILINE) is not None),
-            f"check-perf-{load}-rate": _said(r"Throughput (?:is )?(?:too low: )?(\d+) writes/s", text),
-            f"check-perf-{load}-slowest": _said(r"[Ss]lowest request took (?:too long: )?([\d.]+)s", text),
-            f"check-perf-{load}-stddev": _said(r"Stddev (?:is|too high:) ([\d.]+)s", text),
+            f"check-perf-{load}-rate": _parse_number(r"Throughput (?:is )?(?:too low: )?(\d+) writes/s", text),
+            f"check-perf-{load}-slowest": _parse_number(r"[Ss]lowest request took (?:too long: )?([\d.]+)s", text),
+            f"check-perf-{load}-stddev": _parse_number(r"Stddev (?:is|too high:) ([\d.]+)s", text),
             f"check-perf-{load}-members": (cluster.cpu_seconds() - members) / seconds,
             f"check-perf-{load}-etcdctl": (after.ru_utime + after.ru_stime - own.ru_utime - own.ru_stime) / seconds,
         }
@@ -452,7 +452,7 @@ def check_perf(etcdctl: Path, load: str) -> Callable[[Cluster, Wanted], Figures]
     return measure
 
 
-def _said(pattern: str, text: str) -> float:
+def _parse_number(pattern: str, text: str) -> float:
     found = re.search(pattern, text)
     if found is None:
         raise RuntimeError(f"the output of etcdctl check perf does not match {pattern}: {text[-500:]}")
@@ -511,7 +511,7 @@ os._exit(0)
 """
 
 
-def ring_recovery(disk: Path | None, ring: Path) -> Figures:
+def log_buffer_recovery(disk: Path | None, ring: Path) -> Figures:
     """Measures opening a log after a crash, when its 64 MiB log buffer is full of records that were not drained."""
     with tempfile.TemporaryDirectory(dir=disk) as data, tempfile.TemporaryDirectory(dir=ring) as place:
 

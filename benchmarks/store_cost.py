@@ -79,8 +79,8 @@ def read(store: Store, label: str, request: rpc_pb2.RangeRequest, times: int) ->
     print(f"{label:58} {(time.thread_time() - started) / times * 1e6:8.2f} us each {how}")
 
 
-def bench(keys: int, folder: Path) -> None:
-    store = Store.open(folder / str(keys), cluster_id=1 << 60, member_id=1 << 60)
+def bench(keys: int, directory: Path) -> None:
+    store = Store.open(directory / str(keys), cluster_id=1 << 60, member_id=1 << 60)
     gc.freeze()
     rng = random.Random(1)
     order = list(range(keys))
@@ -121,7 +121,7 @@ def bench(keys: int, folder: Path) -> None:
     gc.collect()
     before = memory_bytes(None, "RssAnon")
     started = time.thread_time()
-    store = Store.open(folder / str(keys), value_cache_bytes=0)
+    store = Store.open(directory / str(keys), value_cache_bytes=0)
     spent = time.thread_time() - started
     used = memory_bytes(None, "RssAnon") - before
     print(f"{'reopen':58} {spent * 1e3:8.1f} ms, {used / keys:.0f} bytes per key and index")

@@ -10,7 +10,7 @@ from benchmarks.clusters import Cluster
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Figures, Wanted
 
-WITHOUT_RING = "excludes the log buffers, which use no system memory when they are on persistent memory"
+WITHOUT_LOG_BUFFERS = "excludes the log buffers, which use no system memory when they are on persistent memory"
 
 
 @dataclass(frozen=True)
@@ -64,7 +64,7 @@ def plain(measure: Callable[[Cluster, Wanted], Figures], rounds: int | None = No
 
 @dataclass(frozen=True)
 class Row:
-    """One benchmark target. ``bar`` is a ratio to ``base``, or an absolute value if there is no base."""
+    """One benchmark target. ``target`` is a ratio to ``base``, or an absolute value if there is no base."""
 
     name: str
     title: str
@@ -73,7 +73,7 @@ class Row:
     unit: str
     subject: str
     base: str | None
-    bar: float
+    target: float
     more_is_better: bool
     by_default: bool = True
     note: str = ""
@@ -85,7 +85,7 @@ class Row:
     Like a log buffer on tmpfs, it loses acknowledged writes in a power failure.
     """
     has_target: bool = True
-    """False for a ratio that is published for reference. Its ``bar`` is not used."""
+    """False for a ratio that is published for reference. Its ``target`` is not used."""
 
     @property
     def columns(self) -> list[str]:
@@ -94,19 +94,19 @@ class Row:
         return [column for column in every if column is not None]
 
     @property
-    def floor(self) -> float:
+    def two_thirds(self) -> float:
         """Two thirds of the way from 1.0x to the target, or the target itself if it is absolute or worse than 1.0x."""
-        worse = self.bar < 1 if self.more_is_better else self.bar > 1
-        return self.bar if self.base is None or worse else 1 + (self.bar - 1) * 2 / 3
+        worse = self.target < 1 if self.more_is_better else self.target > 1
+        return self.target if self.base is None or worse else 1 + (self.target - 1) * 2 / 3
 
     def verdict(self, value: float) -> str:
         """Classifies a ratio or an absolute value as "met", "two thirds", "missed" or "no target"."""
 
-        def reaches(bar: float) -> bool:
-            return value >= bar if self.more_is_better else value <= bar
+        def reaches(limit: float) -> bool:
+            return value >= limit if self.more_is_better else value <= limit
 
         if not self.has_target:
             return "no target"
-        if reaches(self.bar):
+        if reaches(self.target):
             return "met"
-        return "two thirds" if reaches(self.floor) else "missed"
+        return "two thirds" if reaches(self.two_thirds) else "missed"

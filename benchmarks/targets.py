@@ -14,7 +14,7 @@ from benchmarks.clusters import EtcdCluster, RaftKVCluster
 from benchmarks.kubernetes_targets import NODE_COLUMNS, NODE_ROWS, NODE_STAGES
 from benchmarks.large_database_targets import LARGE_COLUMNS, LARGE_ROWS, LARGE_STAGES
 from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, MEDIA_STAGES
-from benchmarks.target_types import WITHOUT_RING, Column, Row, Stage
+from benchmarks.target_types import WITHOUT_LOG_BUFFERS, Column, Row, Stage
 from benchmarks.target_types import plain as _plain
 
 _TMPFS = Path("/dev/shm")
@@ -39,16 +39,16 @@ COLUMNS: dict[str, Column] = {
     "adr-tls": Column(
         "RaftKV, tmpfs log buffer, TLS", "process", lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS, tls=True)
     ),
-    "etcd-slow": Column("etcd, slow disk", "power", lambda s: EtcdCluster(_FIVE, s.etcd, s.slow_disk().folder)),
+    "etcd-slow": Column("etcd, slow disk", "power", lambda s: EtcdCluster(_FIVE, s.etcd, s.slow_disk().directory)),
     "adr-slow": Column(
         "RaftKV, tmpfs log buffer, slow disk",
         "process",
-        lambda s: RaftKVCluster(_FIVE, s.slow_disk().folder, _TMPFS),
+        lambda s: RaftKVCluster(_FIVE, s.slow_disk().directory, _TMPFS),
     ),
     "disk-slow": Column(
         "RaftKV, disk mode, slow disk",
         "power",
-        lambda s: RaftKVCluster(_FIVE, s.slow_disk().folder, extra=("--minimum-durability", "process")),
+        lambda s: RaftKVCluster(_FIVE, s.slow_disk().directory, extra=("--minimum-durability", "process")),
     ),
     "etcd-1": Column("etcd, one member", "power", lambda s: EtcdCluster(1, s.etcd, s.disk)),
     "etcd-1-nofsync": Column(
@@ -79,7 +79,7 @@ STAGES: dict[str, Stage] = {
     "check-perf-l": Stage(lambda setup: stages.check_perf(setup.etcd / "etcdctl", "l"), rounds=1),
     "check-perf-xl": Stage(lambda setup: stages.check_perf(setup.etcd / "etcdctl", "xl"), rounds=1),
     "paced": _plain(stages.paced, 1),
-    "ring-recovery": Stage(alone=lambda setup: stages.ring_recovery(setup.disk, _TMPFS), rounds=3),
+    "ring-recovery": Stage(alone=lambda setup: stages.log_buffer_recovery(setup.disk, _TMPFS), rounds=3),
     "memory-300000": _plain(stages.memory(300_000), 1),
     **NODE_STAGES,
     **MEDIA_STAGES,
@@ -92,12 +92,12 @@ _RENEWALS = "renewals/s (compare-and-put on the last seen revision)"
 _PACED = "the 8,000 puts/s of check perf --load=l, sent at a steady rate"
 
 
-def _rate(name: str, title: str, figure: str, subject: str, base: str, bar: float, *, stage: str = "writes") -> Row:
-    return Row(name, title, stage, figure, "/s", subject, base, bar, True)
+def _rate(name: str, title: str, figure: str, subject: str, base: str, target: float, *, stage: str = "writes") -> Row:
+    return Row(name, title, stage, figure, "/s", subject, base, target, True)
 
 
-def _time(name: str, title: str, figure: str, subject: str, base: str, bar: float, *, stage: str = "writes") -> Row:
-    return Row(name, title, stage, figure, "ms", subject, base, bar, False)
+def _time(name: str, title: str, figure: str, subject: str, base: str, target: float, *, stage: str = "writes") -> Row:
+    return Row(name, title, stage, figure, "ms", subject, base, target, False)
 
 
 def _growth(name: str, keys: str, stage: str, column: str = "adr") -> Row:
@@ -105,15 +105,15 @@ def _growth(name: str, keys: str, stage: str, column: str = "adr") -> Row:
     return Row(name, title, stage, figure, "x", column, None, 1.5, False, by_default=False)
 
 
-def _stall(name: str, title: str, figure: str, unit: str, bar: float) -> Row:
-    return Row(name, title, "stall", figure, unit, "adr-slow", None, bar, False, beside="etcd-slow")
+def _stall(name: str, title: str, figure: str, unit: str, target: float) -> Row:
+    return Row(name, title, "stall", figure, unit, "adr-slow", None, target, False, beside="etcd-slow")
 
 
 def _paced(
-    name: str, title: str, figure: str, unit: str, bar: float, subject: str = "adr", *, more_is_better: bool = False
+    name: str, title: str, figure: str, unit: str, target: float, subject: str = "adr", *, more_is_better: bool = False
 ) -> Row:
     """Returns a row for a criterion of ``etcdctl check perf``: 90% of the rate, or a limit on latency or deviation."""
-    return Row(name, title, "paced", figure, unit, subject, None, bar, more_is_better, beside="etcd")
+    return Row(name, title, "paced", figure, unit, subject, None, target, more_is_better, beside="etcd")
 
 
 _ROWS: list[Row] = [
@@ -236,7 +236,7 @@ _ROWS: list[Row] = [
         "memory-100000",
         "resident memory of all members, 100,000 keys",
         *("memory-100000", "memory-100000", "MiB", "adr", "etcd", 1.0, False),
-        note=WITHOUT_RING,
+        note=WITHOUT_LOG_BUFFERS,
     ),
     Row(
         "memory-100000-ring",
@@ -261,7 +261,7 @@ _ROWS: list[Row] = [
         "resident memory of all members, 1,000,000 keys",
         *("memory-1000000", "memory-1000000", "MiB", "adr", "etcd", 1.0, False),
         by_default=False,
-        note=WITHOUT_RING,
+        note=WITHOUT_LOG_BUFFERS,
     ),
     Row(
         "restart",

@@ -17,7 +17,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.clusters import end_as_interrupted
+from benchmarks.clusters import interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.fairness import MAX_P99_RATIO, MIN_FLOOD_SHARE
 from tests.kubernetes.tenants import FILLER, FLOODS, KUBERNETES, STEADY, Phase, Tenants, hosted_tenants
@@ -74,15 +74,15 @@ def main() -> None:
     parser.add_argument("--flood", choices=FLOODS, action="append", help="kind of flood (default: each in turn)")
     parser.add_argument("--server", choices=SERVERS, action="append", help="server to measure (default: each in turn)")
     options = parser.parse_args()
-    end_as_interrupted()
+    interrupt_on_sigterm()
     binaries = {server: etcd_directory() / "etcd" if server == "etcd" else None for server in options.server or SERVERS}
     print("| server | flood | figure | baseline | contended | ratio | target |")
     print("| --- | --- | --- | ---: | ---: | ---: | --- |")
     rejected: list[str] = []
     for server, etcd in binaries.items():
         with (
-            tempfile.TemporaryDirectory(prefix="tenants-") as folder,
-            hosted_tenants(Path(folder), "disk", etcd) as tenants,
+            tempfile.TemporaryDirectory(prefix="tenants-") as directory,
+            hosted_tenants(Path(directory), "disk", etcd) as tenants,
         ):
             measure(tenants, server, options.flood or list(FLOODS), options.seconds)
             rejected.append(f"{len(tenants.writes[FILLER].errors)} on {server}")

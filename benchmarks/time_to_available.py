@@ -19,7 +19,7 @@ from tests.e2e.kube import SAMPLE, Kubectl, playground, wait_until
 
 CLUSTERS: Final = Resource("raftkv.dev", "v1alpha1", "raftkvclusters", "RaftKVCluster")
 NODES: Final = 5
-BAR_SECONDS: Final = 10.0
+TARGET_SECONDS: Final = 10.0
 START_SECONDS: Final = 120.0
 MILESTONES: Final = ("applied", "all objects made", "bootstrapped", "a leader", "all vote", "Available", "Ready")
 _WARM_SECONDS: Final = 3.0
@@ -57,11 +57,11 @@ async def follow(kubeconfig: Path, name: str, began: float) -> dict[str, float]:
     raise TimeoutError(f"{name} is not ready")
 
 
-def start(kubectl: Kubectl, name: str, folder: Path) -> dict[str, float]:
+def start(kubectl: Kubectl, name: str, directory: Path) -> dict[str, float]:
     """Applies one cluster, records its milestones, and deletes it."""
     body = yaml.safe_load(SAMPLE.read_text())
     body["metadata"]["name"], body["spec"]["replicas"] = name, NODES
-    manifest = folder / f"{name}.yaml"
+    manifest = directory / f"{name}.yaml"
     manifest.write_text(yaml.safe_dump(body))
     began = time.monotonic()
     kubectl.run("apply", "-f", str(manifest))
@@ -74,13 +74,13 @@ def start(kubectl: Kubectl, name: str, folder: Path) -> dict[str, float]:
 def starts(count: int) -> list[dict[str, float]]:
     """Starts clusters in sequence. The first one is handled by an operator that has done no work yet."""
     with tempfile.TemporaryDirectory() as found:
-        folder = Path(found)
-        with playground(folder, "--nodes", str(NODES), "--ready-file", str(folder / "ready")) as kubectl:
-            wait_until("the playground", (folder / "ready").exists, START_SECONDS)
-            log = folder / "state" / "logs" / "operator.log"
+        directory = Path(found)
+        with playground(directory, "--nodes", str(NODES), "--ready-file", str(directory / "ready")) as kubectl:
+            wait_until("the playground", (directory / "ready").exists, START_SECONDS)
+            log = directory / "state" / "logs" / "operator.log"
             wait_until("the operator", lambda: "watching all namespaces" in log.read_text(), START_SECONDS)
             time.sleep(_WARM_SECONDS)
-            return [start(kubectl, f"first-{i}", folder) for i in range(count)]
+            return [start(kubectl, f"first-{i}", directory) for i in range(count)]
 
 
 def report(found: Sequence[Mapping[str, float]]) -> str:
@@ -91,8 +91,8 @@ def report(found: Sequence[Mapping[str, float]]) -> str:
         if times:
             lines.append(f"| {name} | {statistics.median(times):.1f} | {min(times):.1f}..{max(times):.1f} |")
     middle = statistics.median(one["Available"] for one in found)
-    word = "met" if middle < BAR_SECONDS else "missed"
-    return "\n".join([*lines, f"\nAvailable within {BAR_SECONDS:.0f} s: {word}"])
+    word = "met" if middle < TARGET_SECONDS else "missed"
+    return "\n".join([*lines, f"\nAvailable within {TARGET_SECONDS:.0f} s: {word}"])
 
 
 def main() -> None:

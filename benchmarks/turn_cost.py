@@ -139,8 +139,8 @@ class Group:
     """The members. As a context manager, it cleans up on exit."""
 
     def __init__(self, size: int = 5) -> None:
-        self._folder = Path(tempfile.mkdtemp(prefix="turns-"))
-        self._rings = Path(tempfile.mkdtemp(prefix="turns-", dir="/dev/shm"))
+        self._directory = Path(tempfile.mkdtemp(prefix="turns-"))
+        self._log_buffers = Path(tempfile.mkdtemp(prefix="turns-", dir="/dev/shm"))
         ports: dict[int, LoopTransport] = {}
         ports.update({BASE_PORT + number: LoopTransport(ports) for number in range(size)})
         self._transports = list(ports.values())
@@ -148,22 +148,22 @@ class Group:
         self._next_call = 1
 
     def _node(self, number: int, size: int) -> Node:
-        ring = self._rings / f"n{number}"
-        ring.mkdir()
+        log_buffer = self._log_buffers / f"n{number}"
+        log_buffer.mkdir()
         cluster = ",".join(f"n{one}=http://127.0.0.1:{BASE_PORT + one}" for one in range(size))
         peer = f"http://127.0.0.1:{BASE_PORT + number}"
         config = parse_arguments(
             [
-                *("--name", f"n{number}", "--data-dir", str(self._folder / f"n{number}")),
+                *("--name", f"n{number}", "--data-dir", str(self._directory / f"n{number}")),
                 *("--listen-client-urls", "http://127.0.0.1:1", "--advertise-client-urls", "http://127.0.0.1:1"),
                 *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
-                *("--initial-cluster", cluster, "--adr-path", str(ring), "--minimum-durability", "process"),
+                *("--initial-cluster", cluster, "--adr-path", str(log_buffer), "--minimum-durability", "process"),
             ]
         )
         config.data_dir.mkdir(parents=True)
-        identity, founding = identity_of(config, load_or_format(config.data_dir, 0, config.name))
+        identity, bootstrap = identity_of(config, load_or_format(config.data_dir, 0, config.name))
         transport: Any = self._transports[number]
-        return Node(config, identity, founding, transport, Logger("error", "json"))
+        return Node(config, identity, bootstrap, transport, Logger("error", "json"))
 
     def __enter__(self) -> Group:
         deadline = time.monotonic() + START_SECONDS
@@ -185,8 +185,8 @@ class Group:
             node.workers.close()
             if node.member is not None:
                 node.member.close()
-        shutil.rmtree(self._folder, ignore_errors=True)
-        shutil.rmtree(self._rings, ignore_errors=True)
+        shutil.rmtree(self._directory, ignore_errors=True)
+        shutil.rmtree(self._log_buffers, ignore_errors=True)
 
     @property
     def leader(self) -> int:

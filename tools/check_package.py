@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[1]
 INSTALL_SECONDS = 1800
 START_SECONDS = 180
 PACKAGED = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "node", "operator", "playground")
-_KEEP_A_KEY = """
+_STORE_A_KEY = """
 import sys, grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 with grpc.insecure_channel(sys.argv[1]) as channel:
@@ -34,11 +34,11 @@ with grpc.insecure_channel(sys.argv[1]) as channel:
 """
 
 
-def run(*command: str | Path, folder: Path, **environment: str) -> str:
+def run(*command: str | Path, directory: Path, **environment: str) -> str:
     """Runs a command and returns its output. Its errors go to the terminal."""
     done = subprocess.run(
         list(map(str, command)),
-        cwd=folder,
+        cwd=directory,
         env={**os.environ, **environment},
         stdout=subprocess.PIPE,
         text=True,
@@ -48,37 +48,37 @@ def run(*command: str | Path, folder: Path, **environment: str) -> str:
     return done.stdout.strip()
 
 
-def archive(folder: Path) -> Path:
+def archive(directory: Path) -> Path:
     """Builds the source distribution of the committed files."""
-    clone = folder / "clone"
-    run("git", "clone", "--quiet", ROOT, clone, folder=folder)
+    clone = directory / "clone"
+    run("git", "clone", "--quiet", ROOT, clone, directory=directory)
     call = "from setuptools import build_meta; print(build_meta.build_sdist('..'))"
-    return folder / run(sys.executable, "-c", call, folder=clone).splitlines()[-1]
+    return directory / run(sys.executable, "-c", call, directory=clone).splitlines()[-1]
 
 
-def check_whole(archive: Path, clone: Path) -> None:
+def check_complete(archive: Path, clone: Path) -> None:
     """Checks that the archive contains every packaged file that git tracks."""
     with tarfile.open(archive) as file:
         packed = {name.partition("/")[2] for name in file.getnames()}
-    tracked = run("git", "ls-files", *PACKAGED, folder=clone).splitlines()
+    tracked = run("git", "ls-files", *PACKAGED, directory=clone).splitlines()
     missing = sorted(name for name in tracked if name not in packed)
     if missing or not tracked:
         raise SystemExit(f"the sdist lacks {', '.join(missing) or 'sources'}")
 
 
-def main_job(environment: Path, folder: Path) -> float:
+def main_job(environment: Path, directory: Path) -> float:
     """Starts a playground with a cluster. Returns the seconds until the cluster has stored a key."""
-    begin, ready = time.monotonic(), folder / "ready"
+    begin, ready = time.monotonic(), directory / "ready"
     command = [environment / "bin" / "raftkv", "playground", "up", "--sample", "three-nodes", "--ready-file", ready]
-    playground = subprocess.Popen(list(map(str, command)), cwd=folder)
+    playground = subprocess.Popen(list(map(str, command)), cwd=directory)
     try:
         while not ready.exists():
             if playground.poll() is not None or time.monotonic() - begin > START_SECONDS:
                 raise SystemExit("the playground did not start")
             time.sleep(0.2)
         kubectl = ["kubectl", "--kubeconfig", ready.read_text().strip(), "get", "service", "demo", "-o"]
-        address = run(*kubectl, "jsonpath={.spec.clusterIP}", folder=folder)
-        run(environment / "bin" / "python", "-c", _KEEP_A_KEY, f"{address}:2379", folder=folder)
+        address = run(*kubectl, "jsonpath={.spec.clusterIP}", directory=directory)
+        run(environment / "bin" / "python", "-c", _STORE_A_KEY, f"{address}:2379", directory=directory)
         return time.monotonic() - begin
     finally:
         playground.terminate()
@@ -88,25 +88,25 @@ def main_job(environment: Path, folder: Path) -> float:
 def main(wheel: str = "") -> int:
     """Installs the wheel, or builds from an archive and from git."""
     with tempfile.TemporaryDirectory(prefix="raftkv-package-") as scratch:
-        folder = Path(scratch)
+        directory = Path(scratch)
         interpreted = os.environ.get("RAFTKV_INTERPRETED", "1")
         # Reuse cargo's build results from the checkout.
         target = str(ROOT / "node" / "native" / "target")
-        sources = {"wheel": str(Path(wheel).resolve())} if wheel else {"sdist": str(archive(folder))}
+        sources = {"wheel": str(Path(wheel).resolve())} if wheel else {"sdist": str(archive(directory))}
         if not wheel and "SHORT" in os.environ:
-            check_whole(Path(sources["sdist"]), folder / "clone")
+            check_complete(Path(sources["sdist"]), directory / "clone")
         elif not wheel:
-            sources["git"] = f"git+file://{folder / 'clone'}"
+            sources["git"] = f"git+file://{directory / 'clone'}"
         for name, source in sources.items():
-            environment, elsewhere = folder / f"env-{name}", folder / name
+            environment, elsewhere = directory / f"env-{name}", directory / name
             elsewhere.mkdir()
-            run(sys.executable, "-m", "venv", environment, folder=folder)
+            run(sys.executable, "-m", "venv", environment, directory=directory)
             begin = time.monotonic()
             install = [environment / "bin" / "pip", "install", "--quiet", "--constraint", ROOT / "requirements.lock"]
             build = {"RAFTKV_INTERPRETED": interpreted, "CARGO_TARGET_DIR": target, "PYO3_PYTHON": sys.executable}
-            run(*install, source, folder=elsewhere, **build)
+            run(*install, source, directory=elsewhere, **build)
             took = time.monotonic() - begin
-            version = run(environment / "bin" / "raftkv", "--version", folder=elsewhere)
+            version = run(environment / "bin" / "raftkv", "--version", directory=elsewhere)
             kept = main_job(environment, elsewhere)
             print(f"{name}: {version}, installed in {took:.0f} s, first key written {kept:.0f} s after startup")
     return 0

@@ -41,8 +41,8 @@ def debian_mirror() -> str:
 
 
 def _apt_options(root: Path) -> list[str]:
-    for folder in ("state/lists/partial", "cache/archives/partial", "etc/sources.list.d", "etc/preferences.d"):
-        (root / folder).mkdir(parents=True, exist_ok=True)
+    for directory in ("state/lists/partial", "cache/archives/partial", "etc/sources.list.d", "etc/preferences.d"):
+        (root / directory).mkdir(parents=True, exist_ok=True)
     (root / "state/status").touch()
     return [
         *("-o", f"Dir::State={root}/state", "-o", f"Dir::State::status={root}/state/status"),

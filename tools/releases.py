@@ -34,33 +34,33 @@ class Release:
     commit: str
 
     @property
-    def folder(self) -> Path:
+    def directory(self) -> Path:
         return ROOT / "build" / "releases" / self.commit
 
     @property
     def sources(self) -> Path:
-        return self.folder / "sources"
+        return self.directory / "sources"
 
     @property
     def raftkv(self) -> Path:
         """The path of the release's `raftkv` executable."""
-        return self.folder / "environment" / "bin" / "raftkv"
+        return self.directory / "environment" / "bin" / "raftkv"
 
     def build(self) -> None:
         """Builds the release unless it is already built. Concurrent calls are safe."""
-        self.folder.parent.mkdir(parents=True, exist_ok=True)
-        with (self.folder.parent / f"{self.commit}.lock").open("w") as lock:
+        self.directory.parent.mkdir(parents=True, exist_ok=True)
+        with (self.directory.parent / f"{self.commit}.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            done = self.folder / ".built"
+            done = self.directory / ".built"
             if not done.exists():
-                shutil.rmtree(self.folder, ignore_errors=True)
+                shutil.rmtree(self.directory, ignore_errors=True)
                 self._unpack()
                 self._install()
                 done.touch()
 
     def _unpack(self) -> None:
         self.sources.mkdir(parents=True)
-        archive = self.folder / "sources.tar"
+        archive = self.directory / "sources.tar"
         try:
             _run("git", "archive", "--output", archive, self.commit)
         except subprocess.CalledProcessError:

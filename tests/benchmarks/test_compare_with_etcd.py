@@ -45,7 +45,7 @@ _ALONE = Row("c", "t", "ring-recovery", "ring-recovery", "s", "", None, 2.0, Fal
         (replace(_MORE, has_target=False), 0.1, "no target"),
     ],
 )
-def test_a_verdict_tells_the_bar_from_two_thirds_of_the_way(row: Row, value: float, verdict: str) -> None:
+def test_a_verdict_distinguishes_the_target_from_two_thirds_of_it(row: Row, value: float, verdict: str) -> None:
     assert row.verdict(value) == verdict
 
 
@@ -58,7 +58,7 @@ def test_a_ratio_is_of_medians_and_times_are_in_the_unit_of_the_row() -> None:
     assert (judged.value, judged.verdict) == (4.0, "met")
     assert judge(_LESS, results).base == [10.0, 1.0, 20.0]
     assert judge(_ALONE, results).verdict == "not measured"
-    beside = replace(_LESS, base=None, bar=35.0, beside="etcd")
+    beside = replace(_LESS, base=None, target=35.0, beside="etcd")
     assert (judge(beside, results).value, judge(beside, results).base) == (40.0, [10.0, 1.0, 20.0])
     assert judge(beside, results).verdict == "missed", "an absolute target ignores the reference column"
     lines = table([judged, judge(_ALONE, results)]).splitlines()
@@ -66,7 +66,7 @@ def test_a_ratio_is_of_medians_and_times_are_in_the_unit_of_the_row() -> None:
     assert "| - | - | - | 2 s | - | not measured | - | - |" in lines[3]
 
 
-_RINGS = {
+_UNSYNCED_COLUMNS = {
     "puts-1000 puts-100 one-client cpu reads-l reads-s mixed range-10000 range-stream": "etcd-nofsync",
     "watch-p50 watch-p99 watch-events memory-100000 memory-1000000 memory-300000 check-perf-xl": "etcd-nofsync",
     "paced-rate paced-slowest paced-stddev check-perf-l range-stream-memory memory-100000-ring": "etcd-nofsync",
@@ -80,8 +80,8 @@ _RINGS = {
 """Maps the rows that compare a tmpfs log buffer with etcd to their reference column of etcd without fsync."""
 
 
-def test_a_ring_on_tmpfs_has_etcd_without_fsync_beside_it() -> None:
-    wanted = {name: column for names, column in _RINGS.items() for name in names.split()}
+def test_tmpfs_log_buffer_rows_show_etcd_without_fsync() -> None:
+    wanted = {name: column for names, column in _UNSYNCED_COLUMNS.items() for name in names.split()}
     assert {row.name: row.unsynced for row in ROWS if row.unsynced} == wanted
     for row in ROWS:
         on_tmpfs = row.subject.startswith("adr") and (row.base or row.beside) not in (None, row.unsynced)
@@ -98,13 +98,13 @@ def test_a_ring_on_tmpfs_has_etcd_without_fsync_beside_it() -> None:
 
 
 @dataclass(frozen=True)
-class _Stood:
+class _FakeCluster:
     """A fake cluster whose members detected the given durability levels."""
 
     column: str
     levels: set[str]
 
-    def __enter__(self) -> _Stood:
+    def __enter__(self) -> _FakeCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -117,11 +117,11 @@ class _Stood:
 def _stand_in(monkeypatch: pytest.MonkeyPatch, levels: dict[str, set[str]], measured: list[str]) -> None:
     """Each column gets a cluster that is none, and every figure of the first is 1, of the second 2, ..."""
 
-    def makes(stood: Any) -> Callable[[Setup], Any]:
-        return lambda setup: stood
+    def makes(cluster: Any) -> Callable[[Setup], Any]:
+        return lambda setup: cluster
 
     for name, found in levels.items():
-        monkeypatch.setitem(COLUMNS, name, replace(COLUMNS[name], make=makes(_Stood(name, found))))
+        monkeypatch.setitem(COLUMNS, name, replace(COLUMNS[name], make=makes(_FakeCluster(name, found))))
 
     def figures(cluster: Any, wanted: Wanted) -> dict[str, float]:
         measured.append(cluster.column)
@@ -135,7 +135,7 @@ def test_etcd_without_fsync_is_measured_and_shown_but_not_judged(
 ) -> None:
     measured: list[str] = []
     _stand_in(monkeypatch, {"etcd": set(), "etcd-nofsync": set(), "adr": {"process"}}, measured)
-    row = replace(chosen("puts-1000")[0], bar=3.0)
+    row = replace(chosen("puts-1000")[0], target=3.0)
     results = Results()
     measure([row], Setup(tmp_path, None), 2, 1.0, results)
     assert sorted(measured) == sorted(["etcd", "etcd-nofsync", "adr"] * 2)
@@ -150,7 +150,7 @@ def test_etcd_without_fsync_is_measured_and_shown_but_not_judged(
 
 
 def test_a_row_is_judged_without_etcd_without_fsync() -> None:
-    row = replace(chosen("puts-1000")[0], bar=3.0)
+    row = replace(chosen("puts-1000")[0], target=3.0)
     results = Results()
     results.add("writes", "etcd", {"puts-1000": 1.0})
     results.add("writes", "adr", {"puts-1000": 3.0})
@@ -159,7 +159,7 @@ def test_a_row_is_judged_without_etcd_without_fsync() -> None:
     assert table([judged]).splitlines()[2].endswith("| met | - | - |")
 
 
-def test_levels_are_those_that_members_found(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_legend_shows_the_detected_durability_levels(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     _stand_in(monkeypatch, {"etcd": set(), "disk": {"kernel"}, "etcd-nofsync": set(), "adr": {"process"}}, [])
     rows = chosen("disk-1000,puts-1000")
     results = Results()
@@ -193,7 +193,7 @@ class _Busy:
     """A fake cluster whose CPU usage follows the fake clock."""
 
     kind = "busy"
-    fresh_processors: float | None = None
+    idle_cpus: float | None = None
 
     def __init__(self, clock: _Time, idle: float, loads: float, until: float) -> None:
         self._clock, self._idle, self._load, self._until = clock, idle, loads, until
@@ -202,7 +202,7 @@ class _Busy:
         pass
 
     def cpu_seconds(self) -> float:
-        given = self._clock.now - stages._FRESH_LOOKS  # it is given its load when it has been looked at
+        given = self._clock.now - stages._BASELINE_SAMPLES  # it is given its load when it has been looked at
         return self._idle * self._clock.now + self._load * max(0.0, min(given, self._until))
 
 
@@ -211,10 +211,10 @@ class _Busy:
 @pytest.mark.parametrize(
     ("until", "scale", "rested_after"),
     [
-        (0.0, 1.0, stages._IDLE_LOOKS),
-        (20.0, 1.0, 20 + stages._IDLE_LOOKS),
-        (1e9, 1.0, stages.REST_DEADLINE_SECONDS),
-        (1e9, 0.1, stages.REST_DEADLINE_SECONDS / 10),
+        (0.0, 1.0, stages._IDLE_SAMPLES),
+        (20.0, 1.0, 20 + stages._IDLE_SAMPLES),
+        (1e9, 1.0, stages.IDLE_DEADLINE_SECONDS),
+        (1e9, 0.1, stages.IDLE_DEADLINE_SECONDS / 10),
     ],
 )
 def test_members_are_waited_for_until_they_rest(
@@ -229,21 +229,21 @@ def test_members_are_waited_for_until_they_rest(
     clock = _Time()
     monkeypatch.setattr(stages, "time", clock)
     cluster: Any = _Busy(clock, idle, loads, until)
-    stages.look_at_fresh(cluster)
+    stages.record_idle_cpus(cluster)
     wanted = Wanted(frozenset(), scale)
     session = stages.Session(cluster, wanted)
-    assert clock.now == stages._FRESH_LOOKS * stages._LOOK_SECONDS
+    assert clock.now == stages._BASELINE_SAMPLES * stages._SAMPLE_SECONDS
     session.settle()
-    assert clock.now == (stages._FRESH_LOOKS + rested_after) * stages._LOOK_SECONDS
-    said = "still busy when the measurement started"
-    assert capsys.readouterr().err == (f"busy was {said}\n" if until == 1e9 else "")
-    assert wanted.notes == ([said] if until == 1e9 else [])
+    assert clock.now == (stages._BASELINE_SAMPLES + rested_after) * stages._SAMPLE_SECONDS
+    text = "still busy when the measurement started"
+    assert capsys.readouterr().err == (f"busy was {text}\n" if until == 1e9 else "")
+    assert wanted.notes == ([text] if until == 1e9 else [])
 
 
-def test_rest_is_not_guessed_for_members_that_were_not_looked_at_fresh(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_until_idle_requires_a_recorded_idle_usage(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster: Any = _Busy(_Time(), 0.0, 0.0, 0.0)
-    with pytest.raises(RuntimeError, match="call look_at_fresh first"):
-        stages.wait_for_rest(cluster)
+    with pytest.raises(RuntimeError, match="call record_idle_cpus first"):
+        stages.wait_until_idle(cluster)
 
 
 class _Noted:
@@ -252,7 +252,7 @@ class _Noted:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.events: list[str] = []
         monkeypatch.setattr(stages.Session, "__post_init__", lambda session: None)
-        monkeypatch.setattr(stages, "look_at_fresh", lambda cluster: None)
+        monkeypatch.setattr(stages, "record_idle_cpus", lambda cluster: None)
         for name in ("fill", "settle", "puts"):
             monkeypatch.setattr(stages.Session, name, self._note(name))
 
@@ -280,8 +280,8 @@ def test_one_client_alone_and_memory_are_measured_at_rest(monkeypatch: pytest.Mo
         noted.events.append(f"look {shared}")
         return 1
 
-    for has_ring in (False, True):
-        held: Any = SimpleNamespace(has_ring=has_ring, resident_bytes=look)
+    for has_log_buffer in (False, True):
+        held: Any = SimpleNamespace(has_log_buffer=has_log_buffer, resident_bytes=look)
         stages.memory(1_000)(held, Wanted(frozenset()))
     assert noted.events == [
         *("fill 1000", "settle", "look True", "look True"),
@@ -289,7 +289,7 @@ def test_one_client_alone_and_memory_are_measured_at_rest(monkeypatch: pytest.Mo
     ]
 
 
-def test_a_stage_that_fails_is_told_of_and_the_others_go_on(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_failed_stage_is_reported_and_the_others_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     def fail(setup: Setup) -> dict[str, float]:
         raise RuntimeError("no such luck")
 
@@ -368,7 +368,7 @@ def test_every_stage_is_measured_by_a_test() -> None:
 def test_a_stage_measures_the_figures_of_its_rows(
     stage: str, member: RaftKVCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stages, "_LOOK_SECONDS", 0.02)  # whether members rest is of no account here
+    monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)  # whether members rest is of no account here
     wanted = frozenset(row.figure for row in ROWS if row.stage == stage)
     found = _MEASURED[stage](member, Wanted(wanted, 0.002))
     assert wanted <= set(found)
@@ -380,12 +380,12 @@ def test_a_stage_measures_the_figures_of_its_rows(
 def test_stages_on_a_slow_disk_measure_the_figures_of_their_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stages, "_LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)
     try:
         slow = SlowDisk(tmp_path)
     except NoSlowDisk as error:
         pytest.skip(str(error))
-    with slow, RaftKVCluster(1, slow.folder, extra=("--minimum-durability", "process")) as made:
+    with slow, RaftKVCluster(1, slow.directory, extra=("--minimum-durability", "process")) as made:
         assert made.durability_levels() == {COLUMNS["disk-slow"].durability}
         for stage, measured in (("slow-5ms", stages.slow_flushes(slow, 5)), ("stall", stages.stall(slow))):
             wanted = frozenset(row.figure for row in ROWS if row.stage == stage)
@@ -395,7 +395,7 @@ def test_stages_on_a_slow_disk_measure_the_figures_of_their_rows(
 
 
 @pytest.mark.parametrize(
-    ("said", "figures"),
+    ("text", "figures"),
     [
         (
             "PASS: Throughput is 7999 writes/s\nPASS: Slowest request took 0.081096s\n"
@@ -409,9 +409,9 @@ def test_stages_on_a_slow_disk_measure_the_figures_of_their_rows(
         ),
     ],
 )
-def test_what_check_perf_says_is_read(said: str, figures: tuple[float, ...], tmp_path: Path) -> None:
+def test_the_output_of_check_perf_is_parsed(text: str, figures: tuple[float, ...], tmp_path: Path) -> None:
     etcdctl = tmp_path / "etcdctl"
-    etcdctl.write_text(f"#!/bin/sh\ncat <<'END'\n{said}END\n")
+    etcdctl.write_text(f"#!/bin/sh\ncat <<'END'\n{text}END\n")
     etcdctl.chmod(0o755)
     cluster: Any = SimpleNamespace(endpoints=lambda: "", cpu_seconds=lambda: 0.0)
     found = stages.check_perf(etcdctl, "l")(cluster, Wanted(frozenset()))
@@ -420,15 +420,15 @@ def test_what_check_perf_says_is_read(said: str, figures: tuple[float, ...], tmp
 
 _INTERRUPTED = """
 import time
-from benchmarks.clusters import RaftKVCluster, end_as_interrupted
-end_as_interrupted()
+from benchmarks.clusters import RaftKVCluster, interrupt_on_sigterm
+interrupt_on_sigterm()
 with RaftKVCluster(1) as cluster:
     print(cluster.members[0].process.pid, flush=True)
     time.sleep(60)
 """
 
 
-def test_a_bench_that_is_told_to_end_stops_its_members() -> None:
+def test_a_benchmark_stops_its_members_on_sigterm() -> None:
     command = [sys.executable, "-c", _INTERRUPTED]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as bench:
         assert bench.stdout is not None
@@ -440,5 +440,5 @@ def test_a_bench_that_is_told_to_end_stops_its_members() -> None:
         os.kill(member, 0)
 
 
-def test_a_full_ring_is_recovered_as_a_whole() -> None:
-    assert stages.ring_recovery(None, Path("/dev/shm"))["ring-recovery"] > 0
+def test_a_full_log_buffer_is_recovered_completely() -> None:
+    assert stages.log_buffer_recovery(None, Path("/dev/shm"))["ring-recovery"] > 0

@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks.dashboard_svg import Event, Picture, Series, shown
+from benchmarks.dashboard_svg import DashboardImage, Event, Series, shown
 
 _DASHBOARDS = sorted((Path(__file__).parents[2] / "deploy" / "grafana").glob("*.json"))
 _SVG = "{http://www.w3.org/2000/svg}"
@@ -18,7 +18,7 @@ _SVG = "{http://www.w3.org/2000/svg}"
 
 def _drawn(panel: dict[str, Any], *found: Series) -> ElementTree.Element:
     panel = {"id": 1, "title": "T", "gridPos": {"x": 0, "y": 0, "w": 12, "h": 8}, **panel}
-    return ElementTree.fromstring(Picture({"title": "D", "panels": [panel]}, 60, 5).draw({1: found}))
+    return ElementTree.fromstring(DashboardImage({"title": "D", "panels": [panel]}, 60, 5).draw({1: found}))
 
 
 def _texts(root: ElementTree.Element) -> list[str]:
@@ -36,8 +36,8 @@ def test_every_panel_can_be_drawn_and_stands_in_its_place(path: Path) -> None:
     data = {
         panel["id"]: [Series("a <b>", [(0, 1.0), (5, 2.0)]), Series("c", [(0, 0.0)])] for panel in dashboard["panels"]
     }
-    picture = Picture(dashboard, 60, 5, [Event(7, "something")])
-    root = ElementTree.fromstring(picture.draw(data))
+    image = DashboardImage(dashboard, 60, 5, [Event(7, "something")])
+    root = ElementTree.fromstring(image.draw(data))
     width, height = map(float, root.attrib["viewBox"].split()[2:])
     frames = [one.attrib for one in root.iter(f"{_SVG}rect")][1:]
     panels = [panel for panel in dashboard["panels"] if panel["type"] != "row"]
@@ -47,7 +47,7 @@ def test_every_panel_can_be_drawn_and_stands_in_its_place(path: Path) -> None:
         assert float(frame["y"]) + float(frame["height"]) <= height
     assert {panel["title"] for panel in panels} <= set(_texts(root))
     assert "No data" not in _texts(root)
-    assert _texts(ElementTree.fromstring(picture.draw({}))).count("No data") == len(panels)
+    assert _texts(ElementTree.fromstring(image.draw({}))).count("No data") == len(panels)
 
 
 def test_no_single_value_is_red_for_grafanas_default() -> None:

@@ -41,7 +41,7 @@ def test_a_stage_measures_the_figures_of_its_rows(
 ) -> None:
     monkeypatch.setattr(kubernetes_stages, "_FEW_SECONDS", 0.4)
     monkeypatch.setattr(kubernetes_stages, "_PACE", 300.0)
-    monkeypatch.setattr(stages, "_LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)
     wanted = frozenset(row.figure for row in NODE_ROWS if row.stage == stage)
     found = _MEASURED[stage](members, Wanted(wanted, 0.001))
     # What is the difference of two costs may be lost in the noise of so short a trial.

@@ -43,7 +43,7 @@ def test_every_stored_pod_is_named_after_its_key(cluster: Cluster) -> None:
 def test_the_size_of_a_data_directory_excludes_the_log_that_a_member_writes(cluster: Cluster) -> None:
     (member,) = cluster.members
     cluster.stop(member)
-    data = member.folder / "data"
+    data = member.directory / "data"
     before = bytes_outside_log(data)
     segments = list(data.rglob("*.seg"))
     assert segments
@@ -56,7 +56,7 @@ def test_the_size_of_a_data_directory_excludes_the_log_that_a_member_writes(clus
 def test_a_stage_measures_the_figures_of_its_rows(
     stage: str, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stages, "_LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)
     figures = frozenset(row.figure for row in LARGE_ROWS if row.stage == stage)
     measure = LARGE_STAGES[stage].measure
     assert measure is not None

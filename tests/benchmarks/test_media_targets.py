@@ -24,7 +24,7 @@ def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
     monkeypatch.setattr(media_targets, "_MEMBERS", 1)
     for name in ("fast", "slow"):
         (tmp_path / name).mkdir()
-    slow: Any = SimpleNamespace(folder=tmp_path / "slow")
+    slow: Any = SimpleNamespace(directory=tmp_path / "slow")
     try:
         return Setup(etcd_programs(), tmp_path / "fast", slow)
     except PackageUnavailable as error:
@@ -34,7 +34,7 @@ def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
 @pytest.mark.parametrize(("column", "pattern"), [("local-slow", "*.ring"), ("etcd-wal-slow", "*.wal")])
 def test_only_the_log_is_on_the_fast_disk(column: str, pattern: str, setup: Setup, tmp_path: Path) -> None:
     with MEDIA_COLUMNS[column].make(setup) as cluster:
-        assert cluster.members[0].folder.is_relative_to(tmp_path / "slow")
+        assert cluster.members[0].directory.is_relative_to(tmp_path / "slow")
         assert list((tmp_path / "fast").rglob(pattern))
         assert not list((tmp_path / "slow").rglob(pattern))
     assert not list((tmp_path / "fast").iterdir())
@@ -80,8 +80,8 @@ def test_flushes_are_slow_for_every_load_and_the_stall_has_a_load_of_its_own(mon
         return SimpleNamespace(mean_us=500.0, per_second=1000.0, p99_us=3000.0 if disk.is_stalled else 1000.0)
 
     monkeypatch.setattr(stages, "run_plan", run_plan)
-    monkeypatch.setattr(stages, "look_at_fresh", lambda cluster: None)
-    monkeypatch.setattr(stages, "wait_for_rest", lambda cluster, seconds: True)
+    monkeypatch.setattr(stages, "record_idle_cpus", lambda cluster: None)
+    monkeypatch.setattr(stages, "wait_until_idle", lambda cluster, seconds: True)
     timer = SimpleNamespace(Timer=lambda seconds, expire: SimpleNamespace(start=lambda: None, join=expire))
     monkeypatch.setattr(media_targets, "threading", timer)
     found = on_slow_volumes(disk)(cluster, Wanted(frozenset(row.figure for row in MEDIA_ROWS)))

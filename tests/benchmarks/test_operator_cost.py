@@ -9,7 +9,7 @@ import asyncio
 from pathlib import Path
 
 from benchmarks import operator_cost
-from benchmarks.operator_cost import Size, at_rest, bench, edits, marginal, verdict
+from benchmarks.operator_cost import Size, bench, edits, marginal, measure_idle, verdict
 
 CLUSTERS = 3
 EDITS = 6
@@ -26,7 +26,7 @@ def test_requests_at_rest_and_per_edit(tmp_path: Path) -> None:
         async with bench(tmp_path, members=3) as found:
             await found.grow(CLUSTERS)
             await asyncio.sleep(2)
-            resting, _ = await at_rest(found, REST_SECONDS)
+            resting, _ = await measure_idle(found, REST_SECONDS)
             _, asked, _ = await edits(found, EDITS)
             return resting.total(), asked.total() / EDITS
 
