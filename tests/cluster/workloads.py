@@ -20,6 +20,7 @@ _PREVIOUS_DOCKERFILE = """
 FROM raftkv-test-node
 ENV PYTHONPATH=/opt/previous
 COPY packages /opt/previous
+COPY raftkv /opt/raftkv/bin/raftkv
 """
 
 
@@ -39,6 +40,9 @@ def load_previous_release() -> None:
         # The engine uses Python's stable ABI, but its file is named after the interpreter that built it.
         (engine,) = packages.glob("raftkv_node/_engine*.so")
         engine.rename(engine.with_name("_engine.abi3.so"))
+        # Each release has its own entry point.
+        script = Path(shutil.copy(release(PREVIOUS).raftkv, directory))
+        script.write_text("#!/opt/raftkv/bin/python\n" + script.read_text().partition("\n")[2])
         Path(directory, "Dockerfile").write_text(_PREVIOUS_DOCKERFILE)
         build(Path(directory), _PREVIOUS_IMAGE, "")
     workers = hosts.running_workers()
