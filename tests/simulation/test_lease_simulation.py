@@ -44,6 +44,12 @@ def test_e1_e2_e3_e6_no_lease_ends_early_whatever_happens() -> None:
         assert sum(world.checks.counts.get("leases told of", 0) for world in worlds) > 50
 
 
+def test_a_seed_always_produces_the_same_run() -> None:
+    first, second = run(3), run(3)
+    assert first.ended
+    assert (first.trace, first.promised, first.ended) == (second.trace, second.promised, second.ended)
+
+
 @pytest.mark.skipif(not FRESH, reason="FRESH=1 tries new seeds")
 def test_fresh_seeds_of_leases() -> None:
     for _ in range(FRESH):
@@ -82,7 +88,7 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
     ("injected", "rules", "first"),
     [
         pytest.param({Lessor: {"renew": answers_at_once}}, {"E1_NEVER_EARLY", "E2_ENDED_BY_THE_LOG"}, 0, id="E5"),
-        pytest.param({Lessor: {"_can_answer": ignores_checkpoints}}, {"E1_NEVER_EARLY"}, 12, id="E6"),
+        pytest.param({Lessor: {"_can_answer": ignores_checkpoints}}, {"E1_NEVER_EARLY"}, 14, id="E6"),
         pytest.param(
             {"raftkv_node.store.apply.state_machine": {"apply_lease": counts_in_any_term}},
             {"STATE_MACHINE_SAFETY", "LIVENESS", "E2_ENDED_BY_THE_LOG"},

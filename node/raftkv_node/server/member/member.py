@@ -119,6 +119,7 @@ class Member:
         environment = environment or MemberEnvironment()
         self._environment = environment
         self._clock = environment.clock
+        self.random = environment.random
         self.config = config
         self.identity = identity
         self._identity_lock = threading.Lock()
@@ -184,6 +185,7 @@ class Member:
             recovered=self.recovered,
             raft=self.raft,
             host=self,
+            clock=self._clock,
             workers=self._workers,
             logger=self._logger,
         )

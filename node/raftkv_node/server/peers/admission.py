@@ -17,7 +17,6 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import partial
 from queue import Full
-from time import monotonic
 from types import MappingProxyType
 from typing import Protocol
 
@@ -95,7 +94,9 @@ class Admission:
         host: AdmissionHost,
         workers: Jobs,
         logger: Logger,
+        clock: Callable[[], float],
     ) -> None:
+        self._clock = clock
         self._log = log
         self._raft = raft
         self._host = host
@@ -340,7 +341,7 @@ class Admission:
                 self._generations.record(member_id, generation, nonce)
         if report.wants_reply:
             self._host.send_generations(by, self.encode_generations())
-        self.check_gate(monotonic())
+        self.check_gate(self._clock())
 
     @property
     def _nonce(self) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -73,7 +72,7 @@ class KVService:
         self.large_reads = LargeReads(member.memory, jobs, workers, answers, member.chunked_ranges)
         member.applier.submit_response = self.large_reads.submit
         self._cold_keys = ColdKeyReads(jobs.submit, workers, answers, self.large_reads.is_congested)
-        self._new_lease_id = partial(random.SystemRandom().randrange, 1, 1 << 63)
+        self._new_lease_id = partial(member.random.randrange, 1, 1 << 63)
         self._to_serve: deque[_Reads] = deque()
         """The reads of this turn, in their order of arrival. Their clients are not identified unless they must wait."""
         self._deferred: FairQueue[_Reads] = FairQueue(member.scheduler.clients.weights)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from time import monotonic
@@ -94,7 +95,7 @@ class Server:
         scheduler = Scheduler(config, 2, Writes(1, limits, 1), limits, engine, workers, self.metrics, monotonic)
         chunked = ChunkedRanges(self.store, engine, workers, 100_000, jobs=scheduler.jobs, memory=MEMORY)
         member: Any = SimpleNamespace(store=self.store, scheduler=scheduler, memory=MEMORY, chunked_ranges=chunked)
-        member.overloaded, member.applier = False, SimpleNamespace()
+        member.overloaded, member.applier, member.random = False, SimpleNamespace(), random.Random(0)
         self.kv = KVService(config, member, self.answers, workers, self.metrics)
         self.kv.large_reads = LargeReads(
             MEMORY, scheduler.jobs, workers, self.answers, chunked, used_bytes=lambda: 0, clock=lambda: self.now

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -56,7 +57,7 @@ def writes_in_first_entry(store: Store, method: int, request: Any) -> int:
     writes = Writes(1, limits, 1)
     scheduler = Scheduler(config, 2, writes, limits, engine, workers, metrics, lambda: 0.0)
     member: Any = SimpleNamespace(store=store, scheduler=scheduler, memory=DEFAULT_BUDGET, chunked_ranges=None)
-    member.overloaded, member.applier = False, SimpleNamespace()
+    member.overloaded, member.applier, member.random = False, SimpleNamespace(), random.Random(0)
     kv = KVService(config, member, Responses(engine), workers, metrics)
     kv.handle(method, list(range(1, 2001)), [request.SerializeToString()] * 2000, 1.0)
     scheduler.writes.release(1.0)
