@@ -104,6 +104,13 @@ def make_parser() -> argparse.ArgumentParser:
         "--p999", type=seconds, default=0.01, help="maximum p99.9 renewal latency for --nodes max (default 10ms)"
     )
     beats.add_argument(
+        "--confirm",
+        type=seconds,
+        metavar="DURATION",
+        help="confirm the result of --nodes max with a trial of this length, and lower it until such a trial passes; "
+        "12m includes two compactions",
+    )
+    beats.add_argument(
         "--api-servers",
         type=bounded_integer(1, 100),
         default=3,
@@ -152,6 +159,8 @@ def _check(parser: argparse.ArgumentParser, args: argparse.Namespace, shape: Sha
                     f"argument --{name.replace('_', '-')}: not allowed with --nodes, which defines its own objects "
                     "and calls"
                 )
+    if getattr(args, "confirm", None) is not None and args.nodes != 0:
+        parser.error("argument --confirm: requires --nodes max")
     if args.rate is not None and not 0 < args.rate < 1e9:
         parser.error("argument --rate: must be above 0")
     if not 0 <= getattr(args, "new_keys", 0.0) <= 1:
@@ -281,7 +290,7 @@ def _run_nodes(target: Target, args: argparse.Namespace, progress: Progress | No
     if args.nodes:
         result = nodes.run_heartbeats(target, beats, size, compactor=nodes.Compactor(target, beats.prefix), **watch)
     else:
-        found = find(target, beats, size, args.p999, **watch)
+        found = find(target, beats, size, args.p999, confirm_seconds=args.confirm, **watch)
         if found is None:
             raise TargetError(f"p99.9 of renewals is above {args.p999 * 1e3:g} ms even with a few nodes")
         result = found

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 
 from raftkv_node.bench.nodes import Compactor, HeartbeatResult, Heartbeats, run_heartbeats
 from raftkv_node.bench.runner import IntervalCallback, Size
@@ -53,35 +54,52 @@ def find(
     size: Size,
     p999_seconds: float,
     *,
+    confirm_seconds: float | None = None,
     on_interval: IntervalCallback | None = None,
     interval_seconds: float = 1.0,
 ) -> HeartbeatResult | None:
     """Returns the result of the passing trial with the most nodes, or None if no trial passed.
 
     A failed trial is retried once, because other activity on the machine can easily distort the 99.9th percentile.
+
+    If `confirm_seconds` is set, the short trials only provide the upper limit for a second search with trials of that
+    length. A long trial is not retried. It stops as soon as it cannot pass, and it fails if a compaction fails.
     """
     compactor = Compactor(target, heartbeats.prefix)
     sustained: dict[int, HeartbeatResult] = {}
 
-    def sustains(nodes: int) -> bool:
-        for _ in range(_ATTEMPTS):
-            beats = Heartbeats(nodes, heartbeats.api_servers, heartbeats.page, heartbeats.prefix)
+    def sustains(nodes: int, *, long: bool = False) -> bool:
+        label = f"{nodes:,} nodes{', long trial' if long else ''}"
+        for _ in range(1 if long else _ATTEMPTS):
             try:
                 result = run_heartbeats(
-                    target, beats, size, compactor=compactor, on_interval=on_interval, interval_seconds=interval_seconds
+                    target,
+                    replace(heartbeats, nodes=nodes),
+                    replace(size, duration_seconds=confirm_seconds) if long else size,
+                    compactor=compactor,
+                    on_interval=on_interval,
+                    interval_seconds=interval_seconds,
+                    stop_above_p999_seconds=p999_seconds if long else None,
                 )
             except TargetError as error:
                 if not sustained:
                     raise
-                print(f"{nodes:,} nodes: {error}: too many", file=sys.stderr)  # for example, a full database
+                print(f"{label}: {error}: too many", file=sys.stderr)  # for example, a full database
                 return False
             if result.outcome.interrupted:
                 raise KeyboardInterrupt
-            passed = result.within(p999_seconds)
-            print(f"{nodes:,} nodes: {result.summary()}{'' if passed else ': too many'}", file=sys.stderr)
+            passed = result.within(p999_seconds) and (not long or compactor.enabled)
+            print(f"{label}: {result.summary()}{'' if passed else ': too many'}", file=sys.stderr)
             if passed:
                 sustained[nodes] = result
                 return True
         return False
 
-    return sustained.get(search_maximum(sustains, _FIRST_GUESS, MAX_NODES))
+    def confirms(nodes: int) -> bool:
+        compactor.enabled = True  # A compaction may have timed out in an earlier trial that overloaded the store.
+        return sustains(nodes, long=True)
+
+    found = search_maximum(sustains, _FIRST_GUESS, MAX_NODES)
+    if found and confirm_seconds is not None:
+        found = search_maximum(confirms, found, found)
+    return sustained.get(found)

@@ -85,17 +85,20 @@ class Compactor:
         self._key = key
         self._seen = target.revision(key)
         self._at = time.monotonic()
-        self._enabled = True
+        self.enabled = True
+        self.compactions = 0
+        """The number of compactions that the store has accepted."""
 
     def compact_if_due(self) -> None:
         """Compacts the history if a compaction is due. An error disables further compactions."""
-        if not self._enabled or time.monotonic() - self._at < COMPACT_SECONDS:
+        if not self.enabled or time.monotonic() - self._at < COMPACT_SECONDS:
             return
         try:
             before, self._seen, self._at = self._seen, self._target.revision(self._key), time.monotonic()
             self._target.compact(before)
+            self.compactions += 1
         except TargetError as error:
-            self._enabled = False
+            self.enabled = False
             print(f"compaction failed and is now disabled: {error}", file=sys.stderr)
 
 
@@ -105,6 +108,8 @@ class HeartbeatResult:
 
     heartbeats: Heartbeats
     outcome: Outcome
+    compactions: int
+    """The number of compactions that were started during the run."""
 
     def _of(self, label: str) -> Any:
         labels = [operation.label for operation in self.outcome.plan.operations]
@@ -154,6 +159,7 @@ class HeartbeatResult:
             "api_servers": self.heartbeats.api_servers,
             "missed_renewals": self.missed,
             "lost_nodes": self.lost,
+            "compactions": self.compactions,
         }
         return {**of_nodes, **report.as_json(self.outcome)}
 
@@ -168,6 +174,7 @@ class HeartbeatResult:
             _line("event", snapshot.events, snapshot.events_elapsed_seconds),
             "",
             f"Missed renewals: {self.missed:,}. Nodes without a renewal for {LOST_SECONDS:.0f} s: {self.lost:,}.",
+            f"Compactions: {self.compactions}.",
         ]
         if snapshot.events.count < snapshot.events_expected:
             missing = snapshot.events_expected - snapshot.events.count
@@ -184,6 +191,13 @@ def _line(name: str, measured: Histogram, seconds: float) -> str:
     return f"  {name:<10}{rate:>12,.1f}" + "".join(f"{latency:>7.2f} ms" for latency in times)
 
 
+def cannot_pass(snapshot: LoadSnapshot, plan: LoadPlan, max_renewals: float, p999_seconds: float) -> bool:
+    """Returns True if a run of at most `max_renewals` will fail `HeartbeatResult.within`, however it continues."""
+    renewal = snapshot.operations[[operation.label for operation in plan.operations].index("renewal")]
+    slow = sum(count for lowest_ns, _, count in renewal.latency.buckets() if lowest_ns > p999_seconds * 1e9)
+    return bool(snapshot.errors or renewal.missed) or slow > max_renewals / 1000
+
+
 def run_heartbeats(
     target: Target,
     heartbeats: Heartbeats,
@@ -192,8 +206,12 @@ def run_heartbeats(
     compactor: Compactor,
     on_interval: IntervalCallback | None = None,
     interval_seconds: float = 1.0,
+    stop_above_p999_seconds: float | None = None,
 ) -> HeartbeatResult:
-    """Creates any missing Lease and Node objects, then runs the heartbeat workload for the duration in `size`."""
+    """Creates any missing Lease and Node objects, then runs the heartbeat workload for the duration in `size`.
+
+    If `stop_above_p999_seconds` is set, the run stops as soon as it can no longer pass with that limit.
+    """
     size = replace(size, key_space=heartbeats.nodes, total=None, rate=None)
     for shape in (heartbeats.leases, heartbeats.statuses):
         if put := grow(target, size, shape):
@@ -204,12 +222,21 @@ def run_heartbeats(
         if on_interval is not None:
             on_interval(snapshot, interval)
 
+    plan, compactions_before = heartbeats.plan(), compactor.compactions
+
+    def has_failed(snapshot: LoadSnapshot) -> bool:
+        if stop_above_p999_seconds is None or size.duration_seconds is None:
+            return False
+        max_renewals = heartbeats.nodes * (size.duration_seconds / RENEW_SECONDS + 1)
+        return cannot_pass(snapshot, plan, max_renewals, stop_above_p999_seconds)
+
     outcome = run(
         target,
-        heartbeats.plan(),
+        plan,
         size,
         heartbeats.leases,
         on_interval=after_interval,
         interval_seconds=interval_seconds,
+        stop_when=has_failed,
     )
-    return HeartbeatResult(heartbeats, outcome)
+    return HeartbeatResult(heartbeats, outcome, compactor.compactions - compactions_before)

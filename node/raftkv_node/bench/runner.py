@@ -76,6 +76,7 @@ class Outcome:
 
 
 IntervalCallback = Callable[[LoadSnapshot, Interval], None]
+StopCondition = Callable[[LoadSnapshot], bool]
 
 
 def merged(parts: list[Histogram]) -> Histogram:
@@ -133,15 +134,19 @@ def run(
     *,
     on_interval: IntervalCallback | None = None,
     interval_seconds: float = _INTERVAL_SECONDS,
+    stop_when: StopCondition | None = None,
 ) -> Outcome:
-    """Runs a workload until it finishes or Ctrl-C is pressed. Calls ``on_interval`` with each interval's statistics."""
+    """Runs a workload until it finishes, ``stop_when`` returns True or Ctrl-C is pressed.
+
+    Calls ``on_interval`` with each interval's statistics.
+    """
     load = build(target, plan, size, shape)
     intervals: list[Interval] = []
     interrupted = False
     cpu, began = time.process_time(), time.monotonic()
     load.start()
     try:
-        _watch(load, interval_seconds, intervals, on_interval)
+        _watch(load, interval_seconds, intervals, on_interval, stop_when)
     except KeyboardInterrupt:
         interrupted = True
         load.stop()
@@ -159,7 +164,11 @@ def run(
 
 
 def _watch(
-    load: Load, interval_seconds: float, intervals: list[Interval], on_interval: IntervalCallback | None
+    load: Load,
+    interval_seconds: float,
+    intervals: list[Interval],
+    on_interval: IntervalCallback | None,
+    stop_when: StopCondition | None,
 ) -> None:
     began = before = time.monotonic()
     errors_before = 0
@@ -181,6 +190,8 @@ def _watch(
         intervals.append(interval)
         if on_interval is not None:
             on_interval(snapshot, interval)
+        if stop_when is not None and stop_when(snapshot):
+            load.stop()
 
 
 def fill(target: Target, size: Size, shape: Shape) -> int:

@@ -38,6 +38,8 @@ from raftkv_node.remote.target import Endpoint, parse_endpoints
         ("kubernetes --nodes all", "'all' is not a whole number"),
         ("kubernetes --nodes 10 --rate 5", "--rate: not allowed with --nodes"),
         ("kubernetes --nodes max --val-size 9", "--val-size: not allowed with --nodes"),
+        ("kubernetes --confirm 12m", "--confirm: requires --nodes max"),
+        ("kubernetes --nodes 10 --confirm 12m", "--confirm: requires --nodes max"),
         ("watch --val-size 8", "need at least 16 bytes"),
         ("watch-latency --watchers 0", "0 is not in 1.."),
     ],

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import grpc
 import pytest
+from raftkv_node._engine import Histogram
 from raftkv_node.bench import max_nodes, nodes
 from raftkv_node.bench.nodes import Compactor, HeartbeatResult, Heartbeats, run_heartbeats
 from raftkv_node.bench.runner import Size
@@ -92,6 +94,7 @@ def test_history_is_compacted_one_round_later(
         with pytest.raises(grpc.RpcError, match="has been compacted"):
             stub.Range(at_first, timeout=60)
     assert capsys.readouterr().err == ""
+    assert compactor.compactions == 3
 
 
 def test_the_search_ends_within_a_tenth_of_the_limit() -> None:
@@ -123,6 +126,80 @@ def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(max_nodes, "_FIRST_GUESS", 40_000)
     with pytest.raises(TargetError, match="no space"):
         max_nodes.find(Target(()), Heartbeats(0), _SIZE, 0.01)
+
+
+class _Trials:
+    """Replaces the trials of a search. The store sustains 50,000 nodes in a short trial."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *, long_limit: int, compacts_up_to: int = 50_000) -> None:
+        self.long: list[int] = []
+        self._long_limit, self._compacts_up_to = long_limit, compacts_up_to
+        monkeypatch.setattr(max_nodes, "run_heartbeats", self._run)
+        monkeypatch.setattr(max_nodes, "Compactor", lambda target, key: SimpleNamespace(enabled=True))
+
+    def _run(self, target: object, beats: Heartbeats, size: Size, *, compactor: Any, **options: object) -> Any:
+        long = size.duration_seconds == 720
+        assert options["stop_above_p999_seconds"] == (0.01 if long else None)
+        if long:
+            self.long.append(beats.nodes)
+        if beats.nodes > self._compacts_up_to:
+            compactor.enabled = False
+        passes = beats.nodes <= (self._long_limit if long else 50_000)
+        outcome = SimpleNamespace(interrupted=False, size=size)
+        return SimpleNamespace(heartbeats=beats, outcome=outcome, within=lambda limit: passes, summary=str)
+
+    def confirmed_nodes(self) -> int | None:
+        found = max_nodes.find(Target(()), Heartbeats(0), _SIZE, 0.01, confirm_seconds=720)
+        assert found is None or found.outcome.size.duration_seconds == 720
+        return None if found is None else found.heartbeats.nodes
+
+
+@pytest.mark.parametrize(("limit", "max_long_trials"), [(50_000, 1), (45_000, 5), (26_000, 6), (13_000, 7)])
+def test_long_trials_lower_the_result_until_one_passes(
+    limit: int, max_long_trials: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trials = _Trials(monkeypatch, long_limit=limit)
+    found = trials.confirmed_nodes()
+    assert found is not None and limit / 1.1 <= found <= limit
+    assert len(set(trials.long)) == len(trials.long) <= max_long_trials
+
+
+def test_a_result_that_no_long_trial_confirms_is_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert _Trials(monkeypatch, long_limit=0).confirmed_nodes() is None
+
+
+def test_a_long_trial_fails_if_its_compaction_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = _Trials(monkeypatch, long_limit=50_000, compacts_up_to=30_000).confirmed_nodes()
+    assert found is not None and 30_000 / 1.1 <= found <= 30_000
+
+
+@pytest.mark.parametrize(
+    ("slow", "missed", "errors", "expected"),
+    [(10, 0, [], False), (11, 0, [], True), (0, 1, [], True), (0, 0, [(None, 14, "unavailable", 1)], True)],
+)
+def test_a_trial_cannot_pass_after_an_error_or_more_slow_renewals_than_its_whole_length_allows(
+    slow: int, missed: int, errors: list[object], expected: bool
+) -> None:
+    latency, plan = Histogram(), Heartbeats(1).plan()
+    for nanoseconds in [9_000_000] * 50 + [11_000_000] * slow:
+        latency.record(nanoseconds)
+    renewal = SimpleNamespace(latency=latency, missed=missed)
+    operations = [renewal if operation.label == "renewal" else None for operation in plan.operations]
+    snapshot: Any = SimpleNamespace(operations=operations, errors=errors)
+    assert nodes.cannot_pass(snapshot, plan, 10_000, 0.01) is expected
+
+
+def test_a_long_trial_stops_as_soon_as_it_cannot_pass(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes, "COMPACT_SECONDS", 0.0)
+    target, beats = Target(parse_endpoints(member.endpoint)[0]), Heartbeats(200, prefix=b"/stopped/")
+    size, compactor = replace(_SIZE, duration_seconds=120), Compactor(target, beats.prefix)
+    compactor.compact_if_due()
+    result = run_heartbeats(
+        target, beats, size, compactor=compactor, interval_seconds=0.1, stop_above_p999_seconds=1e-9
+    )
+    assert not result.within(1e-9) and not result.outcome.interrupted
+    assert result.renewals.count < 2_000, "the whole trial has about 2,400 renewals"
+    assert result.compactions == compactor.compactions - 1 > 0
 
 
 def test_the_command_reports_the_nodes(member: NodeProcess, tmp_path: Path) -> None:
