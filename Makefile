@@ -326,6 +326,17 @@ cluster-down: venv
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
 
+## Measure memory, restart, catch-up, compaction, backup and restore with large databases, beside etcd.
+## GIGABYTES=1,10 MEMBERS=3 MEMORY_LIMIT=1Gi NO_BACKUP=1 ONLY=raftkv|etcd ETCD=BINARY
+bench-scale: compiled
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.scale $(if $(GIGABYTES),--gigabytes $(GIGABYTES)) $(if $(MEMBERS),--members $(MEMBERS)) \
+	  $(if $(MEMORY_LIMIT),--memory-limit $(MEMORY_LIMIT)) $(if $(NO_BACKUP),--no-backup) $(if $(ONLY),--only $(ONLY))
+
+## Find the number of Kubernetes nodes that a cluster sustains through two compactions.
+## STORE=adr|disk|etcd MEMBERS=3 P999=10ms ETCD=BINARY
+bench-nodes: compiled
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),adr) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
+
 ## Plot throughput and latency as SVG files in docs/images.
 ## ROUNDS=N
 bench-plots: compiled

@@ -12,6 +12,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -74,42 +75,56 @@ class Member:
     process: subprocess.Popen[bytes] | None = None
     joins: bool = False
     """Whether the member joins an existing cluster."""
+    contained_pid: int | None = None
+    """The member's process ID if it runs in a container. `process` is then the `docker run` command."""
 
     @property
     def endpoint(self) -> str:
         return f"127.0.0.1:{self.client_port}"
 
+    @property
+    def pid(self) -> int:
+        """The ID of the member's process."""
+        assert self.process is not None
+        return self.contained_pid or self.process.pid
+
+    def log_tail(self) -> str:
+        """Returns the end of the member's output."""
+        return (self.directory / "log").read_text(errors="replace")[-2000:]
+
     def cpu_seconds(self) -> float:
         """User and system time of the process so far."""
-        assert self.process is not None
-        return cpu_seconds(self.process.pid)
+        return cpu_seconds(self.pid)
 
     def thread_seconds(self) -> dict[int, float]:
         """Returns the user and system time of each thread."""
-        assert self.process is not None
-        return thread_seconds(self.process.pid)
+        return thread_seconds(self.pid)
 
     def written_bytes(self) -> int:
         """Returns the number of bytes that the process has written to disk."""
-        assert self.process is not None
-        found = re.search(r"^write_bytes: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text(), re.MULTILINE)
+        found = re.search(r"^write_bytes: (\d+)", Path(f"/proc/{self.pid}/io").read_text(), re.MULTILINE)
         assert found is not None
         return int(found[1])
 
     def resident_bytes(self, *, shared: bool = True) -> int:
         """Returns the process's resident memory. ``shared`` includes its pages on tmpfs (a log buffer)."""
-        assert self.process is not None
-        return process_resident_bytes(self.process.pid, shared=shared)
+        return process_resident_bytes(self.pid, shared=shared)
 
     def reset_peak(self) -> None:
         """Resets the recorded peak of resident memory."""
-        assert self.process is not None
-        Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
+        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
 
     def peak_bytes(self) -> int:
         """Returns the peak of resident memory since the last reset."""
-        assert self.process is not None
-        return memory_bytes(self.process.pid, "VmHWM")
+        return memory_bytes(self.pid, "VmHWM")
+
+    def children_anonymous_bytes(self) -> int:
+        """Returns the anonymous memory of the member's child processes, such as the one that writes a snapshot."""
+        total = 0
+        for children in Path(f"/proc/{self.pid}/task").glob("*/children"):
+            with suppress(OSError, LookupError, ValueError):  # The thread or the child has exited.
+                total += sum(memory_bytes(int(pid), "RssAnon") for pid in children.read_text().split())
+        return total
 
 
 def interrupt_on_sigterm() -> None:
@@ -125,6 +140,8 @@ class Cluster:
     """Whether the members support RangeStream."""
     has_log_buffer = False
     """Whether the members' pages on tmpfs belong to log buffers. If not, they are a backend's mapped files."""
+    start_seconds = _START_SECONDS
+    """The timeout for all members to serve after the cluster is entered."""
 
     def __init__(self, size: int, directory: Path | None = None, *, tls: bool = False) -> None:
         self._root = Path(tempfile.mkdtemp(prefix=f"{self.kind}-", dir=directory))
@@ -178,7 +195,7 @@ class Cluster:
             for member in self.members:
                 member.directory.mkdir(parents=True, exist_ok=True)
                 self.start(member)
-            self.wait_healthy()
+            self.wait_healthy(self.start_seconds)
         except BaseException:
             self.__exit__()
             raise
@@ -193,8 +210,7 @@ class Cluster:
                 try:
                     member.process.wait(_STOP_SECONDS)
                 except subprocess.TimeoutExpired:
-                    member.process.kill()
-                    member.process.wait()
+                    self.kill(member)
         self._clean()
 
     def _clean(self) -> None:
@@ -205,6 +221,12 @@ class Cluster:
         assert member.process is not None
         member.process.send_signal(signal.SIGTERM)
         member.process.wait(_STOP_SECONDS)
+
+    def kill(self, member: Member) -> None:
+        """Kills the member's process with SIGKILL, and waits until it has exited."""
+        assert member.process is not None
+        member.process.kill()
+        member.process.wait()
 
     def start(self, member: Member) -> None:
         """Starts the member's process. Its output goes to ``log`` in its directory."""
@@ -235,8 +257,7 @@ class Cluster:
             while not self._healthy(member):
                 assert member.process is not None
                 if member.process.poll() is not None or time.monotonic() > deadline:
-                    text = (member.directory / "log").read_text(errors="replace")[-2000:]
-                    raise RuntimeError(f"{self.kind} member {member.name} did not become healthy:\n{text}")
+                    raise RuntimeError(f"{self.kind} member {member.name} did not become healthy:\n{member.log_tail()}")
                 time.sleep(0.05)
 
     def _healthy(self, member: Member) -> bool:

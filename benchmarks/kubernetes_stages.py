@@ -60,6 +60,9 @@ class Nodes:
     cluster: Cluster
     wanted: Wanted
     leases: int
+    background_rate: float = _PACE
+    """Renewals per second in `during_renewals`."""
+    compaction_timeout_seconds: float = _TIMEOUT_SECONDS
     target: Target = field(init=False)
 
     def __post_init__(self) -> None:
@@ -111,9 +114,8 @@ class Nodes:
 
     def during_renewals(self, what: Callable[[], object]) -> tuple[float, float]:
         """Runs an action during background renewals. Returns its duration and the renewals' p99 latency."""
-        load = build(
-            self.target, workloads.cas(), replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE), LEASES
-        )
+        size = replace(self._size, duration_seconds=_DAY_SECONDS, rate=self.background_rate)
+        load = build(self.target, workloads.cas(), size, LEASES)
         load.start()
         try:
             while not any(one.latency.count for one in load.snapshot().operations) and not load.wait(0.01):
@@ -121,6 +123,10 @@ class Nodes:
             began = time.monotonic()
             what()
             took = time.monotonic() - began
+            # Stopping discards the calls in flight, which include those that the action has blocked the longest.
+            started = load.snapshot().started
+            while (now := load.snapshot()).started - now.in_flight < started and not load.wait(0.01):
+                pass
         finally:
             load.stop()
             load.wait(10)
@@ -148,7 +154,7 @@ class Nodes:
         began = time.monotonic()
         with self.target.channel(self.target.endpoints[0]) as channel:
             request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
-            rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=_TIMEOUT_SECONDS)
+            rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=self.compaction_timeout_seconds)
         return time.monotonic() - began
 
 

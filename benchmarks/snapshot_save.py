@@ -22,12 +22,11 @@ from tempfile import TemporaryDirectory
 
 from raftkv_node.bench import workloads
 
-from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
+from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.load_generator import Result, run_plan
 from benchmarks.snapshot_restore import make
 from benchmarks.stages import record_idle_cpus, wait_until_idle
-from tests.support.machine import memory_bytes
 
 COMPILED = Path(__file__).parents[1] / "build" / "compiled"
 RAFTKV = Path(sys.executable).with_name("raftkv")
@@ -37,6 +36,7 @@ SECONDS = 10
 """The approximate duration of each measurement."""
 TMPFS = Path("/dev/shm")
 """The client saves snapshots here, so that its disk does not affect the result."""
+_TIMEOUT_SECONDS = 3600
 
 
 class Saving:
@@ -63,24 +63,22 @@ class Saving:
 
     def _save(self) -> None:
         path = TMPFS / f"save-{os.getpid()}.db"
-        command = [str(self._etcdctl), "--endpoints", self._leader.endpoint, "snapshot", "save", str(path)]
         while not self._ended.is_set():
             began = time.monotonic()
-            subprocess.run(command, check=True, capture_output=True)
+            save(self._leader, path, self._etcdctl)
             self.seconds.append(time.monotonic() - began)
             self.file_bytes = path.stat().st_size
             path.unlink()
 
     def _watch(self) -> None:
-        assert self._leader.process is not None
-        children = Path(f"/proc/{self._leader.process.pid}/task")
         while not self._ended.wait(0.05):
-            for task in children.glob("*/children"):
-                try:
-                    found = [memory_bytes(int(pid), "RssAnon") for pid in task.read_text().split()]
-                except (OSError, LookupError, ValueError):
-                    continue  # the process has exited
-                self.child_bytes = max([self.child_bytes, *found])
+            self.child_bytes = max(self.child_bytes, self._leader.children_anonymous_bytes())
+
+
+def save(member: Member, file: Path, etcdctl: Path) -> None:
+    """Saves a member's snapshot to a file."""
+    command = [str(etcdctl), "--endpoints", member.endpoint, "snapshot", "save", str(file)]
+    subprocess.run(command, check=True, capture_output=True, timeout=_TIMEOUT_SECONDS)
 
 
 def restore(cluster: Cluster, file: Path, binary: Path) -> None:
@@ -92,7 +90,7 @@ def restore(cluster: Cluster, file: Path, binary: Path) -> None:
             *("--initial-cluster", cluster.initial_cluster(), "--initial-advertise-peer-urls", peer),
         ]
         member.directory.mkdir(parents=True)
-        subprocess.run(list(map(str, command)), check=True, capture_output=True)
+        subprocess.run(list(map(str, command)), check=True, capture_output=True, timeout=_TIMEOUT_SECONDS)
 
 
 def write(cluster: Cluster, puts: int, seed: int) -> Result:
