@@ -34,7 +34,8 @@ from raftkv_node.store.store import Store
 from raftkv_node.store.validate import check_range_stream
 
 MAX_CHUNKED_RESPONSES = 64
-"""Maximum number of responses that are sent in parts concurrently. The others wait."""
+"""Number of responses that are sent in parts concurrently. Further ones wait, except that a client without a slot may
+take one of the `RESERVED_STREAMS`."""
 MAX_WAITING = 10_000
 """Maximum number of responses that wait to be sent in parts. Above it, clients with many of them are rejected."""
 TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the response exceeds the maximum gRPC message size; set a limit")
@@ -103,9 +104,7 @@ class ChunkedRanges(RangeStreams):
 
     def advance(self) -> None:
         """Starts queued calls while slots are available."""
-        while self._queue and self._evict_if_full(self._served, MAX_CHUNKED_RESPONSES):
-            call_id = self._next_in_order(self._queue)
-            assert call_id is not None
+        while (call_id := self._next_to_start(self._queue, MAX_CHUNKED_RESPONSES)) is not None:
             self._measure(call_id, *self._queue.pop(call_id))
         self._prune_order(self._queue)
 

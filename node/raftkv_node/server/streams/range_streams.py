@@ -144,20 +144,22 @@ class RangeStreams(ClientStreams[Stream]):
 
     def advance(self) -> None:
         """Starts waiting streams while slots are available. It also runs in each tick, to evict stalled streams."""
-        while self._waiting:
-            excluded: Container[Client] = ()
-            if not self._evict_if_full(self._served, MAX_RANGE_STREAMS):
-                if len(self._served) >= MAX_RANGE_STREAMS + RESERVED_STREAMS:
-                    break
-                excluded = {stream.client for stream in self._served.values()}
-            call_id = self._next_in_order(self._waiting, excluded)
-            if call_id is None:
-                break
+        while (call_id := self._next_to_start(self._waiting, MAX_RANGE_STREAMS)) is not None:
             self._start(call_id, self._streams[call_id], self._waiting.pop(call_id))
         self._prune_order(self._waiting)
 
-    def _next_in_order(self, waiting: Container[int], excluded: Container[Client] = ()) -> int | None:
-        """Returns the call of `waiting` that gets the next slot, or None if only `excluded` clients are waiting."""
+    def _next_to_start(self, waiting: Collection[int], slots: int) -> int | None:
+        """Returns the call of `waiting` that gets a slot now, or None if all must wait.
+
+        If all `slots` are taken, only a client that holds none gets one of the `RESERVED_STREAMS` additional slots.
+        """
+        if not waiting:
+            return None
+        excluded: Container[Client] = ()
+        if not self._evict_if_full(self._served, slots):
+            if len(self._served) >= slots + RESERVED_STREAMS:
+                return None
+            excluded = {stream.client for stream in self._served.values()}
         while (found := self._order.pop(excluded)) is not None:
             client, call_id = found
             if call_id in waiting:

@@ -186,9 +186,35 @@ def test_answers_that_come_to_nothing(server: Server, monkeypatch: pytest.Monkey
     assert server.engine.ended[3] == (TOO_LARGE.grpc_code, TOO_LARGE.message)
     monkeypatch.setattr(chunked_ranges, "MAX_WAITING", 1)
     monkeypatch.setattr(chunked_ranges, "MAX_CHUNKED_RESPONSES", 0)
+    monkeypatch.setattr(range_streams, "RESERVED_STREAMS", 0)
     server.ask(4)
     server.ask(5)
     server.work()
     assert server.engine.ended[5] == (TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)
     server.answers.abandon(STOPPED)
     assert server.engine.ended[4] == (STOPPED.grpc_code, STOPPED.message)
+
+
+def test_a_user_without_a_slot_is_answered_while_another_user_reads_nothing(server: Server) -> None:
+    server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
+    for call_id in range(2 * MAX_CHUNKED_RESPONSES):
+        server.answers.add(call_id, ALL, "stalled")
+    server.work()
+    server.engine.stream_bytes = 0
+    for call_id in range(1000, 1003):
+        server.answers.add(call_id, ALL, "other")
+    server.work()
+    assert set(server.engine.ended) == {1000, 1001, 1002}, "no stalled response is evicted for them"
+    assert all(server.answer(call_id).count == KEYS for call_id in server.engine.ended)
+    assert server.answers.waiting == MAX_CHUNKED_RESPONSES
+
+
+def test_the_reserved_slots_are_limited_to_one_per_user_and_in_total(server: Server) -> None:
+    server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
+    for call_id in range(MAX_CHUNKED_RESPONSES):
+        server.answers.add(call_id, ALL, "stalled")
+    for call_id in range(1000, 1100):
+        server.answers.add(call_id, ALL, f"user{call_id // 2}")
+    server.work()
+    reserved = sorted(call_id for call_id in server.engine.in_parts if call_id >= 1000)
+    assert reserved == list(range(1000, 1000 + 2 * range_streams.RESERVED_STREAMS, 2))
