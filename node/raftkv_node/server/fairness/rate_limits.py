@@ -1,7 +1,8 @@
 """Per-user request rate limits (`--user-rate-limits`), as token buckets with a bounded queue.
 
 A request above the limit waits instead of failing. A client with a bounded number of concurrent requests is thus slowed
-to its limit without any error, and does not use the member's time with retries.
+to its limit without any error, and does not use the member's time with retries. The request logs limit their
+output with the same `TokenBucket`.
 """
 
 from __future__ import annotations
@@ -30,25 +31,40 @@ MAX_WAITING_BYTES: Final = 8 << 20
 """Limits for the waiting requests of one user. The last request may exceed the size limit."""
 
 
-class _Bucket(Generic[Request]):
-    def __init__(self, per_second: int) -> None:
+class TokenBucket:
+    """Allows `burst` units at once, and then `per_second` units a second. A new bucket is full."""
+
+    def __init__(self, per_second: float, burst: float) -> None:
         self.per_second = per_second
-        self.waiting: deque[tuple[Request, int]] = deque()
-        """The waiting requests with their sizes."""
-        self.waiting_bytes = 0
-        self._tokens = per_second * BURST_SECONDS
+        self._burst = burst
+        self._tokens = burst
         self._refilled_at = 0.0
 
     def take(self, wanted: int, now: float) -> int:
         """Takes up to `wanted` tokens, and returns their number."""
-        if now > self._refilled_at:
-            self._tokens = min(
-                self._tokens + (now - self._refilled_at) * self.per_second, self.per_second * BURST_SECONDS
-            )
-            self._refilled_at = now
-        taken = min(wanted, int(self._tokens))
+        taken = min(wanted, self._available(now))
         self._tokens -= taken
         return taken
+
+    def take_all(self, wanted: int, now: float) -> bool:
+        """Takes `wanted` tokens and returns True, or takes none if there are too few."""
+        return wanted <= self._available(now) and self.take(wanted, now) == wanted
+
+    def _available(self, now: float) -> int:
+        if now > self._refilled_at:
+            self._tokens = min(self._tokens + (now - self._refilled_at) * self.per_second, self._burst)
+            self._refilled_at = now
+        return int(self._tokens)
+
+
+class _Bucket(TokenBucket, Generic[Request]):
+    """The tokens and the waiting requests of one user."""
+
+    def __init__(self, per_second: int) -> None:
+        super().__init__(per_second, per_second * BURST_SECONDS)
+        self.waiting: deque[tuple[Request, int]] = deque()
+        """The waiting requests with their sizes."""
+        self.waiting_bytes = 0
 
 
 class RateLimits(Generic[Request]):

@@ -25,6 +25,7 @@ from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import ADMIN_METHODS, BY_NUMBER, Method
 from raftkv_node.config import LogRotation, NodeConfig
 from raftkv_node.server.auth.clients import split_client
+from raftkv_node.server.fairness.rate_limits import TokenBucket
 from raftkv_node.server.metrics.counters import GRPC_CODES
 from raftkv_node.server.request_logs.audit_policy import ADMINISTRATIVE_METHODS, AuditPolicy, Details
 from raftkv_node.server.request_logs.protobuf_heads import Head
@@ -122,9 +123,8 @@ class AuditLog:
         self._callers = callers
         self._clock = clock
         self._monotonic = monotonic
-        self._anonymous_bytes = float(ANONYMOUS_BURST_BYTES)
-        """Size of the records of failed calls without credentials that could be written at `_anonymous_at`."""
-        self._anonymous_at = monotonic()
+        self._anonymous_bytes = TokenBucket(ANONYMOUS_BYTES_PER_SECOND, ANONYMOUS_BURST_BYTES)
+        """The rate limit for the records of failed calls without credentials."""
         self._pending: dict[int, _Record] = {}
         self._pending_bytes = 0
         self._streams: dict[int, tuple[int, _engine.Metadata]] = {}
@@ -251,7 +251,8 @@ class AuditLog:
             fields["admin_token"] = True
         line = f"{_encode(fields | outcome)[:-1]},{record.details}}}\n"
         is_anonymous = not (record.user or record.admin_token) and outcome.get("code") != GRPC_CODES[0]
-        if is_anonymous and self._callers.auth_enabled and not self._admit_anonymous(len(line)):
+        is_limited = is_anonymous and self._callers.auth_enabled
+        if is_limited and not self._anonymous_bytes.take_all(len(line), self._monotonic()):
             self._output.count_dropped(1)
             return
         if record.method in ADMINISTRATIVE_METHODS:
@@ -262,16 +263,6 @@ class AuditLog:
         self._lines_bytes += len(line)
         if self._lines_bytes >= MAX_CHUNK_BYTES:
             self.flush()
-
-    def _admit_anonymous(self, size_bytes: int) -> bool:
-        """Returns whether the record of a failed call without credentials is within the rate limit, and charges it."""
-        now = self._monotonic()
-        earned = (now - self._anonymous_at) * ANONYMOUS_BYTES_PER_SECOND
-        self._anonymous_bytes, self._anonymous_at = min(self._anonymous_bytes + earned, ANONYMOUS_BURST_BYTES), now
-        if size_bytes > self._anonymous_bytes:
-            return False
-        self._anonymous_bytes -= size_bytes
-        return True
 
     def _drop_notice(self, records: int) -> str:
         """Returns the line that marks a gap in the log. Runs on the writer thread."""

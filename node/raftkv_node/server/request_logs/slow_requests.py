@@ -12,6 +12,7 @@ from typing import Any, Final
 from raftkv_node import _engine
 from raftkv_node.api.methods import BY_NUMBER, UNARY, Method
 from raftkv_node.server.auth.clients import split_client
+from raftkv_node.server.fairness.rate_limits import TokenBucket
 from raftkv_node.server.metrics.counters import GRPC_CODES, StageTimes
 from raftkv_node.server.request_logs.protobuf_heads import Head
 from raftkv_node.server.runtime.log import Logger
@@ -63,14 +64,13 @@ class SlowRequestLog:
         self._logger = logger
         self._stage_times = stage_times
         self._user_of = user_of
-        self._allowances: dict[int, tuple[float, float]] = {}
-        """For each method, the number of lines that it may still write, and the time of that count."""
+        self._lines_by_method = {int(method): TokenBucket(LINES_PER_SECOND, BURST_LINES) for method in Method}
         self._slow_calls_at_last_line = 0
 
     def write(self, call_id: int, method: int, code: int, response_bytes: int, slow: SlowCall) -> None:
         """Logs one slow call, unless its method has reached the rate limit."""
         client, metadata, request_head, request_bytes, began_at, ended_at, slow_calls = slow
-        if not self._take_allowance(method, ended_at):
+        if not self._lines_by_method[method].take(1, ended_at):
             return
         address, certificate = split_client(client)
         key, range_end = first_key_range(method, request_head)
@@ -90,14 +90,6 @@ class SlowRequestLog:
             "omitted": omitted or None,
         }
         self._logger.warn("slow request", **{name: value for name, value in fields.items() if value is not None})
-
-    def _take_allowance(self, method: int, now: float) -> bool:
-        lines, counted_at = self._allowances.get(method, (BURST_LINES, now))
-        lines = min(BURST_LINES, lines + max(0.0, now - counted_at) * LINES_PER_SECOND)
-        if lines < 1:
-            return False
-        self._allowances[method] = (lines - 1, now)
-        return True
 
     def _stages(self, call_id: int, began_at: float, ended_at: float) -> dict[str, float]:
         """Returns the duration of each stage of a call. The durations add up to the call's total time."""

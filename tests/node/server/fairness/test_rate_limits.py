@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.config import ConfigError, parse_arguments
-from raftkv_node.server.fairness.rate_limits import MAX_WAITING_BYTES, RateLimits
+from raftkv_node.server.fairness.rate_limits import MAX_WAITING_BYTES, RateLimits, TokenBucket
+
+
+def test_an_item_that_exceeds_the_tokens_takes_none_of_them() -> None:
+    bucket = TokenBucket(per_second=2, burst=10)
+    assert [bucket.take_all(size, 100.0) for size in (7, 4, 3, 1)] == [True, False, True, False]
+    assert [bucket.take_all(4, now) for now in (101.0, 99.0, 102.0)] == [False, False, True]
+    assert not bucket.take_all(11, 5000.0)
 
 
 def test_requests_above_the_burst_wait_in_order_at_the_configured_rate() -> None:
