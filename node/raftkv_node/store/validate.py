@@ -6,7 +6,8 @@ on every member and at any time.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from bisect import bisect_left
+from collections.abc import Iterable
 from typing import Final
 
 from raftkv_node.pb import rpc_pb2
@@ -24,6 +25,7 @@ from raftkv_node.store.errors import (
 )
 from raftkv_node.store.interval_set import Interval, IntervalSet
 from raftkv_node.store.ranges import has_filters, interval_end
+from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
 DEFAULT_MAX_TXN_OPS: Final = 128
 _SORT_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
@@ -72,94 +74,130 @@ def check_delete(request: rpc_pb2.DeleteRangeRequest) -> EtcdError | None:
 
 def check_txn(request: rpc_pb2.TxnRequest, max_txn_ops: int = DEFAULT_MAX_TXN_OPS) -> EtcdError | None:
     """Returns the error for a statically invalid TxnRequest, including its nested transactions, or None."""
-    return _check_operations(request, max_txn_ops) or _check_duplicates(request)
+    puts: list[bytes] = []
+    deletes: list[Interval] = []
+    error = _check_operations(request, max_txn_ops, puts, deletes)
+    if error is not None:
+        return error
+    contested = _contested_keys(puts, deletes)
+    return DUPLICATE_KEY if contested and _has_conflict(request, contested) else None
 
 
-def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int) -> EtcdError | None:
-    operations = max(len(request.compare), len(request.success), len(request.failure))
+def _check_operations(
+    request: rpc_pb2.TxnRequest, max_ops: int, puts: list[bytes], deletes: list[Interval]
+) -> EtcdError | None:
+    """Checks each operation by itself, and appends the writes of all branches to `puts` and `deletes`."""
+    yield_gil()
+    compares, success, failure = request.compare, request.success, request.failure
+    operations = max(len(compares), len(success), len(failure))
     if operations > max_ops:
         return TOO_MANY_OPERATIONS
-    for compare in request.compare:
+    for compare in compares:
         if not compare.key:
             return EMPTY_KEY
-    for branch in (request.success, request.failure):
+    for branch in (success, failure):
         for op in branch:
-            error = _check_operation(op, max_ops - operations)
+            kind = op.WhichOneof("request")
+            if kind == "request_put":
+                put = op.request_put
+                error = check_put(put)
+                puts.append(put.key)
+            elif kind == "request_range":
+                error = check_range(op.request_range)
+            elif kind == "request_delete_range":
+                delete = op.request_delete_range
+                error = check_delete(delete)
+                deletes.append(_interval_of(delete))
+            elif kind == "request_txn":
+                error = _check_operations(op.request_txn, max_ops - operations, puts, deletes)
+            else:
+                error = KEY_NOT_FOUND
             if error is not None:
                 return error
     return None
 
 
-def _check_operation(op: rpc_pb2.RequestOp, max_ops: int) -> EtcdError | None:
-    kind = op.WhichOneof("request")
-    if kind == "request_range":
-        return check_range(op.request_range)
-    if kind == "request_put":
-        return check_put(op.request_put)
-    if kind == "request_delete_range":
-        return check_delete(op.request_delete_range)
-    if kind == "request_txn":
-        return _check_operations(op.request_txn, max_ops)
-    return KEY_NOT_FOUND
+def _interval_of(delete: rpc_pb2.DeleteRangeRequest) -> Interval:
+    key = delete.key
+    return key, interval_end(delete.range_end, key)
 
 
-class _Duplicate(Exception):
-    pass
+def _contested_keys(puts: list[bytes], deletes: list[Interval]) -> list[bytes]:
+    """Returns the keys that are put twice, or both put and deleted, in sorted order. No other key can conflict."""
+    deleted = IntervalSet(deletes) if puts and deletes else None
+    seen: set[bytes] = set()
+    contested: set[bytes] = set()
+    for key in puts:
+        if key in seen or (deleted is not None and key in deleted):
+            contested.add(key)
+        seen.add(key)
+    return sorted(contested)
 
 
-def _check_duplicates(request: rpc_pb2.TxnRequest) -> EtcdError | None:
-    try:
-        _collect(request.success)
-        _collect(request.failure)
-    except _Duplicate:
-        return DUPLICATE_KEY
-    return None
+_Write = tuple[int, int, bool]
+"""A write to the contested keys, as (first position, position after the last, whether it is a put)."""
 
 
-def _collect(ops: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], list[Interval]]:
-    """Returns the keys that a branch puts and the ranges that it deletes. Raises `_Duplicate` if two writes conflict.
+def _has_conflict(request: rpc_pb2.TxnRequest, keys: list[bytes]) -> bool:
+    """Returns whether one of the sorted `keys` is put after it may have been put or deleted.
 
-    The two branches of a nested transaction are mutually exclusive, so they may put the same key. Overlapping deletes
-    are allowed. As in etcd, a nested put is checked against the deletes at this level and in earlier nested
-    transactions.
+    The two branches of a transaction are mutually exclusive, so their writes do not conflict. The writes are therefore
+    numbered with each success branch first, and visited with each failure branch first. A write can precede another
+    only if it is earlier in both orders. The cost of this search does not depend on the nesting.
     """
-    deletes: list[Interval] = []
-    puts: set[bytes] = set()
-    nested = []
-    own = []
+    writes: list[_Write] = []
+    order = _list_writes(request, keys, writes)
+    # A segment tree over `keys`. Each node holds the lowest number of a visited write that covers all its keys.
+    lowest = [len(writes)] * (2 * len(keys))
+    for number in order:
+        if number % YIELD_EVERY == 0:
+            yield_gil()
+        first, last, is_put = writes[number]
+        low, high = first + len(keys), last + len(keys)
+        node = low if is_put else 0
+        while node:
+            if lowest[node] < number:
+                return True
+            node >>= 1
+        while low < high:
+            if low & 1:
+                lowest[low] = min(lowest[low], number)
+            if high & 1:
+                lowest[high - 1] = min(lowest[high - 1], number)
+            low, high = (low + 1) >> 1, high >> 1
+    return False
+
+
+def _list_writes(request: rpc_pb2.TxnRequest, keys: list[bytes], writes: list[_Write]) -> list[int]:
+    """Appends the writes of the success branch and then of the failure branch. Returns their indexes, failure first."""
+    yield_gil()
+    success = _list_branch(request.success, keys, writes)
+    return _list_branch(request.failure, keys, writes) + success
+
+
+def _list_branch(ops: Iterable[rpc_pb2.RequestOp], keys: list[bytes], writes: list[_Write]) -> list[int]:
+    """Does the work of `_list_writes` for one branch, in etcd's order: deletes, nested transactions, and then puts."""
+    order: list[int] = []
+    nested: list[rpc_pb2.TxnRequest] = []
+    puts: list[bytes] = []
     for op in ops:
         kind = op.WhichOneof("request")
-        if kind == "request_delete_range":
-            delete = op.request_delete_range
-            deletes.append((delete.key, interval_end(delete.range_end, delete.key)))
+        if kind == "request_put":
+            puts.append(op.request_put.key)
+        elif kind == "request_delete_range":
+            start, end = _interval_of(op.request_delete_range)
+            order.append(len(writes))
+            writes.append((bisect_left(keys, start), len(keys) if end is None else bisect_left(keys, end), False))
         elif kind == "request_txn":
             nested.append(op.request_txn)
-        elif kind == "request_put":
-            own.append(op.request_put.key)
     for txn in nested:
-        then_puts, then_deletes = _collect(txn.success)
-        else_puts, else_deletes = _collect(txn.failure)
-        nested_puts = then_puts | else_puts
-        _check_disjoint(nested_puts, puts, deletes)
-        puts |= nested_puts
-        deletes += then_deletes
-        deletes += else_deletes
-    _check_disjoint(own, puts, deletes)
-    before = len(puts)
-    puts.update(own)
-    if len(puts) < before + len(own):
-        raise _Duplicate
-    return puts, deletes
-
-
-def _check_disjoint(keys: Collection[bytes], puts: set[bytes], deletes: list[Interval]) -> None:
-    """Raises `_Duplicate` if any of `keys` is in `puts` or in a range of `deletes`."""
-    if not puts.isdisjoint(keys):
-        raise _Duplicate
-    if keys and deletes:
-        deleted = IntervalSet(deletes)
-        if any(key in deleted for key in keys):
-            raise _Duplicate
+        order += _list_writes(txn, keys, writes)
+    for key in puts:
+        position = bisect_left(keys, key)
+        if position < len(keys) and keys[position] == key:
+            order.append(len(writes))
+            writes.append((position, position + 1, True))
+    return order
 
 
 def is_read_only(request: rpc_pb2.TxnRequest) -> bool:
