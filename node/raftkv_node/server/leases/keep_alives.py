@@ -20,6 +20,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.queue import has_space
 from raftkv_node.server.leases.lessor import UNDECIDED, Lessor
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import Call
@@ -32,7 +33,7 @@ from raftkv_node.store.store import Store
 RESEND_SECONDS: Final = 0.5
 """Time after which an unanswered round is sent again."""
 MAX_WAITING: Final = 500_000
-"""Maximum number of unanswered keep-alives. A further one closes its stream."""
+"""Maximum number of unanswered keep-alives. A further one closes its stream, unless that has few (`has_space`)."""
 MAX_QUEUED_BYTES: Final = 1 << 20
 """Size of unread responses at which a client's stream is closed."""
 UNDECIDED_LEVEL: Final = 2
@@ -132,7 +133,7 @@ class KeepAlives(ClientStreams[_Stream]):
             if refusal is not None:
                 self.end(call_id, refusal)
                 return True
-        if self._waiting >= MAX_WAITING:
+        if self._waiting >= MAX_WAITING and not has_space(self._waiting + 1, stream.waiting + 1, MAX_WAITING):
             self.end(call_id, TOO_MANY_REQUESTS)
             return True
         stream.waiting += 1

@@ -166,8 +166,9 @@ class EventDispatcher:
         elif method == Method.LEASE_KEEP_ALIVE:
             member.keep_alives.open(call_id, needs_leader, token)
         elif method == Method.OBSERVE:
-            stream = ServerStream(call_id, method, self._node.engine, self._node.metrics)
-            self._node.elections.observe(stream, needs_leader, member.store.accounts.sessions.user_of(token))
+            user = member.store.accounts.sessions.user_of(token)
+            stream = ServerStream(call_id, method, self._node.engine, self._node.metrics, user)
+            self._node.elections.observe(stream, needs_leader, user)
         elif method == Method.SNAPSHOT:
             self._node.snapshot_save.open(
                 ServerStream(call_id, method, self._node.engine, self._node.metrics), needs_leader, refusal_now

@@ -10,10 +10,13 @@ that writes is never cancelled, because only its result shows what has to be und
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Final, Protocol, TypeAlias, TypeVar
 
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.queue import Client, has_space
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
@@ -22,7 +25,8 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOURCE_EXHAUSTED, EtcdError
 
 MAX_WAITING_CALLS: Final = 10_000
-"""Number of calls in progress at which new calls that may block are rejected."""
+"""Number of calls in progress at which new calls that may block are rejected, unless their client has few calls
+(`has_space`)."""
 TOO_MANY_WAITING: Final = EtcdError(
     RESOURCE_EXHAUSTED,
     f"raftkv: this member already has {MAX_WAITING_CALLS} waiting lock and election calls; retry later",
@@ -42,6 +46,7 @@ class Call(Protocol):
 
     call_id: int
     method: int
+    user: str
 
     def ok(self, message: bytes) -> None: ...
     def error(self, error: EtcdError) -> None: ...
@@ -50,9 +55,10 @@ class Call(Protocol):
 class ServerStream:
     """A stream with one request and many responses, whose client may be slow."""
 
-    def __init__(self, call_id: int, method: int, transport: StreamTransport, metrics: Metrics) -> None:
+    def __init__(self, call_id: int, method: int, transport: StreamTransport, metrics: Metrics, user: str = "") -> None:
         self.call_id = call_id
         self.method = method
+        self.user = user
         self._transport = transport
         self._metrics = metrics
         self._on_request: Resume | None = None
@@ -108,10 +114,11 @@ class ServerStream:
 class _RunningCall:
     """The progress of one multi-step call."""
 
-    __slots__ = ("call", "cancel_step", "disconnected", "step", "steps")
+    __slots__ = ("call", "cancel_step", "client", "disconnected", "step", "steps")
 
-    def __init__(self, call: Call, steps: Steps[bytes]) -> None:
+    def __init__(self, call: Call, client: Client, steps: Steps[bytes]) -> None:
         self.call = call
+        self.client = client
         self.steps = steps
         self.step = 0
         """Number of the current step. The result of an earlier step is ignored."""
@@ -126,18 +133,31 @@ class MultiStepCalls(ClientStreams[_RunningCall]):
     def __init__(self, workers: Workers) -> None:
         super().__init__()
         self._workers = workers
+        self.clients: Clients | None = None
+        """Identifies the connections of calls without a user. If None, all such calls count as one client."""
+        self._calls_by_client: Counter[Client] = Counter()
 
     def begin(self, call: Call, steps: Steps[bytes], *, may_wait: bool, needs_leader: bool = False) -> None:
         """Starts a client's call.
 
         The limit applies only if `may_wait` is set, because other calls, such as Unlock, release waiting ones.
         """
-        if may_wait and len(self._streams) >= MAX_WAITING_CALLS:
+        client = call.user if self.clients is None else self.clients.of(call.call_id, call.user)
+        if may_wait and not has_space(len(self._streams) + 1, self._calls_by_client[client] + 1, MAX_WAITING_CALLS):
             call.error(TOO_MANY_WAITING)
             return
-        running = _RunningCall(call, steps)
+        running = _RunningCall(call, client, steps)
         self._register(call.call_id, running, needs_leader)
+        self._calls_by_client[client] += 1
         self._resume(running, None)
+
+    def _unregister(self, call_id: int) -> _RunningCall | None:
+        running = super()._unregister(call_id)
+        if running is not None:
+            self._calls_by_client[running.client] -= 1
+            if not self._calls_by_client[running.client]:
+                del self._calls_by_client[running.client]
+        return running
 
     def _resume(self, running: _RunningCall, result: bytes | EtcdError | None) -> None:
         """Passes `result` to the call's generator, and starts its next step or finishes the call."""

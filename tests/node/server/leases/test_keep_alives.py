@@ -179,6 +179,16 @@ def test_bad_input_and_clients_that_take_no_answers_end_their_own_stream_only(
     assert member.streams.count == 0
 
 
+def test_a_stream_with_too_many_keep_alives_does_not_close_another(
+    member: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MAX_WAITING", 100)
+    member.say(1, *range(100))
+    member.say(2, 7)
+    member.say(1, 7)
+    assert member.closed == {1: ended_by(TOO_MANY_REQUESTS)}
+
+
 def test_a_round_of_another_member_is_answered_in_its_order_or_refused(member: Follower) -> None:
     answers: list[Any] = []
     call: Any = SimpleNamespace(ok=answers.append, error=answers.append)

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import multi_step_calls
 from raftkv_node.server.streams.multi_step_calls import Cancel, MultiStepCalls, Resume, Steps
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
+
+from tests.support.server.connections import CALLS_PER_CONNECTION, Connections
 
 
 class Client:
@@ -17,8 +21,9 @@ class Client:
 
     method = 40
 
-    def __init__(self, call_id: int) -> None:
+    def __init__(self, call_id: int, user: str = "") -> None:
         self.call_id = call_id
+        self.user = user
         self.answers: list[bytes | EtcdError] = []
 
     def ok(self, message: bytes) -> None:
@@ -135,3 +140,22 @@ def test_when_too_many_wait_those_that_end_waits_are_still_taken(
     calls.closed(1)
     calls.begin(clients[2], world.work(), may_wait=True)
     assert len(clients[2].answers) == 1
+
+
+@pytest.mark.parametrize(
+    ("flooder", "other"),
+    [("ann", Client(5000, "bob")), ("", Client(CALLS_PER_CONNECTION))],
+    ids=["users", "connections"],
+)
+def test_a_client_with_too_many_waiting_calls_causes_no_rejection_of_another(
+    world: World, calls: MultiStepCalls, monkeypatch: pytest.MonkeyPatch, flooder: str, other: Client
+) -> None:
+    monkeypatch.setattr(multi_step_calls, "MAX_WAITING_CALLS", 100)
+    calls.clients = Clients(Connections(), Metrics(), {}, ())
+    flood = [Client(call_id, flooder) for call_id in range(101)]
+    for client in (*flood, other):
+        calls.begin(client, world.work(), may_wait=True)
+    assert [client for client in (*flood, other) if client.answers] == flood[100:]
+    calls.end(other.call_id)
+    calls.begin(other, world.work(), may_wait=True)
+    assert calls.count == 101, "a finished call no longer counts for its client"
