@@ -19,7 +19,7 @@ from prometheus_client import CollectorRegistry
 from raftkv_node import _engine
 from raftkv_node.adr import Newer
 from raftkv_node.api.errors import STOPPED
-from raftkv_node.api.methods import ADMIN_METHODS
+from raftkv_node.api.methods import ADMIN_METHODS, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
 from raftkv_node.server.auth.password_queue import PasswordQueue
@@ -93,6 +93,7 @@ NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity y
 
 EXIT_DELAY_SECONDS: Final = 1.0
 """Delay between a member's removal and the exit of its process, as in etcd."""
+_TXN: Final[int] = int(Method.TXN)
 
 
 class Node:
@@ -144,7 +145,7 @@ class Node:
         self._reports_common_names = False
         self._captures_api_version = True
         self.health: HealthService = HealthService(engine, self._is_healthy)
-        self.calls = UnaryDispatcher(self)
+        self.calls: UnaryDispatcher = UnaryDispatcher(self)
         self.events = EventDispatcher(self)
         self.discovery: Discovery | None = None
         if identity.issued and not identity.retired:
@@ -186,6 +187,7 @@ class Node:
             member.log.on_durable = self._wake_for_flush
         self.member, self._member_since = member, monotonic()
         self.kv = KVService(self.config, member, self.answers, self.workers, self.metrics)
+        member.multi_step_calls.clients = member.scheduler.clients
         if self.config.user_rate_limits:
             member.watches.limit_rate = member.range_streams.limit_rate = self.calls.limit_stream_rate
         self.cluster = ClusterService(self.config, member)
@@ -279,6 +281,8 @@ class Node:
                 if self.member is not None:
                     self.calls.cancel(self.member, cancelled)
                 cancelled.clear()
+        if self.calls.large_txns_due_at is not None:
+            self.calls.serve_large_txns()
         if self.workers.done or self.workers.failures:
             self._workers_done()
         if started >= self._next_tick:
@@ -315,7 +319,7 @@ class Node:
             return self.engine.poll(timeout)
         if member.replica.blocked:
             timeout = min(timeout, FULL_BUFFER_POLL_SECONDS)
-        for due_at in (member.send_commit_at, member.history_purge.due_at):
+        for due_at in (member.send_commit_at, member.history_purge.due_at, self.calls.large_txns_due_at):
             if due_at is not None:
                 timeout = min(timeout, max(0.0, due_at - monotonic()))
         awaited = min(member.raft.missing_acknowledgements(), MAX_DEFERRED_FRAMES)
@@ -327,7 +331,10 @@ class Node:
             counters.started += len(call_ids)
             counters.received += len(call_ids)
             try:
-                self.calls.dispatch(method, call_ids, messages, metadata, now)
+                if method == _TXN:
+                    self.calls.dispatch_txns(call_ids, messages, metadata, now)
+                else:
+                    self.calls.dispatch(method, call_ids, messages, metadata, now)
             except REQUEST_FAULTS as error:
                 if method in ADMIN_METHODS:
                     raise  # admin calls change the node's identity or state, and must not be left half done
@@ -382,11 +389,11 @@ class Node:
         self._client_limit.tick(now)
 
     def _tick_fairness(self, member: Member) -> None:
-        scheduler = member.scheduler
+        scheduler, large_txns = member.scheduler, self.calls.large_txns
         self.kv.tick()
         self._gil_switching.set_urgent(scheduler.jobs_yield)
         self.metrics.waiting_requests = {
-            "writes": scheduler.writes.held,
+            "writes": scheduler.writes.held + (large_txns.waiting if large_txns is not None else 0),
             "reads": self.kv.reads_waiting,
             "workers": scheduler.jobs.waiting,
             "rate_limit": self.calls.rate_limits.waiting,

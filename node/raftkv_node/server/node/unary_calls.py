@@ -14,7 +14,9 @@ from raftkv_node.api.errors import NO_LEADER, learner_error
 from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.clients import host_of
+from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.clients import RATE_LIMIT
+from raftkv_node.server.fairness.large_txns import LARGE_BATCH_BYTES, LARGE_TXN_BYTES, LargeTxn, LargeTxns
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, RateLimits
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import OTHER_STAGES
@@ -30,6 +32,7 @@ from raftkv_node.server.services.auth_gate import (
     CallBatch,
 )
 from raftkv_node.server.services.unary import UnaryService
+from raftkv_node.store.apply.compare_and_put import match_compare_and_put
 from raftkv_node.store.errors import (
     MALFORMED_REQUEST,
     REPLICA_LOADING,
@@ -63,9 +66,15 @@ class UnaryDispatcher:
         """Holds the calls that exceed their user's rate limit, as (method, call ID, message, metadata)."""
         self._applies_rate_limits = bool(node.config.user_rate_limits)
         """False if no user has a limit, and while calls are retried that have already waited for it."""
+        self.large_txns: LargeTxns | None = None
+        """None until the first large transactions arrive."""
+        self.large_txns_due_at: float | None = None
+        """Time at which `large_txns` must be served, or None if none wait."""
 
     def tick(self) -> None:
         """Retries the calls that wait for a feature level or a rate limit, and forgets obsolete cancellations."""
+        if self.large_txns is not None:
+            self.large_txns.tick()
         if self.rate_limits.waiting:
             self._retry_rate_limited()
         if self._waiting_for_level:
@@ -79,10 +88,49 @@ class UnaryDispatcher:
         self._node.passwords.cancel(call_ids)
         member.scheduler.writes.cancel(call_ids)
         self._node.kv.cancel(call_ids)
+        if self.large_txns is not None:
+            self.large_txns.cancel(call_ids)
         if self.rate_limits.waiting:
             self.rate_limits.discard(lambda call: call[1] in call_ids)
         if self._waiting_for_level or self._node.auth_gate.waiting:
             self._cancelled_while_waiting |= call_ids
+
+    def dispatch_txns(
+        self, call_ids: list[int], messages: list[bytes], metadata: list[_engine.Metadata] | None, now: float
+    ) -> None:
+        """Dispatches the Txn calls that arrived in a turn, except for the large ones, which are queued."""
+        member = self._node.member
+        if member is not None and bytes_of(messages) > LARGE_BATCH_BYTES:
+            large = [len(message) > LARGE_TXN_BYTES and match_compare_and_put(message) is None for message in messages]
+            if any(large):
+                for at, call_id in enumerate(call_ids):
+                    if large[at]:
+                        self._queue_large_txn(member, call_id, messages[at], metadata[at] if metadata else None, now)
+                call_ids, messages, metadata = _without(large, call_ids, messages, metadata)
+        if call_ids:
+            self.dispatch(Method.TXN, call_ids, messages, metadata, now)
+
+    def _queue_large_txn(
+        self, member: Member, call_id: int, message: bytes, metadata: _engine.Metadata, now: float
+    ) -> None:
+        clients = member.scheduler.clients
+        if self.large_txns is None:
+            limit_bytes, timeout = member.memory.waiting_write_bytes, self._node.config.request_timeout_seconds
+            self.large_txns = LargeTxns(clients, self._retry_txn, self._reject_txn, limit_bytes, timeout, monotonic)
+        client = clients.of(call_id, self._node.auth_gate.user_of(metadata))
+        self.large_txns.add(LargeTxn(call_id, message, metadata, client, now))
+        self.large_txns_due_at = now
+
+    def serve_large_txns(self) -> None:
+        """Dispatches as many large transactions as fit in this turn."""
+        assert self.large_txns is not None
+        self.large_txns_due_at = self.large_txns.serve()
+
+    def _retry_txn(self, txn: LargeTxn) -> None:
+        self._retry(Method.TXN, [txn.call_id], [txn.message], [txn.metadata], txn.received_at)
+
+    def _reject_txn(self, call_id: int, error: EtcdError) -> None:
+        self.reject(Method.TXN, [call_id], error)
 
     def dispatch(
         self,

@@ -1,0 +1,117 @@
+"""Spreads the validation of large transactions over several turns.
+
+Validation runs on the event loop, and one request with nested transactions can hold over 100,000 operations. A few such
+requests in one turn would delay heartbeats beyond the election timeout. They therefore wait here, before their callers
+are authorized, and clients are charged with the time that their requests take. An idle member dispatches them in the
+turn in which they arrive.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Container
+from typing import Final, NamedTuple
+
+from raftkv_node import _engine
+from raftkv_node.api.errors import TIMEOUT
+from raftkv_node.server.fairness.clients import FAIR_SHARE, Clients
+from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
+from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
+
+LARGE_TXN_BYTES: Final = 4 << 10
+"""Size above which a transaction is large, unless it is a compare-and-put, which is not parsed."""
+LARGE_BATCH_BYTES: Final = 64 << 10
+"""If all transactions that arrive in a turn are within this size together, none of them waits."""
+TURN_SECONDS: Final = 0.01
+"""Time budget for large transactions in one turn. The last one may exceed it."""
+
+
+class LargeTxn(NamedTuple):
+    """A Txn call that is not validated yet."""
+
+    call_id: int
+    message: bytes
+    metadata: _engine.Metadata
+    client: Client
+    received_at: float
+
+
+class LargeTxns:
+    """The large transactions that wait to be dispatched. Runs on the event loop thread."""
+
+    def __init__(
+        self,
+        clients: Clients,
+        dispatch: Callable[[LargeTxn], None],
+        reject: Callable[[int, EtcdError], None],
+        max_waiting_bytes: int,
+        timeout_seconds: float,
+        clock: Callable[[], float],
+    ) -> None:
+        self._clients = clients
+        self._dispatch = dispatch
+        self._reject = reject
+        self._max_waiting_bytes = max_waiting_bytes
+        self._timeout_seconds = timeout_seconds
+        self._clock = clock
+        self._queue: FairQueue[LargeTxn] = FairQueue(clients.weights)
+        self._waiting_bytes = 0
+        self._bytes_by_client: Counter[Client] = Counter()
+        self._resume_at = 0.0
+        """Time before which no transaction is dispatched. After a turn has exceeded its budget, other work gets as much
+        time as the excess. Applying one large transaction takes many turns, and each would otherwise be a long one."""
+
+    @property
+    def waiting(self) -> int:
+        """Number of waiting transactions."""
+        return self._queue.length
+
+    def add(self, txn: LargeTxn) -> None:
+        """Queues a transaction, or rejects it if the queue is full and its client has a large part of it."""
+        size_bytes = len(txn.message)
+        # The new request is not counted for its client, because it may exceed the reserve for one client by itself.
+        if has_space(self._waiting_bytes + size_bytes, self._bytes_by_client[txn.client], self._max_waiting_bytes):
+            self._queue.push(txn.client, txn)
+            self._count(txn.client, size_bytes)
+        else:
+            self._clients.count_rejected(txn.client, FAIR_SHARE)
+            self._reject(txn.call_id, TOO_MANY_REQUESTS)
+
+    def cancel(self, call_ids: Container[int]) -> None:
+        """Drops the transactions that their clients have cancelled."""
+        self._remove(lambda txn: txn.call_id in call_ids)
+
+    def tick(self) -> None:
+        """Fails the transactions that have exceeded the request timeout."""
+        oldest = self._clock() - self._timeout_seconds
+        for txn in self._remove(lambda waiting: waiting.received_at <= oldest):
+            self._reject(txn.call_id, TIMEOUT)
+        self._queue.forget_idle()
+
+    def serve(self) -> float | None:
+        """Dispatches transactions within the turn's budget. Returns the time of the next call, or None if none wait."""
+        now = self._clock()
+        deadline = now + TURN_SECONDS
+        if now >= self._resume_at:
+            while (found := self._queue.pop()) is not None:
+                client, txn = found
+                self._count(client, -len(txn.message))
+                self._dispatch(txn)
+                started, now = now, self._clock()
+                self._queue.charge(client, now - started)
+                if now >= deadline:
+                    self._resume_at = now + (now - deadline)
+                    break
+        return self._resume_at if self._queue.length else None
+
+    def _remove(self, matches: Callable[[LargeTxn], bool]) -> list[LargeTxn]:
+        removed = self._queue.remove(matches)
+        for txn in removed:
+            self._count(txn.client, -len(txn.message))
+        return removed
+
+    def _count(self, client: Client, size_bytes: int) -> None:
+        self._waiting_bytes += size_bytes
+        self._bytes_by_client[client] += size_bytes
+        if not self._bytes_by_client[client]:
+            del self._bytes_by_client[client]

@@ -1,0 +1,152 @@
+"""Large transactions are validated over several turns, and clients share that time."""
+
+from __future__ import annotations
+
+import io
+from collections import defaultdict
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_node.api import kv
+from raftkv_node.api.errors import TIMEOUT
+from raftkv_node.api.methods import Method
+from raftkv_node.config import parse_arguments
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.datadir.identity import load_or_format
+from raftkv_node.server.fairness import large_txns
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.large_txns import LARGE_BATCH_BYTES, TURN_SECONDS, LargeTxn, LargeTxns
+from raftkv_node.server.lifecycle import identity_of
+from raftkv_node.server.node.node import Node
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.store.errors import DUPLICATE_KEY, TOO_MANY_REQUESTS, EtcdError
+
+from tests.support.server.processes import cluster, wait_until
+from tests.support.server.single_member import Engine
+from tests.support.server.users import READWRITE, SECONDS, Client, add_user, enable
+
+REQUEST_BYTES = 1000
+MAX_WAITING = 20
+TIMEOUT_SECONDS = 7.0
+
+
+class Queue:
+    """A queue whose clock advances only while a transaction is dispatched."""
+
+    def __init__(self, clients: Clients) -> None:
+        self.now = 100.0
+        self.seconds_of = {"flood": 0.25, "other": TURN_SECONDS / 100}
+        self.dispatched: list[int] = []
+        self.errors: dict[int, EtcdError] = {}
+        limit_bytes = MAX_WAITING * REQUEST_BYTES
+        self.txns = LargeTxns(
+            clients, self._dispatch, self.errors.__setitem__, limit_bytes, TIMEOUT_SECONDS, lambda: self.now
+        )
+
+    def _dispatch(self, txn: LargeTxn) -> None:
+        self.dispatched.append(txn.call_id)
+        self.now += self.seconds_of[str(txn.client)]
+
+    def add(self, client: str, call_ids: range) -> None:
+        for call_id in call_ids:
+            self.txns.add(LargeTxn(call_id, bytes(REQUEST_BYTES), None, client, self.now))
+
+
+@pytest.fixture
+def queue(clients: Clients) -> Queue:
+    return Queue(clients)
+
+
+def test_cheap_transactions_are_dispatched_in_one_turn(queue: Queue) -> None:
+    queue.add("other", range(10))
+    assert (queue.txns.serve(), queue.dispatched) == (None, list(range(10)))
+
+
+def test_an_expensive_transaction_ends_the_turn_and_other_work_gets_as_much_time(queue: Queue) -> None:
+    queue.add("flood", range(3))
+    due_at = queue.txns.serve()
+    assert due_at == pytest.approx(queue.now + 0.25 - TURN_SECONDS)
+    assert (queue.txns.serve(), queue.dispatched) == (due_at, [0])
+
+
+def test_another_client_does_not_wait_for_the_queue_of_a_flood(queue: Queue) -> None:
+    queue.add("flood", range(10))
+    queue.now = queue.txns.serve() or 0.0
+    queue.add("other", range(100, 103))
+    queue.txns.serve()
+    assert queue.dispatched == [0, 100, 101, 102, 1]
+
+
+def test_a_full_queue_rejects_only_the_client_that_filled_it(queue: Queue) -> None:
+    queue.add("flood", range(MAX_WAITING + 1))
+    queue.add("other", range(100, 101))
+    assert queue.errors == {MAX_WAITING: TOO_MANY_REQUESTS}
+
+
+def test_cancelled_and_expired_transactions_are_not_dispatched_and_free_their_space(queue: Queue) -> None:
+    queue.add("flood", range(MAX_WAITING))
+    queue.txns.cancel(range(1, MAX_WAITING))
+    queue.now += TIMEOUT_SECONDS
+    queue.add("flood", range(100, 100 + MAX_WAITING - 1))
+    queue.txns.tick()
+    queue.txns.serve()
+    assert (queue.errors, queue.dispatched) == ({0: TIMEOUT}, [100])
+
+
+def large_txn(*keys: bytes) -> rpc_pb2.TxnRequest:
+    puts = [rpc_pb2.PutRequest(key=key, value=bytes(LARGE_BATCH_BYTES)) for key in keys]
+    return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
+
+
+@pytest.mark.interpreted("a fake engine")
+def test_a_node_validates_the_large_transactions_of_one_batch_in_separate_turns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = parse_arguments(["--data-dir", str(tmp_path)], {})
+    identity, configuration = identity_of(config, load_or_format(tmp_path, config.number, config.name))
+    batches: list[Any] = []
+    engine: Any = Engine()
+    engine.stats = lambda: defaultdict(int)
+    engine.poll = lambda *_: batches.pop() if batches else None
+    node = Node(config, identity, configuration, engine, Logger(stream=io.StringIO()))
+    member = node.member
+    assert member is not None
+    validated_in_turns: list[int] = []
+    turns = 0
+
+    def turn() -> bool:
+        nonlocal turns
+        turns += 1
+        node.turn()
+        return True
+
+    def check_txn(_request: rpc_pb2.TxnRequest, _max_ops: int) -> EtcdError:
+        validated_in_turns.append(turns)
+        return DUPLICATE_KEY
+
+    monkeypatch.setattr(kv, "check_txn", check_txn)
+    monkeypatch.setattr(large_txns, "TURN_SECONDS", 0.0)
+    try:
+        wait_until("an open member", lambda: turn() and node.refusal() is None)
+        messages = [large_txn(b"a", b"a").SerializeToString()] * 3
+        batches.append(SimpleNamespace(unary=[(Method.TXN, [1, 2, 3], messages, None)], events=[], peer=[]))
+        wait_until("three responses", lambda: turn() and len(engine.errors) == 3)
+    finally:
+        node.workers.close()
+        member.close(clean=False)
+    assert len(set(validated_in_turns)) == len(validated_in_turns)
+
+
+def test_waiting_transactions_are_applied_with_the_permissions_of_their_users(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr", ("--bcrypt-cost=4",)) as running:
+        root = enable(running.members[0])
+        add_user(root, "ann", (READWRITE, b"a", b"b"))
+        ann = Client(running.members[0]).log_in("ann")
+        txn = ann.channel.unary_unary("/etcdserverpb.KV/Txn", rpc_pb2.TxnRequest.SerializeToString)
+        keys = [b"%c%d" % (first, number) for number in range(10) for first in b"ab"]
+        calls = [txn.future(large_txn(key), timeout=SECONDS, metadata=ann.metadata) for key in keys]
+        assert [call.code().name for call in calls] == ["OK", "PERMISSION_DENIED"] * 10
+        stored = root.kv.Range(rpc_pb2.RangeRequest(key=b"a", range_end=b"c", keys_only=True)).kvs
+        assert [item.key for item in stored] == keys[::2]
