@@ -2,6 +2,7 @@
 
 A member whose hash differs from the majority's gets a CORRUPT alarm. As in etcd, the cluster then rejects writes until
 an administrator intervenes. A member can also compare hashes with the others at startup, before it serves clients.
+If the others take long, the member starts to serve, and the comparison continues.
 
 The hash covers all records. It is computed on a separate thread, which works in slices and pauses most of the time.
 Reads and writes continue in the meantime. Purging the history that the hash needs is postponed.
@@ -35,8 +36,9 @@ from raftkv_node.util.scans import scan_timeout_seconds
 HASH_TIMEOUT_SECONDS: Final = 1800.0
 """Timeout for a member's hash, in addition to the time for the database's size. A member that does not respond in time
 is left out of the comparison."""
-STARTUP_HASH_TIMEOUT_SECONDS: Final = 30.0
-"""Timeout for a member's hash in the check at startup, for which clients wait."""
+STARTUP_WAIT_SECONDS: Final = 30.0
+"""Maximum time that clients wait for the other members' hashes in the check at startup. A large database takes the
+others so long to hash that a rolling restart would otherwise leave no member that serves."""
 CATCH_UP_TIMEOUT_SECONDS: Final = 5.0
 """Maximum time that a member waits to reach the revision that it is asked to hash."""
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
@@ -116,8 +118,9 @@ class CorruptionChecks:
         """Hash requests for revisions that this member has not applied yet, as (call, revision, deadline)."""
         self.may_serve = not config.checks_at_start
         """Whether clients may be served. False until the check at startup, if enabled, has found no fault in this
-        member."""
+        member or has waited `STARTUP_WAIT_SECONDS` for the other members."""
         self._connect_deadline = 0.0
+        self._serve_at = 0.0
 
     def tick(self, now: float) -> None:
         """Starts a comparison if one is due, and retries the waiting hash requests."""
@@ -128,6 +131,8 @@ class CorruptionChecks:
         if self._round is not None:
             for disconnected in self._round.awaited - set(self._member.peers.connected) - {self._own_id}:
                 self._record_hash(self._round, disconnected, TIMEOUT)
+        if self._round is not None and not self.may_serve and now >= self._serve_at:
+            self._stop_waiting_for_others(self._round)
         waiting, self._waiting = self._waiting, []
         for call, revision, deadline in waiting:
             self._respond_with_hash(call, revision, now, deadline)
@@ -157,11 +162,12 @@ class CorruptionChecks:
         if error is not None or not self._member.raft.is_leader:
             self._busy = False
         else:
-            timeout_seconds = scan_timeout_seconds(HASH_TIMEOUT_SECONDS, self._member.store.db_size_in_use_bytes)
-            self._compare(now + timeout_seconds, self._evaluate_as_leader)
+            self._compare(now + HASH_TIMEOUT_SECONDS, self._evaluate_as_leader)
 
-    def _compare(self, deadline: float, evaluate: Callable[[_Round], None]) -> None:
+    def _compare(self, base_deadline: float, evaluate: Callable[[_Round], None]) -> None:
+        """Starts a round. The other members have until `base_deadline`, plus the time for the database's size."""
         member = self._member
+        deadline = base_deadline + scan_timeout_seconds(0.0, member.store.db_size_in_use_bytes)
         self._busy = True
         self._round = round_ = _Round(
             member.store.revision, frozenset(member.configuration.ids) | {self._own_id}, evaluate
@@ -171,9 +177,7 @@ class CorruptionChecks:
             done = partial(self._record_hash, round_, other)
             if not member.pending_requests.ask(other, Method.HASH_KV, message, deadline, done):
                 round_.awaited.discard(other)
-        self._hash(
-            round_.revision, partial(self._record_hash, round_, self._own_id), PAUSE_RATIO if self.may_serve else 0.0
-        )
+        self._hash(round_.revision, partial(self._record_hash, round_, self._own_id), is_own_check=True)
 
     def _record_hash(self, round_: _Round, member: int, result: bytes | EtcdError) -> None:
         """Records one member's hash or error, and evaluates the round once all members have responded."""
@@ -234,9 +238,20 @@ class CorruptionChecks:
         if not others and self._own_id in member.configuration.ids:
             self.may_serve = True
         elif now >= self._connect_deadline or others <= set(member.peers.connected):
-            self._compare(now + STARTUP_HASH_TIMEOUT_SECONDS, self._evaluate_at_start)
+            self._serve_at = now + STARTUP_WAIT_SECONDS
+            self._compare(self._serve_at, self._evaluate_at_start)
+
+    def _stop_waiting_for_others(self, round_: _Round) -> None:
+        """Judges this member by the hashes received so far if another member's hash is late. The round continues."""
+        if round_.awaited - {self._own_id}:
+            self._serve_unless_differing(round_)
+            self._logger.info("serving clients while the initial corruption check continues")
 
     def _evaluate_at_start(self, round_: _Round) -> None:
+        comparison = self._serve_unless_differing(round_)
+        self._logger.info("finished the initial corruption check", members=comparison.compared)
+
+    def _serve_unless_differing(self, round_: _Round) -> Comparison:
         """Raises `Refused` if this member differs from the majority. Otherwise allows clients to be served.
 
         If the others have not responded, or disagree among themselves, the decision is left to the leader's checks.
@@ -249,7 +264,7 @@ class CorruptionChecks:
                 remedy="replace this member",
             )
         self.may_serve = True
-        self._logger.info("finished the initial corruption check", members=comparison.compared)
+        return comparison
 
     # -- serving hash requests -----------------------------------------------------------------------------------------
 
@@ -269,14 +284,17 @@ class CorruptionChecks:
         if self._member.store.revision < revision and now < deadline:
             self._waiting.append((call, revision, deadline))
         else:
-            self._hash(revision, partial(respond_with, call), PAUSE_RATIO)
+            self._hash(revision, partial(respond_with, call), is_own_check=False)
 
-    def _hash(self, revision: int, done: Callable[[bytes | EtcdError], None], pause_ratio: float) -> None:
+    def _hash(self, revision: int, done: Callable[[bytes | EtcdError], None], *, is_own_check: bool) -> None:
         """Hashes this member's data up to `revision` on a background thread, and passes the result to `done`."""
+
+        def pause(work_seconds: float) -> None:
+            clients_wait = is_own_check and not self.may_serve
+            self._workers.pause(0.0 if clients_wait else PAUSE_RATIO * work_seconds)
+
         try:
-            cold = self._member.store.start_hash(
-                revision, lambda work_seconds: self._workers.pause(pause_ratio * work_seconds)
-            )
+            cold = self._member.store.start_hash(revision, pause)
         except EtcdError as error:
             done(error)
             return

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import lmdb
 import pytest
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.services.corruption import Comparison, Hash, compare
 
@@ -54,6 +54,13 @@ def alarms(at: NodeProcess) -> list[tuple[int, int]]:
     with channel(at.endpoint) as connection:
         answer = rpc_pb2_grpc.MaintenanceStub(connection).Alarm(rpc_pb2.AlarmRequest(), timeout=30)
     return [(one.memberID, one.alarm) for one in answer.alarms]
+
+
+def serves_clients(at: NodeProcess) -> bool:
+    """Returns whether the member has passed its check at startup, which `/health` does not show."""
+    with channel(at.endpoint) as connection:
+        response = health_pb2_grpc.HealthStub(connection).Check(health_pb2.HealthCheckRequest(), timeout=30)
+    return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
 
 
 def rot(member: NodeProcess, old: bytes, new: bytes) -> None:
@@ -113,6 +120,7 @@ def test_a_compaction_is_followed_by_a_comparison(tmp_path: Path) -> None:
 
 def test_a_member_whose_data_differ_serves_nobody_when_it_checks_first(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr", ("--experimental-initial-corrupt-check=true",)) as three:
+        wait_until("the initial checks", lambda: all(map(serves_clients, three.members)))
         bad = with_wrong_value(three)
         bad.start()
         assert bad.wait() == 67
@@ -120,4 +128,5 @@ def test_a_member_whose_data_differ_serves_nobody_when_it_checks_first(tmp_path:
         rot(bad, b"wrong", b"right")
         bad.start()
         wait_until("healthy", bad.healthy)
+        wait_until("the initial check", lambda: serves_clients(bad))
         assert alarms(bad) == []

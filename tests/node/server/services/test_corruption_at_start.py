@@ -1,0 +1,104 @@
+"""The corruption check at startup, on a database that takes the members many minutes to hash."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_node.adr import Refused
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.peers.pending_requests import PendingRequests
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.services.corruption import PAUSE_RATIO, STARTUP_WAIT_SECONDS, CorruptionChecks
+
+DATABASE_BYTES = 30 * 10**9
+PEER_HASH_SECONDS = (1 + PAUSE_RATIO) * DATABASE_BYTES / 100e6
+OWN_ID = 1
+RIGHT, WRONG = 7, 8
+
+
+class StartingMember:
+    """Runs the check of member 1 on a clock that starts at 0. The test decides when each member's hash is ready."""
+
+    def __init__(self, members: int = 3) -> None:
+        ids = range(1, members + 1)
+        self.pauses: list[float] = []
+        self.log = io.StringIO()
+        self._request_ids: dict[int, int] = {}
+        self._peers: Any = SimpleNamespace(connected=set(ids[1:]), forward=self._forward, responses=[])
+        self._requests = PendingRequests(self._peers)
+        member: Any = SimpleNamespace(
+            identity=SimpleNamespace(member_id=OWN_ID),
+            configuration=SimpleNamespace(ids=ids),
+            raft=SimpleNamespace(is_leader=False),
+            store=SimpleNamespace(revision=2, db_size_in_use_bytes=DATABASE_BYTES, start_hash=self._start_hash),
+            peers=self._peers,
+            pending_requests=self._requests,
+        )
+        self._jobs: list[Callable[[], None]] = []
+        self._workers: Any = SimpleNamespace(run_dedicated=self._jobs.append, pause=self.pauses.append, done=[])
+        config: Any = SimpleNamespace(checks_at_start=True)
+        self.checks = CorruptionChecks(config, member, self._workers, Logger(stream=self.log))
+        self.tick(0.0)
+
+    def _forward(self, member: int, request_id: int, *_request: object) -> bool:
+        self._request_ids[member] = request_id
+        return True
+
+    def _start_hash(self, _revision: int, after_slice: Callable[[float], None]) -> SimpleNamespace:
+        self.after_slice = after_slice
+        return SimpleNamespace(run=lambda: self._own_hash)
+
+    def tick(self, now: float) -> None:
+        self._requests.tick(now)
+        self.checks.tick(now)
+
+    def finish_hashes(self, hashes: dict[int, int]) -> None:
+        for member, value in hashes.items():
+            message = rpc_pb2.HashKVResponse(hash=value).SerializeToString()
+            if member == OWN_ID:
+                self._own_hash = message
+                self._jobs.pop()()
+                self._workers.done.pop()()
+            else:
+                response = SimpleNamespace(request_id=self._request_ids[member], status=0, message=message)
+                self._peers.responses.append(response)
+                self._requests.deliver_responses()
+
+
+def test_a_large_member_that_differs_exits_when_the_late_hashes_arrive() -> None:
+    member = StartingMember()
+    member.finish_hashes({OWN_ID: WRONG})
+    member.tick(PEER_HASH_SECONDS)
+    with pytest.raises(Refused, match="differs from the majority"):
+        member.finish_hashes({2: RIGHT, 3: RIGHT})
+
+
+def test_a_large_member_serves_clients_while_its_check_continues() -> None:
+    member = StartingMember()
+    member.tick(STARTUP_WAIT_SECONDS - 1)
+    member.after_slice(1.0)
+    assert not member.checks.may_serve
+    member.tick(STARTUP_WAIT_SECONDS)
+    member.after_slice(1.0)
+    assert (member.checks.may_serve, member.pauses) == (True, [0.0, PAUSE_RATIO])
+    member.tick(PEER_HASH_SECONDS)
+    member.finish_hashes({OWN_ID: RIGHT, 2: RIGHT, 3: RIGHT})
+    assert "finished the initial corruption check members=3" in member.log.getvalue()
+
+
+def test_clients_wait_for_the_own_hash_if_all_others_have_arrived() -> None:
+    member = StartingMember()
+    member.finish_hashes({2: RIGHT, 3: RIGHT})
+    member.tick(STARTUP_WAIT_SECONDS)
+    assert not member.checks.may_serve
+
+
+def test_one_silent_member_does_not_let_a_differing_member_serve() -> None:
+    member = StartingMember(5)
+    member.finish_hashes({OWN_ID: WRONG, 2: RIGHT, 3: RIGHT, 4: RIGHT})
+    with pytest.raises(Refused, match="differs from the majority"):
+        member.tick(STARTUP_WAIT_SECONDS)
