@@ -1,8 +1,9 @@
 """Builds ``status.recovery``: what remains of a cluster that has lost its quorum, and how to recover it.
 
 The report appears only after the cluster has had no leader for ``REPORT_AFTER``, so that an election or a restart of
-all members raises no alarm. A stopped member keeps its last reported values. The values do not change between passes,
-because no log grows without a leader.
+all members raises no alarm. It is delayed further while voters that would complete a quorum load large databases. A
+stopped member keeps its last reported values. The values do not change between passes, because no log grows without a
+leader.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
+from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.state import Observed
 
 REPORT_AFTER: Final = timedelta(minutes=1)
@@ -44,6 +46,8 @@ def recovery_report(
         return None
     if since is None or observed.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
         return None
+    if not old.get("recovery") and _quorum_is_loading(observed, members):
+        return None
     before = {member_status["name"]: member_status for member_status in (old.get("recovery") or {}).get("members", ())}
     messages = {member_status["name"]: member_status.get("message", "") for member_status in members}
     remaining = [_member(observed, entry, messages, before) for entry in cluster_identity.members if entry.bound]
@@ -70,6 +74,28 @@ def recovery_report(
             else {}
         ),
     }
+
+
+def _quorum_is_loading(observed: Observed, members: Sequence[Object]) -> bool:
+    """Returns whether the responding voters lack a majority that the loading voters would complete."""
+    voters = {member["number"] for member in members if member.get("role") in ("Leader", "Voter")}
+    responding = {n for n, node in observed.nodes.items() if n in voters and node.phase is NodePhase.OPENED}
+    loading = {number for number in voters if _may_be_loading(observed, number)}
+    return len(responding) <= len(voters) // 2 < len(responding | loading)
+
+
+def _may_be_loading(observed: Observed, number: int) -> bool:
+    """Returns whether a member does not respond yet, and its container started too recently to have loaded its data.
+
+    The pod of a lost host still counts as running, so the container's age is checked. A crash loop resets that age, so
+    the time for which the member has been unready is checked too.
+    """
+    pod = observed.pods.get(number)
+    if pod is None or pod.started is None or pod.deleting or number in observed.nodes:
+        return False
+    if pod.host in observed.hosts and not observed.hosts[pod.host].usable:
+        return False
+    return max(observed.now - pod.started, observed.unready_for(number)) < observed.load_allowance(number)
 
 
 def advice(spec: ClusterSpec | None, observed: Observed, recovery: Object | None) -> str:

@@ -18,7 +18,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Wait
 from raftkv_operator.decide.member_view import MemberView
-from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT
+from raftkv_operator.decide.membership.stop_safety import restart_is_overdue
 from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
 from raftkv_operator.observe.object_views import StatefulSetView
 
@@ -43,10 +43,7 @@ def is_free_to_spread(view: ClusterView, member: MemberView, workload: StatefulS
     unpinned = bool(workload.host) and not workload.pinned_to
     if member.node is not None:
         return member.number in view.observed.can_spread if view.configuration is not None else unpinned
-    restarting = view.observed.unready_for(member.number) <= RESTART_TIMEOUT + view.observed.load_allowance(
-        member.number
-    )
-    return unpinned and restarting and not misses_buffer(member, workload.host)
+    return unpinned and not restart_is_overdue(view, member) and not misses_buffer(member, workload.host)
 
 
 def must_be_vacated(view: ClusterView, host: str) -> bool:

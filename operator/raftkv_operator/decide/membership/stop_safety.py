@@ -15,7 +15,7 @@ from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD, disk_being_deleted
 
 RESTART_TIMEOUT: Final = timedelta(minutes=3)
-"""A member that has been unready for longer is no longer assumed to be restarting."""
+"""A member that has been unready for longer, plus its ``load_allowance``, is no longer assumed to be restarting."""
 _WITHOUT_UNDRAINED_ENTRIES: Final = (None, 0, *range(constants.EXIT_ABSENT, constants.EXIT_DURABILITY + 1))
 """No exit, a clean exit, and the exit codes which show that the member cannot use its log in this pod.
 
@@ -34,10 +34,15 @@ def stop_objection(view: ClusterView, member: MemberView, *, pause: bool = False
     if disk_being_deleted(member):
         return "its claim is being deleted, so stopping its pod would delete its disk"
     if holds_volatile_entries(view, member):
-        may_recover = view.observed.unready_for(member.number) <= RESTART_TIMEOUT
+        may_recover = not restart_is_overdue(view, member)
         why = "its container may still restart" if may_recover else _quorum_objection(view, member)
         return why and f"it crashed, and deleting its pod would delete its log buffer in memory, but {why}"
     return "" if pause else _quorum_objection(view, member)
+
+
+def restart_is_overdue(view: ClusterView, member: MemberView) -> bool:
+    """Returns whether a member has been unready for longer than a restart takes, including loading its database."""
+    return view.observed.unready_for(member.number) > RESTART_TIMEOUT + view.observed.load_allowance(member.number)
 
 
 def holds_volatile_entries(view: ClusterView, member: MemberView) -> bool:
@@ -120,7 +125,7 @@ def _after_rolling_restart(view: ClusterView) -> frozenset[int]:
     if view.spec.anti_affinity == "Required" or view.due_for_replacement or len(view.unmarked) < len(view.present):
         return frozenset()
     old = [m for m in view.unmarked if m.entry.bound]
-    if sum(map(view.may_vote, old)) < 2 or any(view.observed.unready_for(m.number) > RESTART_TIMEOUT for m in old):
+    if sum(map(view.may_vote, old)) < 2 or any(restart_is_overdue(view, m) for m in old):
         return frozenset()
     new = [m for m in view.unmarked if not m.entry.bound and m.set is not None]
     stopped = {m.number for m in new if m.set is not None and not m.set.replicas}
