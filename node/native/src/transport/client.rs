@@ -19,6 +19,9 @@ use std::time::{Duration, Instant};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Maximum bytes read from one connection before other connections are served.
 const READ_BUDGET_BYTES: usize = 256 << 10;
+/// Maximum bytes written to one connection before other connections are served. Without it, a client that reads a large
+/// response quickly would delay the peers' messages until the whole response is sent.
+const WRITE_BUDGET_BYTES: usize = 256 << 10;
 /// A handshake step takes about a millisecond. Without a limit, a thousand reconnecting clients would delay the peers'
 /// heartbeats for as long as an election timeout.
 const MAX_HANDSHAKE_STEPS_PER_ROUND: usize = 16;
@@ -439,12 +442,14 @@ impl Client {
         }
     }
 
-    /// Writes as much pending output as the socket accepts, and returns the next step for the connection.
+    /// Writes as much pending output as the socket accepts, up to the write budget. Returns the next step for the
+    /// connection.
     pub fn flush(&mut self, w: &mut World) -> Disposition {
         if self.lingering {
             return Disposition::Keep;
         }
         let mut requests = REQUESTS_AT_A_TIME;
+        let mut budget = WRITE_BUDGET_BYTES;
         loop {
             let mut exhausted = match self.protocol {
                 Protocol::Sniffing(_) => true,
@@ -480,6 +485,7 @@ impl Client {
             }
             match self.sock.flush() {
                 Ok(n) => {
+                    budget = budget.saturating_sub(n);
                     add(&w.shared.counters.client_bytes_out, n as u64);
                     if matches!(self.protocol, Protocol::Http2(_)) {
                         add(&w.shared.counters.http2_bytes_out, n as u64);
@@ -493,7 +499,7 @@ impl Client {
             if exhausted {
                 break;
             }
-            if requests == 0 {
+            if requests == 0 || budget == 0 {
                 return Disposition::Again;
             }
         }

@@ -75,7 +75,7 @@ pub struct Reactor {
     pub(super) links: HashMap<u64, Link>,
     pub(super) inbound: HashMap<u64, usize>,
     pub(super) dirty: Vec<usize>,
-    /// Connections to read again, because they used up their read budget or were skipped while the inbox was full.
+    /// Connections to serve again, because they used up a budget or were skipped while the inbox was full.
     again: Vec<usize>,
     scratch: Vec<u8>,
     pub(super) frame: Vec<u8>,
