@@ -38,6 +38,7 @@ COMPILED = (
     "raft/types",
     "server/consensus/prefetch",
     "server/consensus/applier",
+    "server/consensus/compression",
     "server/consensus/reads",
     "server/consensus/replica",
     "server/consensus/history_purge",

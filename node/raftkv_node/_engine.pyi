@@ -474,6 +474,12 @@ class RingImage:
     def holds_any(self, generation: int, seed: int) -> bool: ...
     def linear(self, lo: int, hi: int, generation: int, seed: int) -> bytes: ...
 
+def lz4_compress(data: bytes) -> bytes:
+    """Returns the length of `data` as a little-endian u32, followed by an LZ4 block."""
+
+def lz4_decompress(compressed: bytes, max_bytes: int) -> bytes:
+    """Reverses `lz4_compress`. Raises `ValueError` if the input is damaged or the result would exceed `max_bytes`."""
+
 def crc32c(data: bytes, seed: int = 0) -> int: ...
 def log_encode(
     records: Sequence[tuple[int, int, int, int, bytes]],

@@ -17,9 +17,10 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from tests.alerts.harness import Stage, listen
 from tests.support.engine.certificates import Authority
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
+from tests.support.values import incompressible
 
 _STALLING = Path(__file__).parents[2] / "playground" / "raftkv_playground" / "page" / "stalling"
-_VALUE = bytes(100_000)
+_VALUE = incompressible(100_000)
 
 
 class Stallable(NodeProcess):

@@ -10,6 +10,7 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT
+from tests.support.values import incompressible
 
 PUTS, RANGES, REFUSED, VALUE_BYTES = 200, 100, 5, 10_000
 """The number of calls of each kind per member. The rejected calls are puts without a key."""
@@ -66,7 +67,7 @@ def _call(pod: str, address: str, puts: int, ranges: int, refused: int) -> float
         stub = rpc_pb2_grpc.KVStub(channel)
         for number in range(puts):
             began = time.monotonic()
-            stub.Put(rpc_pb2.PutRequest(key=f"{pod}/{number}".encode(), value=bytes(VALUE_BYTES)), timeout=30)
+            stub.Put(rpc_pb2.PutRequest(key=f"{pod}/{number}".encode(), value=incompressible(VALUE_BYTES)), timeout=30)
             took.append(time.monotonic() - began)
             time.sleep(_PAUSE_SECONDS)
         for number in range(ranges):

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 import lmdb
 from google.protobuf.message import DecodeError
-from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_encode
+from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_encode, lz4_compress
 from raftkv_node.adr import Files, LogError, configuration, entry, hard_state
 from raftkv_node.adr import commands as tools
 from raftkv_node.adr.files import decode_document, encode_document, write_document
@@ -114,7 +114,8 @@ def identity_file(data: bytes) -> None:
 def command_batch(data: bytes) -> None:
     with contextlib.suppress(commands.CommandError):
         batch = commands.decode_batch(data)
-        assert commands.encode_batch(batch.origin, batch.first_seq, batch.kinds, batch.payloads) == data
+        if data[0] == commands.VERSION:  # Many compressed forms decode to the same payload.
+            assert commands.encode_batch(batch.origin, batch.first_seq, batch.kinds, batch.payloads) == data
         assert commands.origin_of(data) == (batch.origin, batch.first_seq)
         with contextlib.suppress(commands.UnknownCommand):
             commands.check_known(batch.kinds)
@@ -264,6 +265,11 @@ def _records() -> bytes:
     return bytes(log_encode(batch, 0, 0, 3, _GENERATION.seed, LogIndex()))
 
 
+def _batches(put: bytes) -> tuple[bytes, bytes]:
+    batch = (7, 1, b"\x01\x02", [put, b""])
+    return commands.encode_batch(*batch), commands.encode_compressed_batch(*batch, {0: lz4_compress(put * 9)})
+
+
 def _manifest() -> bytes:
     folder = laboratory()
     try:
@@ -300,7 +306,7 @@ def _targets() -> dict[str, Target]:
         "hello": Target(hello, (_hello(),)),
         "members_frame": Target(members_frame, (b"\x06" + bytes(8) + three,)),
         "identity_file": Target(identity_file, (NodeIdentity(b"d" * 16).encode(),)),
-        "command_batch": Target(command_batch, (commands.encode_batch(7, 1, b"\x01\x02", [put, b""]),)),
+        "command_batch": Target(command_batch, _batches(put)),
         "client_request": Target(client_request, (b"\x01" + put, b"\x03" + txn, b"\x00\x0a\x01k", b"\x02\x0a\x01k")),
         "http_target": Target(http_target, (b"GET /livez/ping?verbose&exclude=a", b"GET http://a/health")),
         "document": Target(document, (_document({"a": [1, "b"]}),)),

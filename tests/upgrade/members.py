@@ -14,6 +14,7 @@ from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from tests.chaos.load import LARGE, Put, Record, Session
 from tests.chaos.members import Patience
 from tests.support.server.processes import Cluster, NodeProcess, channel, wait_until
+from tests.support.values import incompressible
 from tools.releases import PREVIOUS, RELEASES, program
 
 TESTED_RELEASES = [PREVIOUS] if "SHORT" in os.environ else list(RELEASES)
@@ -21,7 +22,7 @@ TESTED_RELEASES = [PREVIOUS] if "SHORT" in os.environ else list(RELEASES)
 RETENTION = ("--log-retention-bytes", "256Ki")
 """A retention so short that a member needs a snapshot after missing a few large values."""
 LARGE_VALUES = 6
-LARGE_VALUE = bytes(90_000)
+LARGE_VALUE = incompressible(90_000)
 WRITES_UNDER_A_LEADER = 15
 CALL_SECONDS = 10.0
 REFUSALS = (65, 67, 73)

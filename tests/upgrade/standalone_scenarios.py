@@ -18,6 +18,7 @@ from tests.support.engine.certificates import Authority
 from tests.support.fixed_seeds import choose_seed
 from tests.support.histories.checker import check
 from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.support.values import incompressible
 from tests.upgrade.members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
 from tools.releases import PREVIOUS
 
@@ -57,7 +58,7 @@ def _agree(made: Cluster) -> None:
 
 def _write(member: Member) -> bool:
     with member.line() as line:
-        rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=bytes(100_000)), timeout=30)
+        rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=incompressible(100_000)), timeout=30)
     return True
 
 

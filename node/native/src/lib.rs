@@ -1,11 +1,12 @@
 //! RaftKV's native engine.
 //!
-//! The engine has four modules, none of which depends on etcd or Raft concepts:
+//! The engine has five modules, none of which depends on etcd or Raft concepts:
 //!
 //! - [`transport`] implements HTTP/2, gRPC framing, HTTP/1.1, TLS and peer links. It passes batches of events to Python
 //!   and accepts batches of replies.
 //! - [`pmem`] maps persistent memory, and stores, flushes and fences log records in it.
 //! - [`bolt`] reads and writes Bolt database files.
+//! - [`lz4`] compresses values.
 //! - [`bench`] generates load against other servers.
 
 use pyo3::prelude::*;
@@ -14,6 +15,7 @@ mod bench;
 mod bolt;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;
+mod lz4;
 mod panics;
 mod pmem;
 mod transport;
@@ -26,6 +28,7 @@ fn _engine(m: &Bound<'_, PyModule>) -> PyResult<()> {
     transport::register(m)?;
     pmem::register(m)?;
     bolt::register(m)?;
+    lz4::register(m)?;
     bench::register(m)?;
     Ok(())
 }

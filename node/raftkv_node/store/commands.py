@@ -9,6 +9,9 @@ decoded in a single operation. The requests stay opaque until they are applied::
     payloads  back to back: the serialised protobuf requests, as the client sent them
 
 The origin member numbers the requests consecutively from `first_seq`, and uses the numbers to find the waiting calls.
+
+Version 2 has the same layout, but a length with the bit `COMPRESSED` belongs to a payload that is compressed with LZ4.
+A batch without such a payload always has version 1.
 """
 
 from __future__ import annotations
@@ -19,9 +22,16 @@ from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
+from raftkv_node._engine import lz4_decompress
 from raftkv_node.store.errors import CommandError, UnknownCommand
 
 VERSION: Final = 1
+COMPRESSED_VERSION: Final = 2
+COMPRESSION_LEVEL: Final = 2
+"""The minimum feature level at which a batch of `COMPRESSED_VERSION` may be proposed (L5)."""
+COMPRESSED: Final = 1 << 31
+MAX_COMPRESSED_REQUEST_BYTES: Final = 2 << 20
+"""The maximum original size of a compressed payload. A larger one would occupy the event loop for too long."""
 
 PUT: Final = 1
 DELETE_RANGE: Final = 2
@@ -145,17 +155,33 @@ def encode_batch(origin: int, first_seq: int, kinds: bytes | Sequence[int], payl
         raise CommandError(f"cannot encode a command batch: {error}") from None
 
 
+def encode_compressed_batch(
+    origin: int, first_seq: int, kinds: bytes, payloads: Sequence[bytes], compressed: Mapping[int, bytes]
+) -> bytes:
+    """Encodes a batch in which `compressed` replaces the payloads at its positions."""
+    stored = list(payloads)
+    lengths = [len(payload) for payload in payloads]
+    for at, payload in compressed.items():
+        stored[at], lengths[at] = payload, len(payload) | COMPRESSED
+    head = _HEADER.pack(COMPRESSED_VERSION, origin, first_seq, len(stored))
+    return b"".join((head, kinds, struct.pack(f">{len(stored)}I", *lengths), *stored))
+
+
+def _has_header(data: bytes) -> bool:
+    return len(data) >= _HEADER_BYTES and VERSION <= data[0] <= COMPRESSED_VERSION
+
+
 def origin_of(data: bytes) -> tuple[int, int]:
     """Returns a batch's (origin, first sequence) without decoding it. Raises `CommandError` for a bad header."""
-    if len(data) < _HEADER_BYTES or data[0] != VERSION:
+    if not _has_header(data):
         raise _invalid_batch(data)
     header = _HEADER.unpack_from(data)
     return header[1], header[2]
 
 
 def _invalid_batch(data: bytes) -> CommandError:
-    """Returns the error for data that is not a batch of the supported version."""
-    if data and data[0] > VERSION:
+    """Returns the error for data that is not a batch of a supported version."""
+    if data and data[0] > COMPRESSED_VERSION:
         return UnknownCommand(LOG_COMMAND_DESCRIPTION, f"a batch of version {data[0]}")
     return CommandError(
         f"a log entry of {len(data)} bytes has no valid command batch header (first byte: {data[:1].hex()})"
@@ -167,7 +193,7 @@ def kinds_table(data: bytes) -> tuple[int, int]:
 
     The lengths and payloads follow the kinds.
     """
-    if len(data) < _HEADER_BYTES or data[0] != VERSION:
+    if not _has_header(data):
         return 0, 0
     return _HEADER_BYTES, int.from_bytes(data[17:_HEADER_BYTES], "big")
 
@@ -183,7 +209,7 @@ def decode_batch(data: bytes) -> Batch:
 
     Raises `CommandError` unless `data` is exactly one valid batch, and `UnknownCommand` if its version is too new.
     """
-    if len(data) < _HEADER_BYTES or data[0] != VERSION:
+    if not _has_header(data):
         raise _invalid_batch(data)
     header = _HEADER.unpack_from(data)
     count: int = header[3]
@@ -199,11 +225,22 @@ def decode_batch(data: bytes) -> Batch:
         lengths = struct.unpack_from(f">{count}I", data, _HEADER_BYTES + count)
     for length in lengths:
         start = end
-        end += length
-        payloads.append(data[start:end])
+        if length >= COMPRESSED and data[0] == COMPRESSED_VERSION:
+            end += length - COMPRESSED
+            payloads.append(_decompress(data[start:end]))
+        else:
+            end += length
+            payloads.append(data[start:end])
     if end != len(data):
         raise CommandError(f"a command batch has {len(data)} bytes, but its length table requires {end}")
     return Batch(header[1], header[2], kinds, payloads)
+
+
+def _decompress(payload: bytes) -> bytes:
+    try:
+        return lz4_decompress(payload, MAX_COMPRESSED_REQUEST_BYTES)
+    except ValueError as error:
+        raise CommandError(f"a command batch has an invalid compressed request: {error}") from None
 
 
 def level_of(kinds: bytes) -> int:

@@ -25,6 +25,7 @@ from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
 from tests.support.backup.s3_server import S3Server
 from tests.support.machine import free_ports
 from tests.support.server.processes import RAFTKV, Cluster, cluster, wait_until
+from tests.support.values import incompressible
 
 
 class Archive:
@@ -105,8 +106,8 @@ class Writer:
         return int(maintenance.HashKV(rpc_pb2.HashKVRequest(revision=self.revision)).hash)
 
     def write_large(self, size: int) -> None:
-        revision = self._keys.Put(rpc_pb2.PutRequest(key=b"large", value=bytes(size))).header.revision
-        self.state[b"large"] = (bytes(size), revision, 0)
+        revision = self._keys.Put(rpc_pb2.PutRequest(key=b"large", value=incompressible(size))).header.revision
+        self.state[b"large"] = (incompressible(size), revision, 0)
         self.note(revision)
 
     def compact(self, revision: int) -> None:

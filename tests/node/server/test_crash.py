@@ -22,6 +22,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.server.processes import Cluster, channel, cluster, wait_until
+from tests.support.values import incompressible
 
 CLIENTS = 6
 KEYS_PER_CLIENT = 4
@@ -269,7 +270,7 @@ def test_a_member_that_was_away_for_long_catches_up_from_the_logs_files(tmp_path
         away = next(one for one in under_test.members if not one.leads())
         away.kill()
         others = [one for one in under_test.members if one is not away]
-        value = bytes(200_000)
+        value = incompressible(200_000)
         with channel(others[0].endpoint) as connection:
             stub = rpc_pb2_grpc.KVStub(connection)
             for number in range(150):

@@ -37,6 +37,7 @@ from raftkv_node.store.reads.views import ColdRead
 from raftkv_node.store.store import Store
 
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+from tests.support.values import incompressible
 
 
 @pytest.fixture
@@ -247,7 +248,7 @@ def test_the_quota_was_not_looked_at(nodes: list[NodeProcess]) -> None:
         stub = rpc_pb2_grpc.KVStub(connection)
         with pytest.raises(grpc.RpcError) as refused:
             for number in range(40):
-                stub.Put(rpc_pb2.PutRequest(key=b"%d" % number, value=bytes(100_000)), timeout=30)
+                stub.Put(rpc_pb2.PutRequest(key=b"%d" % number, value=incompressible(100_000)), timeout=30)
         assert refused.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
         assert refused.value.details() == NO_SPACE.message
         revision = stub.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"\0"), timeout=30).header.revision
@@ -255,7 +256,7 @@ def test_the_quota_was_not_looked_at(nodes: list[NodeProcess]) -> None:
 
         def written() -> bool:
             try:
-                stub.Put(rpc_pb2.PutRequest(key=b"again", value=bytes(100_000)), timeout=30)
+                stub.Put(rpc_pb2.PutRequest(key=b"again", value=incompressible(100_000)), timeout=30)
             except grpc.RpcError as error:
                 assert error.details() == NO_SPACE.message
                 return False

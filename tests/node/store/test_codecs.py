@@ -129,8 +129,8 @@ def test_batches_that_cannot_be() -> None:
     with pytest.raises(CommandError):
         commands.encode_batch(1, 1, [256], [b""])
     newer = bytearray(commands.encode_batch(1, 1, b"", []))
-    newer[0] = 2
-    with pytest.raises(UnknownCommand, match="version 2"):
+    newer[0] = 3
+    with pytest.raises(UnknownCommand, match="version 3"):
         commands.decode_batch(bytes(newer))
     huge = b"\x01" + bytes(16) + b"\xff\xff\xff\xff"
     with pytest.raises(CommandError):

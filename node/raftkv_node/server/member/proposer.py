@@ -13,6 +13,7 @@ from raftkv_node.raft import (
     ProposalError,
     ProposalReason,
 )
+from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.member.failure import Failure
@@ -45,6 +46,7 @@ class Proposer:
         self._answers = answers
         self._metrics = metrics
         self._clock = clock
+        self._compressor = Compressor()
         self.leader_rejects = False
         """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
         leader."""
@@ -70,7 +72,10 @@ class Proposer:
         proposal = writes.take(now, small=pressure >= PRESSURE_SHRINK)
         if feature_level < commands.HIGHEST_LEVEL:
             check_level(proposal.kinds, feature_level)
-        data = commands.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
+        if feature_level >= commands.COMPRESSION_LEVEL:
+            data = self._compressor.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
+        else:
+            data = commands.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
         self._metrics.batch_requests.add(len(proposal.call_ids))
         proposal.proposed = self._clock()
         try:

@@ -87,8 +87,11 @@ def is_plain(data: bytes) -> bool:
     kinds_end, cas = length_at, CompareAndPut(data)
     try:
         while kind_at < kinds_end:
-            end = start + _length_at(data, length_at)
-            if data[kind_at] == commands.PUT:
+            length = _length_at(data, length_at)
+            end = start + length
+            if length >= commands.COMPRESSED:  # Only plain requests are compressed.
+                end -= commands.COMPRESSED
+            elif data[kind_at] == commands.PUT:
                 if _ends_in_flag(data, start, end):
                     return False
             elif data[kind_at] != commands.TXN or not match_compare_and_put_at(cas, start, end):
@@ -97,6 +100,13 @@ def is_plain(data: bytes) -> bool:
     except IndexError:
         return False
     return count > 0
+
+
+def is_plain_request(kind: int, payload: bytes) -> bool:
+    """Returns whether a request is a put without flags or a compare-and-put."""
+    if kind == commands.PUT:
+        return not _ends_in_flag(payload, 0, len(payload))
+    return kind == commands.TXN and match_compare_and_put(payload) is not None
 
 
 def _length_at(data: bytes, at: i64) -> i64:

@@ -25,13 +25,14 @@ from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.store import Store
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.values import incompressible
 
 Alarm = rpc_pb2.AlarmRequest
 NOSPACE, CORRUPT = rpc_pb2.NOSPACE, rpc_pb2.CORRUPT
 Code = grpc.StatusCode
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
 IS_CORRUPT = (Code.DATA_LOSS, "etcdserver: corrupt cluster")
-VALUE = bytes(100_000)
+VALUE = incompressible(100_000)
 
 
 @pytest.fixture(scope="module")

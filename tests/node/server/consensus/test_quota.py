@@ -20,9 +20,10 @@ from raftkv_node.store.errors import NO_SPACE
 from raftkv_node.store.store import Store
 
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+from tests.support.values import incompressible
 
 QUOTA_BYTES = 2 << 20
-VALUE = bytes(100_000)
+VALUE = incompressible(100_000)
 HEALTHY, FULL = {"health": "true", "reason": ""}, {"health": "false", "reason": "ALARM NOSPACE"}
 
 

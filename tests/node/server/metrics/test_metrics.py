@@ -13,6 +13,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.metrics.table import DEFINITIONS
 
 from tests.support.server.processes import Cluster, channel, cluster, wait_until
+from tests.support.values import incompressible
 
 PUTS, VALUE_BYTES, RANGES = 30, 1000, 7
 
@@ -24,7 +25,7 @@ def busy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         with channel(three.members[0].endpoint) as connection:
             stub = rpc_pb2_grpc.KVStub(connection)
             for number in range(PUTS):
-                stub.Put(rpc_pb2.PutRequest(key=b"k%d" % number, value=bytes(VALUE_BYTES)), timeout=30)
+                stub.Put(rpc_pb2.PutRequest(key=b"k%d" % number, value=incompressible(VALUE_BYTES)), timeout=30)
             for number in range(RANGES):
                 stub.Range(rpc_pb2.RangeRequest(key=b"k%d" % number), timeout=30)
             put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"t"))

@@ -10,10 +10,11 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Config
 
 from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.values import incompressible
 
 pytestmark = pytest.mark.slow
 
-VALUE = b"x" * (1 << 20)
+VALUE = incompressible(1 << 20)
 WRITES = 48
 """More bytes than may be on their way to one member."""
 LIMIT_BYTES = Config(1, lambda low, high: low).max_inflight_bytes

@@ -15,6 +15,7 @@ from raftkv_node.server.lifecycle import EXIT_FAILED
 
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
 from tests.support.server.startup_errors import _read_only_mounts
+from tests.support.values import incompressible
 
 VOLUME_BYTES = 96 << 20
 VALUE_BYTES = 400_000
@@ -96,7 +97,7 @@ def test_health_fails_while_a_full_volume_blocks_the_log(node: Boxed) -> None:
         stub.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20)
         with pytest.raises(OSError, match="No space"):
             filler.write_bytes(bytes(VOLUME_BYTES))
-        blocked = stub.Put.future(rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20)), timeout=60)
+        blocked = stub.Put.future(rpc_pb2.PutRequest(key=b"k", value=incompressible(1 << 20)), timeout=60)
         wait_until("failed health check", lambda: "ALARM NOSPACE" in node.get("/health")[1])
         assert node.get("/health?exclude=NOSPACE&serializable=true")[0] == 200
         filler.unlink()

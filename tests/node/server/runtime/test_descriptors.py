@@ -14,6 +14,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.values import incompressible
 
 SEGMENT_OF_VALUES = 80
 """Values of a megabyte that fill more than a segment of the log."""
@@ -60,7 +61,7 @@ def test_clients_take_nothing_that_log_and_peers_need(members: Cluster) -> None:
         for one in members.members:
             held.enter_context(idle_clients(one, 300))
         for _ in range(SEGMENT_OF_VALUES):
-            kv.Put(rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20)), timeout=60)
+            kv.Put(rpc_pb2.PutRequest(key=b"k", value=incompressible(1 << 20)), timeout=60)
         # A member that comes back finds its way to those that are full.
         third.kill()
         third.start()
@@ -104,7 +105,7 @@ def test_a_log_without_descriptors_waits_for_one(tmp_path: Path, mode: str) -> N
         (node,) = made.members
         assert node.process is not None
         kv = rpc_pb2_grpc.KVStub(connection)
-        request = rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20))
+        request = rpc_pb2.PutRequest(key=b"k", value=incompressible(1 << 20))
         kv.Put(request, timeout=60)
         allowed = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
         resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3, allowed[1]))

@@ -12,6 +12,7 @@ from raftkv_node.store import Store, commands
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
 from tests.support.server.processes import cluster
+from tests.support.values import incompressible
 
 ReadLog, ReadSnapshot = admin_pb2.ReadLogRequest, admin_pb2.ReadSnapshotRequest
 
@@ -20,7 +21,7 @@ def test_the_log_and_a_snapshot_tell_the_same(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk") as members, grpc.insecure_channel(members.members[0].endpoint) as channel:
         keys, admin = rpc_pb2_grpc.KVStub(channel), admin_pb2_grpc.AdminStub(channel)
         began = int(time.time() * 1000)
-        value = bytes(700_000)
+        value = incompressible(700_000)
         for number in range(12):
             keys.Put(rpc_pb2.PutRequest(key=b"k%d" % number, value=value))
         _reads_the_log(admin, began)
