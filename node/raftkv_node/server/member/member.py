@@ -391,7 +391,8 @@ class Member:
 
     def resume_handshakes(self) -> None:
         """Decides on the peers' hellos that have waited for a write of the identity file."""
-        self.peers.resume_handshakes()
+        if held := self.peers.resume_handshakes():
+            self.receive(held, self._clock())
 
     def _generations_stored(self) -> None:
         self.admission.broadcast_generations()

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
@@ -48,6 +48,8 @@ REFUSED_PAUSE_SECONDS: Final = 1.0
 REFUSALS_REPEATED_SECONDS: Final = 60.0
 """Interval at which the same rejection is logged again. A rejected peer retries many times per second."""
 MAX_LOGGED_REFUSALS: Final = 1000
+MAX_HELD_BYTES: Final = 4 << 20
+"""Once a connection with an undecided hello has received this many bytes, its further frames are dropped."""
 
 
 class FrameKind(IntEnum):
@@ -112,6 +114,22 @@ class Link:
     """The address that the engine connects to. None while the host name has no address."""
     up: bool = False
     last_refusal: str = ""
+
+
+@dataclass(slots=True)
+class DeferredHello:
+    """A connection on which this member cannot decide yet."""
+
+    event: tuple[Any, ...]
+    frames: list[bytes] = field(default_factory=list)
+    """The frames received meanwhile. A peer that has accepted this member's link may send on it at once."""
+    held_bytes: int = 0
+
+    def hold(self, frames: list[bytes]) -> None:
+        """Keeps frames until the decision, because a forwarded request that is dropped is not sent again."""
+        if self.held_bytes < MAX_HELD_BYTES:
+            self.frames += frames
+            self.held_bytes += sum(map(len, frames))
 
 
 @dataclass(frozen=True)
@@ -188,8 +206,7 @@ class Peers:
         self._inbound_of: dict[int, int] = {}
         self._generation_of: dict[int, int] = {}
         """The peer's log generation for each inbound and outbound connection."""
-        self._deferred: dict[int, tuple[Any, ...]] = {}
-        """The event with the undecided hello of each connection. Such a connection carries no frames yet."""
+        self._deferred: dict[int, DeferredHello] = {}
         self._route: dict[int, int] = {}
         self._urls: dict[int, str] = {}
         self._unreachable: dict[int, str] = {}
@@ -342,12 +359,21 @@ class Peers:
         try:
             self._handle_event(event)
         except HelloDeferred:
-            self._deferred[connection] = event
+            self._deferred[connection] = DeferredHello(event)
 
-    def resume_handshakes(self) -> None:
-        """Presents the deferred hellos again, in the order in which they arrived."""
-        for event in list(self._deferred.values()):
-            self.handle(event)
+    def resume_handshakes(self) -> list[tuple[int, list[bytes]]]:
+        """Presents the deferred hellos again, in the order in which they arrived.
+
+        Returns the frames that were held for the connections that are now decided. Pass them to `receive`.
+        """
+        released: list[tuple[int, list[bytes]]] = []
+        for connection, deferred in list(self._deferred.items()):
+            self.handle(deferred.event)
+            if connection in self._deferred:
+                self._deferred[connection] = deferred
+            elif deferred.frames:
+                released.append((connection, deferred.frames))
+        return released
 
     def _handle_event(self, event: tuple[Any, ...]) -> None:
         kind, connection = event[0], event[1]
@@ -472,6 +498,8 @@ class Peers:
         for connection, frames in batches:
             sender = self._sender(connection)
             if sender is None:
+                if connection in self._deferred:
+                    self._deferred[connection].hold(frames)
                 continue
             try:
                 for frame in frames:

@@ -15,7 +15,7 @@ from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import Hello, HelloDeferred, HelloKind
-from raftkv_node.server.peers.links import FrameKind, members_frame
+from raftkv_node.server.peers.links import MAX_HELD_BYTES, FrameKind, members_frame
 from raftkv_node.server.runtime.log import Logger
 
 from tests.support.server.peer_links import INBOUND, OTHER, OWN, THIRD, Fixture, Transport, hello
@@ -110,9 +110,22 @@ def test_a_deferred_handshake_completes_later_if_its_connection_is_still_open(
     if closed:
         fixture.peers.handle((_engine.EV_PEER_DOWN, link))
         fixture.peers.handle((_engine.EV_PEER_INBOUND_CLOSED, INBOUND))
-    fixture.peers.resume_handshakes()
+    held = fixture.peers.resume_handshakes()
+    assert held == ([] if closed else [(link, [frame])]), "the peer has accepted the link, and may use it at once"
+    assert fixture.peers.resume_handshakes() == []
     assert fixture.peers.connected == (set() if closed else {OTHER, THIRD})
     assert len(fixture.peers.receive([(link, [frame])], 0.0)) == (0 if closed else 1)
+
+
+def test_frames_held_for_a_deferred_handshake_are_bounded(fixture: Fixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    frame = bytes(MAX_HELD_BYTES // 2)
+    with monkeypatch.context() as patched:
+        patched.setattr(fixture.host, "refusal", defer)
+        link = fixture.up(OTHER)
+        for _ in range(5):
+            fixture.peers.receive([(link, [frame])], 0.0)
+            assert fixture.peers.resume_handshakes() == []
+    assert fixture.peers.resume_handshakes() == [(link, [frame, frame])]
 
 
 def test_the_own_link_is_preferred_and_its_loss_noticed(fixture: Fixture) -> None:
