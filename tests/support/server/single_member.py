@@ -64,6 +64,8 @@ class Engine:
 class Lone:
     """The only member of a cluster, with a 4 MiB log buffer."""
 
+    checks_for_corruption = False
+
     def __init__(self, folder: Path, disk: FaultyDisk, lines: io.StringIO) -> None:
         for name in ("data", "pmem"):
             (folder / name).mkdir()

@@ -437,9 +437,14 @@ class Node:
             return WAS_REMOVED
         if self.member.store.follows and self.member.store.following.loading:
             return REPLICA_LOADING
-        if not self.corruption.may_serve:
+        if self.checks_for_corruption:
             return INITIAL_CHECK_PENDING
         return None if self.member.opened else NOT_OPEN
+
+    @property
+    def checks_for_corruption(self) -> bool:
+        """Whether clients are rejected because the member's initial corruption check is running."""
+        return self.member is not None and not self.corruption.may_serve
 
     def is_starting(self, now: float) -> bool:
         """Whether calls that require a leader wait for the first one. etcd does not serve at all before it has one."""

@@ -29,6 +29,10 @@ class NodeContext(Protocol):
     registry: CollectorRegistry
     workers: Workers
 
+    @property
+    def checks_for_corruption(self) -> bool:
+        """Whether clients are rejected because the member's initial corruption check is running."""
+
     def adopt_identity(self, identity: Identity) -> None:
         """Saves a newly issued identity and starts running as that member. Raises the log's and the store's errors."""
 

@@ -111,6 +111,8 @@ class Probes:
         reason = alarm_reason(_write_alarms(member), query.exclude)
         if reason or query.serializable:
             respond(reason)
+        elif node.checks_for_corruption:
+            respond("INITIAL CORRUPTION CHECK")
         elif not member.leader_id:
             respond("RAFT NO LEADER")
         else:
@@ -147,6 +149,8 @@ class Probes:
                 return "the cluster is not open to clients yet"
             if member.store.follows and member.store.following.loading:
                 return REPLICA_LOADING.message
+            if self._node.checks_for_corruption:
+                return "the initial corruption check is running"
             return "" if member.leader_id else "etcdserver: no leader"
         if check == "non_learner" and member.is_learner:
             return "the member is a learner"

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.services.probes import Probes
 
 
@@ -26,3 +27,14 @@ def test_a_node_that_waits_for_its_identity_is_not_called_corrupt() -> None:
     assert asked(waiting, "/readyz/data_corruption")[0] == 200
     assert asked(waiting, "/readyz?exclude=linearizable_read")[0] == 503, "it serves nobody"
     assert asked(waiting, "/livez")[0] == 200
+
+
+def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -> None:
+    member = SimpleNamespace(opened=True, is_learner=False, leader_id=1, log=SimpleNamespace(alarms=dict))
+    member.alarms, member.store = SimpleNamespace(corrupt=False, names=set()), SimpleNamespace(follows=False)
+    member.reads = SimpleNamespace(add=lambda respond, _now: respond(None))
+    node = SimpleNamespace(member=member, metrics=Metrics(), checks_for_corruption=True)
+    targets = ("/readyz", "/health", "/livez", "/health?serializable=true")
+    assert [asked(node, target)[0] for target in targets] == [503, 503, 200, 200]
+    node.checks_for_corruption = False
+    assert [asked(node, target)[0] for target in targets] == [200] * 4
