@@ -8,7 +8,7 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from heapq import merge
 from itertools import chain, islice
@@ -31,6 +31,8 @@ _SORT_FIELDS = {
 _first = itemgetter(0)
 SLICE_RECORDS = 4096
 """Maximum records that are sorted or framed in one call. Such a call holds the GIL, and thus blocks the event loop."""
+LARGE_RECORD_BYTES = 2048
+"""From this mean size on, an additional copy of the records costs more than keeping them as separate objects."""
 
 
 def interval_end(range_end: bytes, key: bytes) -> bytes | None:
@@ -163,13 +165,42 @@ def range_piece(header: bytes, records: Sequence[bytes], *, more: bool, total: i
     return b"".join(_response_parts(header, records, more, total))
 
 
+def _framed(records: Sequence[bytes]) -> Iterator[bytes]:
+    return chain.from_iterable(zip(map(_record_head, map(len, records)), records, strict=True))
+
+
+def _response_end(more: bool, total: int) -> bytes:
+    return count_response(b"\x18\x01" if more else b"", total)
+
+
 def _response_parts(header: bytes, records: Sequence[bytes], more: bool, total: int) -> list[bytes]:
     parts = [header]
     for start in range(0, len(records), SLICE_RECORDS):
-        piece = records[start : start + SLICE_RECORDS]
-        parts += chain.from_iterable(zip(map(_record_head, map(len, piece)), piece, strict=True))
-    if more:
-        parts.append(b"\x18\x01")
-    if total:
-        parts.append(b"\x20" + varint(total))
+        parts += _framed(records[start : start + SLICE_RECORDS])
+    parts.append(_response_end(more, total))
     return parts
+
+
+class ResponseBuilder:
+    """Encodes the response to a range without sorting or filters while its records are being read.
+
+    Each slice of small records is joined at once, while it is in the CPU's cache. Joining or freeing a list of all
+    records would hold the GIL for milliseconds, and every write would wait for that several times.
+    """
+
+    def __init__(self, request: RangeRequest, header: bytes) -> None:
+        self._request = request
+        self._parts = [header]
+
+    def add(self, records: list[bytes]) -> None:
+        """Appends the next records."""
+        if self._request.keys_only:
+            records = list(map(without_value, records))
+        if sum(map(len, records)) < LARGE_RECORD_BYTES * len(records):
+            self._parts.append(b"".join(_framed(records)))
+        else:
+            self._parts += _framed(records)
+
+    def finish(self, total: int) -> bytes:
+        """Returns the response, given the number of keys in the range."""
+        return b"".join((*self._parts, _response_end(0 < self._request.limit < total, total)))

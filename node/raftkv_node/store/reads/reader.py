@@ -7,9 +7,6 @@ from typing import final
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
-from raftkv_node.store.apply.txn import (
-    range_body,
-)
 from raftkv_node.store.mvcc.pins import Pins
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.mvcc.view import rows_at
@@ -23,7 +20,7 @@ from raftkv_node.store.ranges import (
 from raftkv_node.store.reads.deferred import complete, oldest_revision
 from raftkv_node.store.reads.hash_kv import hash_records
 from raftkv_node.store.reads.range_stream import RangeCursor
-from raftkv_node.store.reads.views import INLINE_BYTES, INLINE_KEYS, ColdRead, PinnedView, read_only_txn
+from raftkv_node.store.reads.views import INLINE_BYTES, INLINE_KEYS, ColdRead, PinnedView, read_only_txn, read_range
 
 
 @final
@@ -72,7 +69,7 @@ class Reader:
         if total is not None:
             view.remember_total(key, end, total)
         compacted = mvcc.compact_revision
-        return ColdRead(self._pins, revision, lambda: range_body(request, header, view, compacted), view)
+        return ColdRead(self._pins, revision, lambda: read_range(request, header, view, compacted), view)
 
     def open_range(self, request: rpc_pb2.RangeRequest, header: bytes, single_response: bool) -> RangeCursor:
         """Returns a cursor at the start of the range. The key count is included if it is known without a scan."""

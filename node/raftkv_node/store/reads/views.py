@@ -19,11 +19,12 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.apply.compare import compare_holds
-from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_in_path, txn_response
+from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_body, range_in_path, txn_response
 from raftkv_node.store.encoding import field
 from raftkv_node.store.errors import REPLICA_LOADING
 from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES
 from raftkv_node.store.mvcc.pins import Pins
+from raftkv_node.store.ranges import ResponseBuilder, interval_end, needs_all, resolve_revision, scan_limit
 from raftkv_node.store.yielding import LONG_READS
 
 if TYPE_CHECKING:
@@ -135,19 +136,27 @@ class PinnedView:
         return self._revision
 
     def rows(self, key: bytes, end: bytes | None, revision: int, limit: int) -> tuple[list[bytes], int]:
+        records: list[bytes] = []
+        total = self.scan(key, end, revision, limit, records.extend)
+        return records, total
+
+    def scan(self, key: bytes, end: bytes | None, revision: int, limit: int, add: Callable[[list[bytes]], None]) -> int:
+        """Passes the records of `rows` to `add` one slice at a time. Returns the number of keys in the range."""
         mvcc = self._mvcc
         if key + b"\0" == end:
             with mvcc.lock:
                 rid = mvcc.index.at(key, revision)
                 cached_record = mvcc.cached_record(key, rid) if rid is not None else None
-            return ([], 0) if rid is None else (self.charge([cached_record or read_uncached(mvcc, [rid])[0]]), 1)
+            if rid is None:
+                return 0
+            add(self.charge([cached_record or read_uncached(mvcc, [rid])[0]]))
+            return 1
         known = self._known(key, end, revision)
-        records: list[bytes] = []
-        total = 0
+        added = total = 0
         start: bytes | None = key
         after: bytes | None = None
         while start is not None and not (after is not None and known is not None):
-            wanted = max(limit - len(records), MIN_LOOKUP_KEYS) if limit and known is not None else SLICE_KEYS
+            wanted = max(limit - added, MIN_LOOKUP_KEYS) if limit and known is not None else SLICE_KEYS
             yields = LONG_READS.must_yield
             wanted = min(wanted, YIELDING_SLICE_KEYS if yields else SLICE_KEYS)
             # The first slice does not wait, so that a small read never waits for the disk reads of a long one.
@@ -158,17 +167,18 @@ class PinnedView:
                 start = rows.last + b"\0" if rows.last is not None else None
                 if after is None:  # Once the limit is reached, the remaining keys are only counted.
                     if limit:
-                        rows = rows.cut(limit - len(records))
+                        rows = rows.cut(limit - added)
                     # `read_uncached` leaves a gap only if it has used up the allowance.
-                    records += self.charge(rows.filled(read_uncached(mvcc, rows.missing, self.allowance_bytes)))
-                    if limit and len(records) == limit:
+                    add(self.charge(rows.filled(read_uncached(mvcc, rows.missing, self.allowance_bytes))))
+                    added += len(rows.keys)
+                    if limit and added == limit:
                         after = rows.keys[-1] + b"\0"
             time.sleep(0)
         if known is not None:
             total = known
-        if after is not None and len(records) < total:
-            mvcc.totals.put(after, end, revision, total - len(records))
-        return records, total
+        if after is not None and added < total:
+            mvcc.totals.put(after, end, revision, total - added)
+        return total
 
     def count(self, key: bytes, end: bytes | None, revision: int) -> int:
         mvcc = self._mvcc
@@ -249,6 +259,16 @@ class ColdRead:
 
     def __del__(self) -> None:
         self.close()
+
+
+def read_range(request: rpc_pb2.RangeRequest, header: bytes, view: PinnedView, compacted: int) -> bytes:
+    """Reads a range on a worker, and returns the encoded RangeResponse."""
+    if request.count_only or needs_all(request):
+        return range_body(request, header, view, compacted)
+    revision = resolve_revision(request.revision, view.read_revision, compacted)
+    response = ResponseBuilder(request, header)
+    end = interval_end(request.range_end, request.key)
+    return response.finish(view.scan(request.key, end, revision, scan_limit(request), response.add))
 
 
 def read_only_txn(request: rpc_pb2.TxnRequest, header: bytes, view: PinnedView, compacted: int) -> bytes:
