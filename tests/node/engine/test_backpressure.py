@@ -48,6 +48,29 @@ def test_large_requests_that_come_together_wait_for_each_other(server: Harness) 
     raw.sock.close()
 
 
+def test_a_large_response_is_sent_completely_while_the_inbox_is_full(launch: Callable[..., Harness]) -> None:
+    server = launch(max_inbox_bytes=4 << 20).start()
+    raw = Raw(server.port)
+    raw.auto_window = False
+    large = raw.request(SIZE, message(b"30000000"))
+    raw.h2.increment_flow_control_window(1 << 30)
+    raw.h2.increment_flow_control_window(1 << 30, large)
+    raw.flush()
+    wait_for(lambda: server.stat("client_bytes_out") > 1 << 17, "the start of the response")
+    with grpc.insecure_channel(server.target) as channel:
+        echo = channel.unary_unary(ECHO)
+        echo(b"connected", timeout=60)
+        server.pause()
+        calls = [echo.future(bytes(10_000), timeout=60) for _ in range(1000)]
+        try:
+            wait_for(lambda: server.stat("inbox_full") > 0, "a full inbox")
+            assert len(raw.answer(large)[0]) == 30_000_005
+        finally:
+            server.resume()
+        assert all(len(call.result()) == 10_000 for call in calls)
+    raw.sock.close()
+
+
 def test_a_large_answer_does_not_refuse_the_next_call(server: Harness) -> None:
     """While more was unsent than a connection may hold, all further calls on it were turned down."""
     raw = Raw(server.port)

@@ -87,6 +87,8 @@ impl Http1 {
 pub struct Client {
     pub serial: u64,
     pub state: ConnectionState,
+    /// A flush has used up the write budget. No writable event will follow, so the reactor must flush again.
+    pub flush_due: bool,
     sock: Sock,
     protocol: Protocol,
     template: Arc<Template>,
@@ -115,6 +117,7 @@ impl Client {
         let mut client = Client {
             serial,
             state: ConnectionState::new(token, scope),
+            flush_due: false,
             sock,
             protocol: Protocol::Sniffing(Vec::new()),
             template,
@@ -499,8 +502,12 @@ impl Client {
             if exhausted {
                 break;
             }
-            if requests == 0 || budget == 0 {
+            if requests == 0 {
                 return Disposition::Again;
+            }
+            if budget == 0 {
+                self.flush_due = true;
+                return Disposition::Keep;
             }
         }
         let finished = match &self.protocol {

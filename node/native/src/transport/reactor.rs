@@ -75,7 +75,7 @@ pub struct Reactor {
     pub(super) links: HashMap<u64, Link>,
     pub(super) inbound: HashMap<u64, usize>,
     pub(super) dirty: Vec<usize>,
-    /// Connections to serve again, because they used up a budget or were skipped while the inbox was full.
+    /// Connections to read again, because they used up their read budget or were skipped while the inbox was full.
     again: Vec<usize>,
     scratch: Vec<u8>,
     pub(super) frame: Vec<u8>,
@@ -137,6 +137,7 @@ impl Reactor {
             timeout = Some(timeout.map_or(limit, |t| t.min(limit)));
         }
         if (!self.again.is_empty() && !full)
+            || !self.dirty.is_empty()
             || limit == Some(Duration::ZERO)
             || !self.w.shared.about_to_sleep(limit.is_some())
         {
@@ -268,6 +269,13 @@ impl Reactor {
     }
 
     fn apply_disposition(&mut self, token: usize, disposition: Disposition) {
+        if let Some(slot) = self.conns.get_mut(token) {
+            if let Conn::Client(client) = &mut slot.conn {
+                if std::mem::take(&mut client.flush_due) {
+                    Self::mark_dirty(&mut self.dirty, token, slot);
+                }
+            }
+        }
         match disposition {
             Disposition::Keep => {}
             Disposition::Again => {
@@ -286,9 +294,11 @@ impl Reactor {
         }
     }
 
+    /// Flushes the dirty connections once. Those with more output are listed again for the next round.
     fn flush_dirty(&mut self) {
-        let mut dirty = std::mem::take(&mut self.dirty);
-        for token in dirty.drain(..) {
+        let count = self.dirty.len();
+        for at in 0..count {
+            let token = self.dirty[at];
             let Some(slot) = self.conns.get_mut(token) else {
                 continue;
             };
@@ -302,7 +312,7 @@ impl Reactor {
             };
             self.apply_disposition(token, disposition);
         }
-        self.dirty = dirty;
+        self.dirty.drain(..count);
     }
 
     // Accepting and closing connections.
