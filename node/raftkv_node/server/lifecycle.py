@@ -49,6 +49,7 @@ from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
+from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import registrations
 from raftkv_node.config import (
     EXIT_USAGE,
@@ -521,6 +522,8 @@ def _shut_down(node: Node, logger: Logger) -> int:
         deadline = monotonic() + DRAIN_SECONDS
         node.run(until=lambda: not member.busy or monotonic() >= deadline)
         member.abandon()
+        if node.calls.large_txns is not None:
+            node.calls.large_txns.abandon(STOPPED)
         node.answers.flush()
     stopper = daemon("shutdown", lambda: node.engine.shutdown(DRAIN_SECONDS / 2))
     stopper.start()

@@ -24,6 +24,8 @@ LARGE_BATCH_BYTES: Final = 64 << 10
 """If all transactions that arrive in a turn are within this size together, none of them waits."""
 TURN_SECONDS: Final = 0.01
 """Time budget for large transactions in one turn. The last one may exceed it."""
+MAX_BACKOFF_SECONDS: Final = 0.5
+"""Maximum pause after a long turn. The turn may have been long only because the process was suspended."""
 
 
 class LargeTxn(NamedTuple):
@@ -34,6 +36,8 @@ class LargeTxn(NamedTuple):
     metadata: _engine.Metadata
     client: Client
     received_at: float
+    is_within_rate: bool = False
+    """Whether the call has already waited for its user's rate limit."""
 
 
 class LargeTxns:
@@ -88,6 +92,11 @@ class LargeTxns:
             self._reject(txn.call_id, TIMEOUT)
         self._queue.forget_idle()
 
+    def abandon(self, error: EtcdError) -> None:
+        """Fails all waiting transactions with `error`."""
+        for txn in self._remove(lambda _txn: True):
+            self._reject(txn.call_id, error)
+
     def serve(self) -> float | None:
         """Dispatches transactions within the turn's budget. Returns the time of the next call, or None if none wait."""
         now = self._clock()
@@ -100,7 +109,7 @@ class LargeTxns:
                 started, now = now, self._clock()
                 self._queue.charge(client, now - started)
                 if now >= deadline:
-                    self._resume_at = now + (now - deadline)
+                    self._resume_at = now + min(now - deadline, MAX_BACKOFF_SECONDS)
                     break
         return self._resume_at if self._queue.length else None
 

@@ -101,7 +101,7 @@ class UnaryDispatcher:
         """Dispatches the Txn calls that arrived in a turn, except for the large ones, which are queued."""
         member = self._node.member
         if member is not None and bytes_of(messages) > LARGE_BATCH_BYTES:
-            large = [len(message) > LARGE_TXN_BYTES and match_compare_and_put(message) is None for message in messages]
+            large = [_is_large_txn(message) for message in messages]
             if any(large):
                 for at, call_id in enumerate(call_ids):
                     if large[at]:
@@ -111,14 +111,20 @@ class UnaryDispatcher:
             self.dispatch(Method.TXN, call_ids, messages, metadata, now)
 
     def _queue_large_txn(
-        self, member: Member, call_id: int, message: bytes, metadata: _engine.Metadata, now: float
+        self,
+        member: Member,
+        call_id: int,
+        message: bytes,
+        metadata: _engine.Metadata,
+        now: float,
+        is_within_rate: bool = False,
     ) -> None:
         clients = member.scheduler.clients
         if self.large_txns is None:
             limit_bytes, timeout = member.memory.waiting_write_bytes, self._node.config.request_timeout_seconds
             self.large_txns = LargeTxns(clients, self._retry_txn, self._reject_txn, limit_bytes, timeout, monotonic)
         client = clients.of(call_id, self._node.auth_gate.user_of(metadata))
-        self.large_txns.add(LargeTxn(call_id, message, metadata, client, now))
+        self.large_txns.add(LargeTxn(call_id, message, metadata, client, now, is_within_rate))
         self.large_txns_due_at = now
 
     def serve_large_txns(self) -> None:
@@ -127,7 +133,12 @@ class UnaryDispatcher:
         self.large_txns_due_at = self.large_txns.serve()
 
     def _retry_txn(self, txn: LargeTxn) -> None:
-        self._retry(Method.TXN, [txn.call_id], [txn.message], [txn.metadata], txn.received_at)
+        applies = self._applies_rate_limits
+        self._applies_rate_limits = applies and not txn.is_within_rate
+        try:
+            self._retry(Method.TXN, [txn.call_id], [txn.message], [txn.metadata], txn.received_at)
+        finally:
+            self._applies_rate_limits = applies
 
     def _reject_txn(self, call_id: int, error: EtcdError) -> None:
         self.reject(Method.TXN, [call_id], error)
@@ -240,7 +251,10 @@ class UnaryDispatcher:
         now = monotonic()
         batches: dict[int, CallBatch] = {}
         for method, call_id, message, metadata in self.rate_limits.take_due(now):
-            if method in KEY_SPACE:
+            if method == Method.TXN and _is_large_txn(message):
+                assert self._node.member is not None
+                self._queue_large_txn(self._node.member, call_id, message, metadata, now, is_within_rate=True)
+            elif method in KEY_SPACE:
                 batches.setdefault(method, CallBatch(method)).add(call_id, message, metadata)
             else:
                 self._resume_stream(method, call_id, message, now)
@@ -392,6 +406,10 @@ def _without(
 def learner_refusal(metadata: _engine.Metadata) -> EtcdError:
     """Returns the error with which a learner rejects a call. It depends on the client's API version."""
     return learner_error(metadata[API_VERSION] if metadata is not None else None)
+
+
+def _is_large_txn(message: bytes) -> bool:
+    return len(message) > LARGE_TXN_BYTES and match_compare_and_put(message) is None
 
 
 def _is_serializable(message: bytes) -> bool:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from raftkv_node.api import kv
-from raftkv_node.api.errors import TIMEOUT
+from raftkv_node.api.errors import STOPPED, TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
@@ -69,6 +69,18 @@ def test_an_expensive_transaction_ends_the_turn_and_other_work_gets_as_much_time
     due_at = queue.txns.serve()
     assert due_at == pytest.approx(queue.now + 0.25 - TURN_SECONDS)
     assert (queue.txns.serve(), queue.dispatched) == (due_at, [0])
+
+
+def test_a_suspension_of_the_process_does_not_cause_an_equally_long_pause(queue: Queue) -> None:
+    queue.seconds_of["flood"] = 10.0
+    queue.add("flood", range(2))
+    assert queue.txns.serve() == queue.now + large_txns.MAX_BACKOFF_SECONDS
+
+
+def test_waiting_transactions_fail_at_shutdown(queue: Queue) -> None:
+    queue.add("flood", range(2))
+    queue.txns.abandon(STOPPED)
+    assert (queue.errors, queue.txns.serve()) == ({0: STOPPED, 1: STOPPED}, None)
 
 
 def test_another_client_does_not_wait_for_the_queue_of_a_flood(queue: Queue) -> None:
@@ -136,11 +148,14 @@ def test_a_node_validates_the_large_transactions_of_one_batch_in_separate_turns(
     finally:
         node.workers.close()
         member.close(clean=False)
-    assert len(set(validated_in_turns)) == len(validated_in_turns)
+    assert len(set(validated_in_turns)) == len(validated_in_turns) == 3
 
 
-def test_waiting_transactions_are_applied_with_the_permissions_of_their_users(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, "adr", ("--bcrypt-cost=4",)) as running:
+@pytest.mark.parametrize("limit", [(), ("--user-rate-limits=ann=10",)], ids=["unlimited", "rate-limited"])
+def test_waiting_transactions_are_applied_with_the_permissions_of_their_users(
+    tmp_path: Path, limit: tuple[str, ...]
+) -> None:
+    with cluster(tmp_path, 1, "adr", ("--bcrypt-cost=4", *limit)) as running:
         root = enable(running.members[0])
         add_user(root, "ann", (READWRITE, b"a", b"b"))
         ann = Client(running.members[0]).log_in("ann")
