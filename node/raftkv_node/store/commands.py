@@ -204,8 +204,13 @@ def contains_kind(data: bytes, kind: int) -> bool:
     return data.find(kind, offset, offset + count) >= 0
 
 
-def decode_batch(data: bytes) -> Batch:
-    """Decodes a batch.
+def is_compressed(data: bytes) -> bool:
+    """Returns whether an encoded batch has a compressed request, so that it may be much larger when it is decoded."""
+    return len(data) > 0 and data[0] == COMPRESSED_VERSION
+
+
+def decode_batch(data: bytes, skip_compressed: bool = False) -> Batch:
+    """Decodes a batch. With `skip_compressed`, the payloads of compressed requests, which are all writes, are empty.
 
     Raises `CommandError` unless `data` is exactly one valid batch, and `UnknownCommand` if its version is too new.
     """
@@ -225,9 +230,9 @@ def decode_batch(data: bytes) -> Batch:
         lengths = struct.unpack_from(f">{count}I", data, _HEADER_BYTES + count)
     for length in lengths:
         start = end
-        if length >= COMPRESSED and data[0] == COMPRESSED_VERSION:
+        if length >= COMPRESSED and is_compressed(data):
             end += length - COMPRESSED
-            payloads.append(_decompress(data[start:end]))
+            payloads.append(b"" if skip_compressed else _decompress(data[start:end]))
         else:
             end += length
             payloads.append(data[start:end])

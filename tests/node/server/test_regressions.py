@@ -288,7 +288,7 @@ def test_a_request_larger_than_a_quarter_of_the_ring_ended_the_node(nodes: list[
     with channel(member.endpoint) as connection:
         stub = rpc_pb2_grpc.KVStub(connection)
         for size in (100, 1_500_000, 700_000, 1_572_000, 1_572_000, 900_000, 1_572_000):
-            stub.Put(rpc_pb2.PutRequest(key=b"k", value=bytes(size)), timeout=30)
+            stub.Put(rpc_pb2.PutRequest(key=b"k", value=incompressible(size)), timeout=30)
         with pytest.raises(grpc.RpcError) as refused:
             stub.Put(rpc_pb2.PutRequest(key=b"k", value=bytes(1_573_000)), timeout=30)
         assert refused.value.details() == "etcdserver: request is too large"

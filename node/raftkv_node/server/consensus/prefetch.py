@@ -28,6 +28,9 @@ from raftkv_node.store.store import Store
 MAX_PREFETCH_ENTRIES: Final = 64
 """Maximum number of entries examined in advance. Later entries are examined as others are applied, or when they are
 next to be applied."""
+MAX_COMPRESSED_ENTRIES: Final = 4
+"""Maximum number of compressed entries that one call examines. A single message can carry many, and each may take a
+millisecond to decompress."""
 MAX_FETCHES: Final = 4
 """Maximum number of concurrent fetches, plus one for the next entry to apply. Each reads at most
 `MAX_PREFETCH_BYTES`."""
@@ -97,6 +100,7 @@ class Prefetcher:
         """
         if not self._store.may_be_cold:
             return
+        compressed = 0
         for entry in entries:
             if len(self._plans) >= MAX_PREFETCH_ENTRIES or self.held_bytes >= MAX_HELD_BYTES:
                 self._forget()
@@ -106,6 +110,10 @@ class Prefetcher:
             if plan is None or plan.term != entry.term:
                 if not waiting and self._can_defer(entry):
                     continue
+                if commands.is_compressed(entry.data):
+                    compressed += 1
+                    if compressed > MAX_COMPRESSED_ENTRIES:
+                        return
                 plan = self._plan(entry)
             if plan.needs is not None and not plan.examined and self._fetches < MAX_FETCHES:
                 self._fetch(plan)

@@ -109,7 +109,7 @@ class _UnappliedLeases:
             self.searched_index = entry.index
             items += 1
             if entry.type != CONFIG and any(commands.contains_kind(entry.data, kind) for kind in commands.LEASE_KINDS):
-                batch = commands.decode_batch(entry.data)
+                batch = commands.decode_batch(entry.data, skip_compressed=True)
                 leases: list[int] = []
                 for kind, payload in zip(batch.kinds, batch.payloads, strict=True):
                     if kind in commands.LEASE_KINDS:

@@ -57,6 +57,8 @@ def test_every_reader_of_an_entry_sees_the_original_requests(requests: list[tupl
     batch = commands.decode_batch(data)
     assert list(zip(batch.kinds, batch.payloads, strict=True)) == requests
     assert commands.origin_of(data) == (batch.origin, batch.first_seq) == (7, 100)
+    kept = zip(commands.decode_batch(data, skip_compressed=True).payloads, requests, strict=True)
+    assert all(payload == original for payload, (kind, original) in kept if kind == commands.LEASE_REVOKE)
     assert is_plain(data) == is_plain(original)
     assert commands.contains_kind(data, commands.LEASE_REVOKE) == (commands.LEASE_REVOKE in batch.kinds)
 

@@ -17,6 +17,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus import prefetch as server_ahead
 from raftkv_node.server.consensus.applier import Applier
+from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.metrics.counters import Metrics
@@ -399,6 +400,22 @@ def test_d17_a_full_pool_is_no_reason_to_wait(bench: Bench) -> None:
     bench.apply()
     assert put(bench.answers.answers[call]).prev_kv.value == VALUE
     assert bench.misses == 1
+
+
+def test_one_call_decompresses_only_a_few_entries(bench: Bench) -> None:
+    bench.store.watching(True, True)
+    entries = []
+    for n in range(20):
+        request = rpc_pb2.PutRequest(key=b"k%03d" % n, value=bytes(10_000)).SerializeToString()
+        data = Compressor().encode_batch(OTHER, 1, bytes((commands.PUT,)), [request])
+        entries.append(Entry(1, bench.index + 1 + n, EntryType.NORMAL, data))
+    bench.prefetcher.examine(entries)
+    assert len(bench.prefetcher._plans) == server_ahead.MAX_COMPRESSED_ENTRIES
+    bench.replica.committed.extend((entry, monotonic()) for entry in entries)
+    while bench.replica.committed:
+        bench.apply()
+        bench.pool.run()
+    assert (len(bench.events), bench.misses) == (20, 0)
 
 
 def test_d17_fetching_ahead_is_bounded(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:

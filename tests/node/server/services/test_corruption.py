@@ -57,7 +57,7 @@ def alarms(at: NodeProcess) -> list[tuple[int, int]]:
 
 
 def serves_clients(at: NodeProcess) -> bool:
-    """Returns whether the member has passed its check at startup, which `/health` does not show."""
+    """Returns whether the member has passed its check at startup."""
     with channel(at.endpoint) as connection:
         response = health_pb2_grpc.HealthStub(connection).Check(health_pb2.HealthCheckRequest(), timeout=30)
     return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
