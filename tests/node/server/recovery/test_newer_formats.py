@@ -282,7 +282,7 @@ def test_an_unknown_field_of_the_manifest_is_ignored(node: NodeProcess) -> None:
 PUT = commands.encode_batch(1, 1, bytes((commands.PUT,)), [b""])
 ENTRIES = {
     "a kind of command": (EntryType.NORMAL, commands.encode_batch(1, 1, b"\x1f", [b""]), "kind 31"),
-    "a version of the batch": (EntryType.NORMAL, b"\2" + PUT[1:], "version 2"),
+    "a version of the batch": (EntryType.NORMAL, b"\3" + PUT[1:], "version 3"),
     "a type of entry": (2, PUT, "type 2"),
     "a version of the configuration": (EntryType.CONFIG, b"\2" + Configuration().encode()[1:], "version 2"),
 }
