@@ -528,19 +528,22 @@ class BoltReader:
         """
 
 class BoltWriter:
-    """Writes a new bbolt file in a single pass. The file is complete once `finish` returns, but it is not synced."""
+    """Encodes a bbolt file: the first pages from `finish`, all results of `add`, and the last pages from `finish`."""
 
-    def __init__(self, path: str | Path) -> None:
-        """Creates the file. Raises FileExistsError if it already exists."""
+    def __init__(self, *, counts_only: bool = False) -> None:
+        """With `counts_only`, all results are empty except for the first pages and the size."""
 
     def begin(self, bucket: bytes) -> None:
         """Starts a new bucket, which receives all items added from now on."""
 
-    def add(self, items: Sequence[tuple[bytes, bytes]]) -> None:
-        """Adds items to the current bucket. Raises ValueError unless keys ascend, also from one call to the next."""
+    def add(self, items: Sequence[tuple[bytes, bytes]]) -> bytes:
+        """Adds items to the current bucket, and returns the pages that are now complete.
 
-    def finish(self) -> int:
-        """Completes the file and returns its size in bytes."""
+        Raises ValueError unless keys ascend, also from one call to the next.
+        """
+
+    def finish(self) -> tuple[bytes, bytes, int]:
+        """Returns the file's first pages, its last pages, and its size in bytes."""
 
 # ---------------------------------------------------------------------------------------------------------------------
 # bench: a load generator that runs outside the Python interpreter

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
 import struct
+from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -48,6 +51,7 @@ from raftkv_node.store.encoding import (
     tombstone_record,
     varint,
 )
+from raftkv_node.store.errors import StoreError
 from raftkv_node.store.mvcc.quotas import decode_quotas
 
 from .errors import Kind, SnapshotFileError
@@ -246,11 +250,13 @@ def _integers(message: bytes) -> Iterator[tuple[int, int]]:
         yield tag >> 3, number
 
 
-def write_snapshot(backend: Path, path: Path) -> None:
-    """Writes a new etcd snapshot file from a member's LMDB directory, which the member may have open.
+@contextmanager
+def open_snapshot(backend: Path) -> Iterator[tuple[int, Iterator[bytes]]]:
+    """Converts a member's LMDB directory, which the member may have open. Yields the snapshot's size and its pieces.
 
-    The snapshot holds the state of a single commit. The file is not synced. Raises `StoreError`, `lmdb.Error` or
-    `OSError` on failure.
+    The snapshot holds the state of a single commit. The data is read twice, because a Bolt file starts with its size
+    and the position of its root. That is cheaper than a temporary file, and needs no disk space. Raises `StoreError`,
+    `lmdb.Error` or `OSError` on failure.
     """
     with ExitStack() as stack:
         with stable_files(backend):
@@ -259,15 +265,39 @@ def write_snapshot(backend: Path, path: Path) -> None:
             opened = lmdb.open(str(backend), readonly=True, create=False, max_dbs=8, map_size=map_bytes)
             env = stack.enter_context(opened)
             txn = stack.enter_context(env.begin())
-        writer = BoltWriter(path)
-        for name, items in _buckets(env, txn, backend):
-            writer.begin(name)
-            for batch in _batches(items):
-                writer.add(batch)
-    writer.finish()
-    with path.open("r+b") as file:
-        digest = hashlib.file_digest(file, "sha256").digest()
-        file.write(digest)
+
+        def pages(writer: BoltWriter) -> Iterator[bytes]:
+            for name, items in _buckets(env, txn, backend):
+                writer.begin(name)
+                yield from map(writer.add, _batches(items))
+
+        def all_pages() -> Iterator[bytes]:
+            yield first_pages
+            writer = BoltWriter()
+            yield from pages(writer)
+            first_pages_again, last_pages, _ = writer.finish()
+            if first_pages_again != first_pages:
+                raise StoreError(f"the backend in {backend} changed within a read transaction")
+            yield last_pages
+
+        counter = BoltWriter(counts_only=True)
+        deque(pages(counter), maxlen=0)
+        first_pages, _, size_bytes = counter.finish()
+        yield size_bytes + DIGEST_BYTES, _with_digest(all_pages())
+
+
+def _with_digest(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    hashed = hashlib.sha256()
+    for piece in pieces:
+        hashed.update(piece)
+        yield piece
+    yield hashed.digest()
+
+
+def write_snapshot(backend: Path, path: Path) -> None:
+    """Writes the result of `open_snapshot` to a new file, which is not synced."""
+    with open_snapshot(backend) as (_, pieces), open(path, "xb", opener=partial(os.open, mode=0o600)) as file:
+        file.writelines(pieces)
 
 
 Items = Iterable[tuple[bytes, bytes]]

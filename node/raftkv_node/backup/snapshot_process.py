@@ -1,7 +1,7 @@
-"""The subprocess in which a member writes a snapshot for a client.
+"""The subprocess in which a member converts its backend to a snapshot for a client.
 
-It is started as `python -m raftkv_node.backup.snapshot_process BACKEND FILE`. It runs at a reduced CPU priority,
-and is killed when the member exits.
+It is started as `python -m raftkv_node.backup.snapshot_process BACKEND`. Its standard output receives the snapshot's
+size as a decimal line, and then the snapshot. It runs at a reduced CPU priority, and is killed when the member exits.
 """
 
 from __future__ import annotations
@@ -11,21 +11,22 @@ import signal
 import sys
 from pathlib import Path
 
-from raftkv_node.backup.etcd_file import write_snapshot
+from raftkv_node.backup.etcd_file import open_snapshot
 from raftkv_node.util.threads import lower_priority
 
 _PR_SET_PDEATHSIG = 1
 
 
 def main() -> int:
-    """Writes the snapshot file and returns the exit code. On failure, prints the reason as one line on standard
-    error."""
-    backend, path = map(Path, sys.argv[1:])
+    """Writes the snapshot and returns the exit code. On failure, prints the reason as one line on standard error."""
     lower_priority()
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     try:
-        write_snapshot(backend, path)
+        with open_snapshot(Path(sys.argv[1])) as (size_bytes, pieces):
+            sys.stdout.buffer.write(b"%d\n" % size_bytes)
+            sys.stdout.buffer.writelines(pieces)
+            sys.stdout.buffer.flush()
     except Exception as error:
         print(str(error) or repr(error), file=sys.stderr)
         return 1

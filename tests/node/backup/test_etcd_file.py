@@ -8,12 +8,12 @@ from pathlib import Path
 
 import lmdb
 import pytest
-from raftkv_node._engine import BoltWriter
 from raftkv_node.backup.errors import Kind, SnapshotFileError
 from raftkv_node.backup.etcd_file import SnapshotFile, _records, write_snapshot
 from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.store.encoding import LEASE, LEASE_ID, signed
 
+from tests.support.backup.bolt import write_bolt
 from tests.support.backup.etcd_server import etcd_programs
 from tests.support.store.driver import Driver, Remaining
 
@@ -120,11 +120,7 @@ def test_without_its_digest(backend: Path, tmp_path: Path) -> None:
 def test_a_whole_bolt_file_that_is_none_of_ours(
     tmp_path: Path, buckets: dict[bytes, list[tuple[bytes, bytes]]], kind: Kind
 ) -> None:
-    writer = BoltWriter(tmp_path / "file")
-    for name, items in buckets.items():
-        writer.begin(name)
-        writer.add(items)
-    writer.finish()
+    write_bolt(tmp_path / "file", buckets)
     with pytest.raises(SnapshotFileError) as found:
         SnapshotFile(tmp_path / "file")
     assert found.value.kind is kind, found.value

@@ -104,7 +104,6 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def test_etcd_starts_from_a_snapshot_of_a_cluster(three: Cluster, tmp_path: Path) -> None:
     follower = next(one for one in three.members if one is not three.leader())
     save(follower, tmp_path / "snapshot")
-    assert not list((follower.data_dir / "saving").iterdir())
     assert SnapshotFile(tmp_path / "snapshot").quotas(), "the file must have the bucket that etcd does not know"
     with etcd(tmp_path / "etcd", tmp_path / "snapshot") as restored:
         expected = contents(follower)

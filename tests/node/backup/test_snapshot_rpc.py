@@ -1,12 +1,15 @@
-"""Maintenance.Snapshot: whole and of the moment, from any member, and nothing of it stays on the member's disk."""
+"""Maintenance.Snapshot streams a complete and current snapshot from any member, without using the member's disk."""
 
 from __future__ import annotations
 
 import base64
 import hashlib
 import json
+import os
+import signal
 import urllib.request
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -15,14 +18,15 @@ import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.services import snapshot_save
-from raftkv_node.server.services.snapshot_save import DIRECTORY, MAX_SNAPSHOTS
+from raftkv_node.server.services.snapshot_save import CLIENT_STALLED, DIRECTORY, MAX_SNAPSHOTS, MAX_STALL_SECONDS
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.server.processes import Cluster, NodeProcess, cluster, free_ports, wait_until
 from tests.support.server.users import Client
 
-VALUES = 16
+VALUES = 48
+"""Megabytes in the database. They must exceed all buffers between the subprocess and a client that does not read."""
 
 
 @pytest.fixture(scope="module")
@@ -34,8 +38,13 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
-def files(member: NodeProcess) -> list[Path]:
-    return list((member.data_dir / DIRECTORY).glob("*"))
+def builders(member: NodeProcess) -> list[int]:
+    """Returns the IDs of the member's child processes."""
+    found = []
+    for children in Path(f"/proc/{member.process.pid}/task").glob("*/children"):
+        with suppress(OSError):  # The thread has exited.
+            found += map(int, children.read_text().split())
+    return found
 
 
 def save(member: NodeProcess, path: Path) -> SnapshotFile:
@@ -56,7 +65,7 @@ def test_every_member_has_what_was_acknowledged_anywhere(three: Cluster, tmp_pat
         found = save(member, tmp_path / str(number))
         assert found.revision >= revision
         assert len(list(found.records(revision - 1))) == 1
-        wait_until("empty folder", lambda member=member: not files(member))
+        wait_until("no subprocess", lambda member=member: not builders(member))
 
 
 def test_a_client_that_goes_leaves_nothing_and_one_too_many_is_refused(three: Cluster) -> None:
@@ -65,14 +74,43 @@ def test_a_client_that_goes_leaves_nothing_and_one_too_many_is_refused(three: Cl
     slow = [client.maintenance.Snapshot(rpc_pb2.SnapshotRequest()) for _ in range(MAX_SNAPSHOTS)]
     for stream in slow:
         next(stream)
-    assert len(files(member)) == MAX_SNAPSHOTS
+    assert len(builders(member)) == MAX_SNAPSHOTS
     with pytest.raises(grpc.RpcError) as refused:
         next(client.maintenance.Snapshot(rpc_pb2.SnapshotRequest()))
     assert refused.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
     for stream in slow:
         stream.cancel()
-    wait_until("empty folder", lambda: not files(member))
+    wait_until("no subprocess", lambda: not builders(member))
     assert sum(len(blob.blob) for blob in client.maintenance.Snapshot(rpc_pb2.SnapshotRequest())) > VALUES << 20
+
+
+def test_a_download_writes_no_file_and_ignores_later_changes(three: Cluster, tmp_path: Path) -> None:
+    member = three.leader()
+    client = Client(member)
+    wait_until("no subprocess", lambda: not builders(member))
+    revision = client.kv.Put(rpc_pb2.PutRequest(key=b"during", value=b"before")).header.revision
+    stream = client.maintenance.Snapshot(rpc_pb2.SnapshotRequest())
+    blobs = [next(stream).blob]
+    assert not (member.data_dir / DIRECTORY).exists()
+    later = client.kv.Put(rpc_pb2.PutRequest(key=b"during", value=b"after")).header.revision
+    client.kv.Compact(rpc_pb2.CompactionRequest(revision=later, physical=True))
+    (tmp_path / "snapshot").write_bytes(b"".join(blobs + [response.blob for response in stream]))
+    found = SnapshotFile(tmp_path / "snapshot")
+    ((_, record),) = found.records(revision - 1)
+    assert found.revision == revision and b"before" in record
+
+
+def test_the_call_fails_if_the_subprocess_dies_halfway(three: Cluster) -> None:
+    member = three.members[2]
+    wait_until("no subprocess", lambda: not builders(member))
+    stream = Client(member).maintenance.Snapshot(rpc_pb2.SnapshotRequest())
+    next(stream)
+    (builder,) = builders(member)
+    os.kill(builder, signal.SIGKILL)
+    with pytest.raises(grpc.RpcError) as failed:
+        list(stream)
+    assert failed.value.code() == grpc.StatusCode.UNAVAILABLE
+    assert failed.value.details() == "raftkv: cannot create the snapshot: its process exited with code -9"
 
 
 def test_over_the_json_gateway(three: Cluster) -> None:
@@ -103,12 +141,12 @@ def test_a_learner_and_a_member_without_a_quorum_save_what_they_have(tmp_path: P
             assert len(list(save(joiner, tmp_path / "alone").records())) == 1
             first.start()
             wait_until("healthy", first.healthy)
-            assert not files(first)
+            assert not left_behind.exists()
         finally:
             joiner.kill()
 
 
-def test_one_that_stands_still_goes_once_its_place_is_wanted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_stalled_client_is_disconnected(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     now = [0.0]
     monkeypatch.setattr(snapshot_save, "monotonic", lambda: now[0])
     service: Any = snapshot_save.SnapshotService(tmp_path, *[cast(Any, None)] * 3)
@@ -126,3 +164,8 @@ def test_one_that_stands_still_goes_once_its_place_is_wanted(monkeypatch: pytest
     assert answers[1:] == [b""]
     service.tick()
     assert not service._polls
+    answers.clear()
+    service._wait_for_client(stream, answers.append)
+    now[0] += MAX_STALL_SECONDS
+    service.tick()
+    assert answers == [CLIENT_STALLED]

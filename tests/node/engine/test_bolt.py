@@ -8,17 +8,10 @@ from pathlib import Path
 import pytest
 from raftkv_node._engine import BoltError, BoltReader, BoltWriter
 
+from tests.support.backup.bolt import encode, write_bolt
+
 Items = list[tuple[bytes, bytes]]
 PAGE_BYTES = 4096
-
-
-def write(path: Path, buckets: dict[bytes, Items], step: int = 100) -> int:
-    writer = BoltWriter(path)
-    for name, items in buckets.items():
-        writer.begin(name)
-        for at in range(0, len(items), step):
-            writer.add(items[at : at + step])
-    return writer.finish()
 
 
 def read(reader: BoltReader, bucket: bytes, limit_bytes: int = 10_000) -> Items:
@@ -47,7 +40,7 @@ def shapes(rng: random.Random) -> dict[bytes, Items]:
 @pytest.mark.parametrize("seed", range(4))
 def test_what_was_written_is_read(tmp_path: Path, seed: int) -> None:
     buckets = shapes(random.Random(seed))
-    size = write(tmp_path / "file", buckets)
+    size = write_bolt(tmp_path / "file", buckets)
     assert size == (tmp_path / "file").stat().st_size
     assert size < 2 * sum(16 + len(key) + len(value) for items in buckets.values() for key, value in items)
     reader = BoltReader(tmp_path / "file")
@@ -61,10 +54,14 @@ def test_what_was_written_is_read(tmp_path: Path, seed: int) -> None:
     assert reader.read(b"other", b"", 1) == []
 
 
-def test_only_new_files_and_items_in_order(tmp_path: Path) -> None:
-    writer = BoltWriter(tmp_path / "file")
-    with pytest.raises(FileExistsError):
-        BoltWriter(tmp_path / "file")
+def test_a_writer_that_only_counts_returns_the_same_first_pages_and_size() -> None:
+    buckets = shapes(random.Random(5))
+    whole, size = encode(BoltWriter(), buckets)
+    assert encode(BoltWriter(counts_only=True), buckets) == (whole[: 3 * PAGE_BYTES], size)
+
+
+def test_items_must_be_in_order() -> None:
+    writer = BoltWriter()
     with pytest.raises(ValueError, match="begin a bucket"):
         writer.add([(b"a", b"")])
     writer.begin(b"one")
@@ -78,8 +75,8 @@ def test_only_new_files_and_items_in_order(tmp_path: Path) -> None:
         writer.finish()
 
 
-def test_a_value_whose_page_the_reader_would_reject_is_not_written(tmp_path: Path) -> None:
-    writer = BoltWriter(tmp_path / "file")
+def test_a_value_whose_page_the_reader_would_reject_is_not_written() -> None:
+    writer = BoltWriter()
     writer.begin(b"one")
     with pytest.raises(ValueError, match="too long"):
         writer.add([(b"a", bytes(1 << 30))])  # never read, so the zeros take no memory
@@ -87,7 +84,7 @@ def test_a_value_whose_page_the_reader_would_reject_is_not_written(tmp_path: Pat
 
 def test_a_damaged_file_is_an_error_and_no_more(tmp_path: Path) -> None:
     path, rng = tmp_path / "file", random.Random(1)
-    size = write(path, {b"a": [(b"%04d" % n, bytes(50)) for n in range(2000)], b"b": [(b"k", bytes(9000))]})
+    size = write_bolt(path, {b"a": [(b"%04d" % n, bytes(50)) for n in range(2000)], b"b": [(b"k", bytes(9000))]})
     whole = path.read_bytes()
     kinds = set()
     for _ in range(400):
@@ -118,7 +115,7 @@ def test_a_damaged_file_is_an_error_and_no_more(tmp_path: Path) -> None:
     ],
 )
 def test_what_is_wrong_is_told(tmp_path: Path, change: object, kind: str) -> None:
-    write(tmp_path / "whole", {b"a": [(b"k", b"v")]})
+    write_bolt(tmp_path / "whole", {b"a": [(b"k", b"v")]})
     assert callable(change)
     (tmp_path / "file").write_bytes(change((tmp_path / "whole").read_bytes()))
     with pytest.raises(BoltError) as found:

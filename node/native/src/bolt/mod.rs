@@ -5,8 +5,9 @@
 //! named buckets, and each bucket is a tree itself. A page whose contents do not fit continues in the overflow pages
 //! that follow it.
 //!
-//! [`writer`] creates a file in one pass from sorted items. It writes leaves as they fill up, and keeps only the page
-//! being filled for each higher level. Memory use therefore does not grow with the file.
+//! [`writer`] encodes a file from sorted items. It returns leaves as they fill up, and keeps only the page being filled
+//! for each higher level. Memory use therefore does not grow with the file. The meta pages at the start of the file are
+//! known only at the end, so a caller that streams the file first makes a pass that only counts pages.
 //!
 //! [`reader`] treats the file as untrusted, and returns an error for one that is truncated, damaged or crafted. It
 //! checks every page number, count and length, and no scan visits more pages than the file has. It uses `read()` and

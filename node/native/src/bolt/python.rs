@@ -1,7 +1,6 @@
 //! Python bindings for the Bolt reader and writer. Items are passed in batches, and the GIL is released during I/O.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
 use std::path::PathBuf;
 
 use pyo3::create_exception;
@@ -82,55 +81,40 @@ impl BoltReader {
 #[pyclass]
 pub struct BoltWriter(Option<Writer>);
 
-impl BoltWriter {
-    fn open(&mut self) -> PyResult<&mut Writer> {
-        self.0
-            .as_mut()
-            .ok_or_else(|| PyRuntimeError::new_err("the writer has already finished the file"))
-    }
-}
-
-/// Converts a writer error to a Python exception. Invalid input becomes `ValueError`, because it is not an I/O error.
-fn to_py_error(error: std::io::Error) -> PyErr {
-    if error.kind() == std::io::ErrorKind::InvalidInput {
-        PyValueError::new_err(error.to_string())
-    } else {
-        error.into()
-    }
+fn already_finished() -> PyErr {
+    PyRuntimeError::new_err("the writer has already finished the file")
 }
 
 #[pymethods]
 impl BoltWriter {
     #[new]
-    fn new(path: PathBuf) -> PyResult<Self> {
-        let mut options = OpenOptions::new();
-        let file = options
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)?;
-        Ok(BoltWriter(Some(Writer::new(file)?)))
+    #[pyo3(signature = (*, counts_only=false))]
+    fn new(counts_only: bool) -> Self {
+        BoltWriter(Some(Writer::new(counts_only)))
     }
 
-    fn begin(&mut self, py: Python<'_>, bucket: &[u8]) -> PyResult<()> {
-        let writer = self.open()?;
-        py.detach(|| writer.begin(bucket)).map_err(to_py_error)
+    fn begin(&mut self, bucket: &[u8]) -> PyResult<()> {
+        let writer = self.0.as_mut().ok_or_else(already_finished)?;
+        writer.begin(bucket).map_err(PyValueError::new_err)
     }
 
-    fn add(&mut self, py: Python<'_>, items: Vec<(PyBackedBytes, PyBackedBytes)>) -> PyResult<()> {
-        let writer = self.open()?;
-        let written = py.detach(|| {
-            items
-                .iter()
-                .try_for_each(|(key, value)| writer.add(key, value))
-        });
-        written.map_err(to_py_error)
+    fn add<'py>(
+        &mut self,
+        py: Python<'py>,
+        items: Vec<(PyBackedBytes, PyBackedBytes)>,
+    ) -> PyResult<Bound<'py, PyBytes>> {
+        let writer = self.0.as_mut().ok_or_else(already_finished)?;
+        for (key, value) in &items {
+            writer.add(key, value).map_err(PyValueError::new_err)?;
+        }
+        Ok(PyBytes::new(py, &writer.take()))
     }
 
-    fn finish(&mut self, py: Python<'_>) -> PyResult<u64> {
-        self.open()?;
-        let writer = self.0.take();
-        py.detach(|| writer.map_or(Ok(0), Writer::finish))
-            .map_err(to_py_error)
+    fn finish<'py>(
+        &mut self,
+        py: Python<'py>,
+    ) -> PyResult<(Bound<'py, PyBytes>, Bound<'py, PyBytes>, u64)> {
+        let (first, last, size) = self.0.take().ok_or_else(already_finished)?.finish();
+        Ok((PyBytes::new(py, &first), PyBytes::new(py, &last), size))
     }
 }

@@ -1,9 +1,6 @@
-//! Writes a new Bolt file from items in key order.
+//! Encodes a new Bolt file from items in key order.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::FileExt;
 
 use super::page::{
     Header, Meta, Root, BRANCH, BUCKET, ELEMENT_BYTES, FREELIST, HEADER_BYTES, LEAF, MAX_KEY_BYTES,
@@ -11,8 +8,7 @@ use super::page::{
 };
 
 pub const PAGE_BYTES: usize = 4096;
-const BUFFER_BYTES: usize = 1 << 20;
-/// Number of pages reserved at the start for the two meta pages and the empty freelist. They are written last.
+/// Number of pages reserved at the start for the two meta pages and the empty freelist. They are known last.
 const FIRST_PAGES: u64 = 3;
 /// A page that would leave more than 1/`SPARE_DIVISOR` of its space unused continues in an overflow page instead.
 const SPARE_DIVISOR: usize = 8;
@@ -63,8 +59,8 @@ impl PageBuilder {
         &self.data[..bytes]
     }
 
-    /// Encodes the page up to its last entry, without trailing padding.
-    fn encode(&self, id: u64) -> Vec<u8> {
+    /// Appends the encoded page, with its overflow pages, to `page`.
+    fn encode(&self, id: u64, page: &mut Vec<u8>) {
         let used = self.used_bytes();
         let header = Header {
             id,
@@ -72,11 +68,11 @@ impl PageBuilder {
             count: self.entries.len() as u16,
             overflow: (used.div_ceil(PAGE_BYTES) - 1) as u32,
         };
-        let mut page = Vec::with_capacity(used.next_multiple_of(PAGE_BYTES));
+        let start = page.len();
         page.extend_from_slice(&header.encode());
         let mut data_at = HEADER_BYTES + self.entries.len() * ELEMENT_BYTES;
         for (word, key_bytes, value_bytes) in &self.entries {
-            let position = ((data_at - page.len()) as u32).to_le_bytes();
+            let position = ((start + data_at - page.len()) as u32).to_le_bytes();
             if self.kind == BRANCH {
                 page.extend_from_slice(&position);
                 page.extend_from_slice(&key_bytes.to_le_bytes());
@@ -90,25 +86,26 @@ impl PageBuilder {
             data_at += (*key_bytes + *value_bytes) as usize;
         }
         page.extend_from_slice(&self.data);
-        page
+        page.resize(start + used.next_multiple_of(PAGE_BYTES), 0);
     }
 }
 
-/// The output file, to which pages are written sequentially.
+/// The sequence of pages that follows the first pages.
 struct Output {
-    file: BufWriter<File>,
+    /// The pages that the caller has not taken yet, or `None` if pages are only counted.
+    pending: Option<Vec<u8>>,
     next_page: u64,
 }
 
 impl Output {
-    /// Writes a page and returns its number.
-    fn write(&mut self, builder: &PageBuilder) -> io::Result<u64> {
+    /// Appends a page and returns its number.
+    fn write(&mut self, builder: &PageBuilder) -> u64 {
         let id = self.next_page;
-        let mut page = builder.encode(id);
-        page.resize(page.len().next_multiple_of(PAGE_BYTES), 0);
-        self.file.write_all(&page)?;
-        self.next_page += (page.len() / PAGE_BYTES) as u64;
-        Ok(id)
+        if let Some(pending) = &mut self.pending {
+            builder.encode(id, pending);
+        }
+        self.next_page += builder.used_bytes().div_ceil(PAGE_BYTES) as u64;
+        id
     }
 }
 
@@ -120,37 +117,29 @@ impl Tree {
         Tree(vec![PageBuilder::new(LEAF)])
     }
 
-    fn add(
-        &mut self,
-        level: usize,
-        word: u64,
-        key: &[u8],
-        value: &[u8],
-        output: &mut Output,
-    ) -> io::Result<()> {
+    fn add(&mut self, level: usize, word: u64, key: &[u8], value: &[u8], output: &mut Output) {
         if !self.0[level].accepts(key.len() + value.len()) {
-            self.close(level, output)?;
+            self.close(level, output);
         }
         self.0[level].push(word, key, value);
-        Ok(())
     }
 
     /// Writes the current page of `level`, and adds an entry for it to the level above.
-    fn close(&mut self, level: usize, output: &mut Output) -> io::Result<()> {
+    fn close(&mut self, level: usize, output: &mut Output) {
         let next = PageBuilder::new(self.0[level].kind);
         let full = std::mem::replace(&mut self.0[level], next);
-        let id = output.write(&full)?;
+        let id = output.write(&full);
         if level + 1 == self.0.len() {
             self.0.push(PageBuilder::new(BRANCH));
         }
-        self.add(level + 1, id, full.first_key(), &[], output)
+        self.add(level + 1, id, full.first_key(), &[], output);
     }
 
     /// Writes the remaining pages, and returns the number of the root page.
-    fn finish(mut self, output: &mut Output) -> io::Result<u64> {
+    fn finish(mut self, output: &mut Output) -> u64 {
         let mut level = 0;
         while level + 1 < self.0.len() {
-            self.close(level, output)?;
+            self.close(level, output);
             level += 1;
         }
         output.write(&self.0[level])
@@ -169,32 +158,30 @@ pub struct Writer {
     bucket: Option<Bucket>,
 }
 
-fn invalid_input(text: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, text)
-}
-
 impl Writer {
-    /// Creates a writer for `file`, which must be empty.
-    pub fn new(file: File) -> io::Result<Self> {
-        let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        file.write_all(&[0; FIRST_PAGES as usize * PAGE_BYTES])?;
-        Ok(Writer {
+    /// Creates a writer. With `counts_only` it encodes no pages, and only `finish` has a result.
+    pub fn new(counts_only: bool) -> Self {
+        Writer {
             output: Output {
-                file,
+                pending: (!counts_only).then(Vec::new),
                 next_page: FIRST_PAGES,
             },
             roots: BTreeMap::new(),
             bucket: None,
-        })
+        }
+    }
+
+    /// Returns the pages that were completed since the previous call.
+    pub fn take(&mut self) -> Vec<u8> {
+        let pending = self.output.pending.as_mut();
+        pending.map(std::mem::take).unwrap_or_default()
     }
 
     /// Finishes the previous bucket, and starts a new bucket called `name`.
-    pub fn begin(&mut self, name: &[u8]) -> io::Result<()> {
-        self.end()?;
+    pub fn begin(&mut self, name: &[u8]) -> Result<(), &'static str> {
+        self.end();
         if name.is_empty() || name.len() > MAX_KEY_BYTES || self.roots.contains_key(name) {
-            return Err(invalid_input(
-                "a bucket name must be unique and 1 to 32768 bytes long",
-            ));
+            return Err("a bucket name must be unique and 1 to 32768 bytes long");
         }
         self.bucket = Some(Bucket {
             name: name.to_vec(),
@@ -204,35 +191,32 @@ impl Writer {
         Ok(())
     }
 
-    pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         let Some(bucket) = &mut self.bucket else {
-            return Err(invalid_input("begin a bucket before adding items"));
+            return Err("begin a bucket before adding items");
         };
         if key <= bucket.last_key.as_slice() {
-            return Err(invalid_input(
-                "keys must be non-empty and strictly ascending",
-            ));
+            return Err("keys must be non-empty and strictly ascending");
         }
         if key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
-            return Err(invalid_input("a key or value is too long for the format"));
+            return Err("a key or value is too long for the format");
         }
-        bucket.tree.add(0, 0, key, value, &mut self.output)?;
+        bucket.tree.add(0, 0, key, value, &mut self.output);
         bucket.last_key.clear();
         bucket.last_key.extend_from_slice(key);
         Ok(())
     }
 
-    fn end(&mut self) -> io::Result<()> {
+    fn end(&mut self) {
         if let Some(bucket) = self.bucket.take() {
-            let root = bucket.tree.finish(&mut self.output)?;
+            let root = bucket.tree.finish(&mut self.output);
             self.roots.insert(bucket.name, root);
         }
-        Ok(())
     }
 
-    /// Writes the tree of buckets, the meta pages and the freelist. Returns the file size in bytes.
-    pub fn finish(mut self) -> io::Result<u64> {
-        self.end()?;
+    /// Writes the tree of buckets. Returns the first pages, the pages not taken yet, and the file size in bytes.
+    pub fn finish(mut self) -> (Vec<u8>, Vec<u8>, u64) {
+        self.end();
         let mut tree = Tree::new();
         for (name, page) in &self.roots {
             let root = Root {
@@ -240,13 +224,15 @@ impl Writer {
                 sequence: 0,
             };
             let flags = u64::from(BUCKET);
-            tree.add(0, flags, name, &root.encode(), &mut self.output)?;
+            tree.add(0, flags, name, &root.encode(), &mut self.output);
         }
-        let root = tree.finish(&mut self.output)?;
+        let root = tree.finish(&mut self.output);
         let pages = self.output.next_page;
-        let file = self.output.file.into_inner()?;
-        file.write_all_at(&first_pages(root, pages), 0)?;
-        Ok(pages * PAGE_BYTES as u64)
+        (
+            first_pages(root, pages),
+            self.take(),
+            pages * PAGE_BYTES as u64,
+        )
     }
 }
 

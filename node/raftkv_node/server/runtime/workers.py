@@ -83,6 +83,15 @@ class Workers:
         self._dedicated.append(daemon("worker-apart", run))
         self._dedicated[-1].start()
 
+    def start_private(self) -> Callable[[Job | None], None]:
+        """Starts a thread for jobs that wait for another process, and would otherwise occupy a shared worker.
+
+        Returns the function that queues a job for it. Queueing None stops the thread after the earlier jobs.
+        """
+        queue: Queue = SimpleQueue()
+        daemon("worker-private", partial(self._run, queue)).start()
+        return queue.put
+
     def pause(self, seconds: float) -> None:
         """Pauses a `run_dedicated` job for `seconds`. Raises `ShuttingDown` if the process is shutting down."""
         if self._shutting_down.wait(seconds):

@@ -1,14 +1,16 @@
 """Maintenance.Snapshot: streams this member's data in etcd's snapshot file format.
 
-A separate process builds the file from the backend directory (`raftkv_node.backup.snapshot_process`). It runs at a
-lower priority than the member and does not compete for its GIL. The member only waits until the backend has committed
-the requested state, and then sends the finished file as fast as the client reads it. The file is created in the data
-directory, so free space is checked first. It is deleted when the call ends. Files that a killed member left behind are
-deleted at the next start.
+A separate process converts the backend (`raftkv_node.backup.snapshot_process`). It runs at a lower priority than the
+member and does not compete for its GIL. The member waits until the backend has committed the requested state, and then
+passes the process's output on as fast as the client reads it. Nothing is written to the member's disk.
+
+The process holds a read transaction until the client has nearly all data. The backend cannot reuse pages meanwhile, so
+a stalled client is disconnected.
 """
 
 from __future__ import annotations
 
+import fcntl
 import shutil
 import subprocess
 import sys
@@ -16,7 +18,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from queue import Full
 from time import monotonic
 from typing import Final
 
@@ -27,14 +28,14 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.server.runtime.workers import Job, Workers
 from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, ServerStream, Steps, no_cleanup
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 
 DIRECTORY: Final = "saving"
-"""Subdirectory of the data directory in which snapshot files are built."""
+"""Subdirectory of the data directory in which release 0.2.0 built snapshot files. It is deleted at startup."""
 BUILDER_MODULE: Final = "raftkv_node.backup.snapshot_process"
 MAX_SNAPSHOTS: Final = 2
 """Maximum number of concurrent Snapshot calls."""
@@ -45,10 +46,15 @@ CHUNK_BYTES: Final = 8 * BLOB_BYTES
 DIGEST_BYTES: Final = 32
 STORAGE_VERSION: Final = "3.5.0"
 """The oldest etcd version that can open the file. All later versions can open it too."""
-RESERVE_BYTES: Final = 256 << 20
-"""Disk space that must stay free for the member itself."""
+PIPE_BYTES: Final = 1 << 20
+"""Capacity of the pipe from the subprocess, which lets it work while the member sends."""
 STALL_SECONDS: Final = 30.0
 """A client that reads nothing for this long is disconnected if another client was rejected for lack of a slot."""
+MAX_STALL_SECONDS: Final = 300.0
+"""A client that reads nothing for this long is always disconnected."""
+CLIENT_STALLED: Final = EtcdError(
+    UNAVAILABLE, f"raftkv: the snapshot was cancelled because the client read nothing for {MAX_STALL_SECONDS:.0f} s"
+)
 TOO_MANY_SNAPSHOTS: Final = EtcdError(
     RESOURCE_EXHAUSTED, f"raftkv: this member is already sending {MAX_SNAPSHOTS} snapshots; retry later"
 )
@@ -61,17 +67,15 @@ class SnapshotService:
     """Handles Maintenance.Snapshot streams. Runs on the event loop thread."""
 
     def __init__(self, data_dir: Path, member: Member, workers: Workers, logger: Logger) -> None:
-        self._directory = data_dir / DIRECTORY
         self._backend = data_dir / BACKEND
         self._member = member
         self._workers = workers
         self._logger = logger
-        self._last_file_number = 0
         self._running = 0
         self._rejected_at = -STALL_SECONDS
         """Time at which a client was last rejected because `MAX_SNAPSHOTS` calls were running."""
         self._polls: list[tuple[Poll, Resume]] = []
-        shutil.rmtree(self._directory, ignore_errors=True)
+        shutil.rmtree(data_dir / DIRECTORY, ignore_errors=True)
 
     def tick(self) -> None:
         """Polls the conditions that calls wait for, and resumes the calls whose condition is met."""
@@ -97,9 +101,8 @@ class SnapshotService:
         if self._running >= MAX_SNAPSHOTS:
             self._rejected_at = monotonic()
             raise TOO_MANY_SNAPSHOTS.fresh()
+        builder, submit = _Builder(self._backend), self._workers.start_private()
         self._running += 1
-        self._last_file_number += 1
-        builder = _Builder(self._backend, self._directory / f"{self._last_file_number}.db")
         started_at = monotonic()
         try:
             yield self._wait_for_read_index
@@ -108,16 +111,14 @@ class SnapshotService:
             store = self._member.store
             index = store.applied_index
             yield partial(self._poll_until, lambda: b"" if self._member.store.committed_index >= index else None)
-            needed = store.db_size_in_use_bytes * 5 // 4 + RESERVE_BYTES
-            yield partial(self._run_on_worker, partial(builder.start, needed))
-            yield partial(self._poll_until, builder.poll_exit)
-            yield partial(self._run_on_worker, builder.check)
+            yield partial(self._run_job, submit, builder.start)
+            yield partial(self._run_job, submit, builder.read_size)
             size = builder.size
             offset = 0
             while offset < size:
                 stream.was_drained = False
                 queued = int.from_bytes(
-                    (yield partial(self._run_on_worker, partial(self._send, stream, builder, offset))), "big"
+                    (yield partial(self._run_job, submit, partial(self._send, stream, builder, offset))), "big"
                 )
                 offset += CHUNK_BYTES
                 if queued >= STREAM_QUEUE_HIGH_BYTES and not stream.was_drained:
@@ -128,19 +129,15 @@ class SnapshotService:
             return b""
         finally:
             self._running -= 1
-            self._clean_up(builder)
+            builder.kill()  # This ends a job that waits for the subprocess.
+            submit(partial(self._clean_up, builder))
+            submit(None)
 
     def _clean_up(self, builder: _Builder) -> None:
-        def work() -> None:
-            builder.stop()
-            with suppress(lmdb.Error):  # the backend is already closed
-                # A killed process leaves a stale entry in LMDB's reader table, which prevents pages from being reused.
-                self._member.store.backend.env.reader_check()
-
-        try:
-            self._workers.submit(work)
-        except Full:
-            builder.stop()
+        builder.close()
+        with suppress(lmdb.Error):  # the backend is already closed
+            # A killed process leaves a stale entry in LMDB's reader table, which prevents pages from being reused.
+            self._member.store.backend.env.reader_check()
 
     # -- steps --------------------------------------------------------------------------------------------------------
 
@@ -156,7 +153,7 @@ class SnapshotService:
     def _wait_for_client(self, stream: ServerStream, resume: Resume) -> Cancel:
         """Step that waits until the client has read most of the data that was sent.
 
-        The step fails if the client is stalled while another client needs its slot.
+        The step fails if the client is stalled for long, or while another client needs its slot.
         """
         started_at, has_capacity = monotonic(), []
 
@@ -168,6 +165,8 @@ class SnapshotService:
             if has_capacity:
                 return b""  # the step has already resumed, so this only ends the polling
             now = monotonic()
+            if now - started_at >= MAX_STALL_SECONDS:
+                return CLIENT_STALLED
             slot_needed = now - self._rejected_at < STALL_SECONDS
             return TOO_MANY_REQUESTS if slot_needed and now - started_at >= STALL_SECONDS else None
 
@@ -184,8 +183,8 @@ class SnapshotService:
 
         return cancel
 
-    def _run_on_worker(self, job: Callable[[], bytes], resume: Resume) -> None:
-        """Step that runs `job` on a worker thread. It cannot be cancelled."""
+    def _run_job(self, submit: Callable[[Job], None], job: Callable[[], bytes], resume: Resume) -> None:
+        """Step that runs `job` on the call's thread. It cannot be cancelled."""
 
         def work() -> None:
             result: bytes | EtcdError
@@ -198,19 +197,14 @@ class SnapshotService:
                 result = EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {error}")
             self._workers.done.append(partial(resume, result))
 
-        try:
-            self._workers.submit(work)
-        except Full:
-            raise TOO_MANY_REQUESTS.fresh() from None
+        submit(work)
 
     def _send(self, stream: ServerStream, builder: _Builder, offset: int) -> bytes:
-        """Sends the next blobs of the file. Runs on a worker thread.
+        """Sends the next blobs of the file. Runs on the call's thread.
 
         Returns the number of bytes then queued on the stream, as an 8-byte big-endian integer.
         """
-        with builder.path.open("rb") as file:
-            file.seek(offset)
-            chunk = file.read(min(CHUNK_BYTES, builder.size - offset))
+        chunk = builder.read(min(CHUNK_BYTES, builder.size - offset))
         # The digest is sent last, as a separate blob.
         database_bytes = max(builder.size - DIGEST_BYTES - offset, 0)
         starts = [
@@ -226,46 +220,53 @@ class SnapshotService:
 
 
 class _Builder:
-    """The subprocess that builds a snapshot file. All methods except `poll_exit` run on worker threads."""
+    """The subprocess that produces a snapshot. All methods except `kill` run on the call's thread."""
 
-    def __init__(self, backend: Path, path: Path) -> None:
+    def __init__(self, backend: Path) -> None:
         self._backend = backend
-        self.path = path
         self.size = 0
         self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self, needed_bytes: int) -> bytes:
-        self.path.parent.mkdir(mode=0o700, exist_ok=True)
-        free = shutil.disk_usage(self.path.parent).free
-        if free < needed_bytes:
-            raise EtcdError(
-                RESOURCE_EXHAUSTED,
-                f"raftkv: a snapshot needs {needed_bytes} bytes on the member's disk, but only {free} are free",
-            )
-        command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(self.path)]
-        self._process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
-        )
+    def start(self) -> bytes:
+        command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend)]
+        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        self._process = process
+        assert process.stdout is not None
+        with suppress(OSError):  # The kernel limits each user's pipes. The default size is only slower.
+            fcntl.fcntl(process.stdout, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
         return b""
 
-    def poll_exit(self) -> bytes | None:
-        return b"" if self._process is None or self._process.poll() is not None else None
-
-    def check(self) -> bytes:
-        """Records the size of the finished file. Raises `EtcdError` with the reason if the subprocess failed."""
-        assert self._process is not None and self._process.stderr is not None
-        stderr = self._process.stderr.read().decode(errors="replace").strip()
-        if self._process.returncode:
-            reason = stderr.splitlines()[-1] if stderr else f"its process exited with code {self._process.returncode}"
-            raise EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {reason}")
-        self.size = self.path.stat().st_size
+    def read_size(self) -> bytes:
+        """Waits until the subprocess has read all data once, and records the snapshot's size."""
+        assert self._process is not None and self._process.stdout is not None
+        line = self._process.stdout.readline()
+        if not line.rstrip().isdigit():
+            raise self._failure()
+        self.size = int(line)
         return b""
 
-    def stop(self) -> None:
-        """Kills the subprocess if it is running, and deletes the file."""
+    def read(self, size_bytes: int) -> bytes:
+        """Returns the next bytes of the snapshot. Raises `EtcdError` with the reason if the subprocess has failed."""
+        assert self._process is not None and self._process.stdout is not None
+        data = self._process.stdout.read(size_bytes)
+        if len(data) < size_bytes:
+            raise self._failure()
+        return data
+
+    def _failure(self) -> EtcdError:
+        assert self._process is not None and self._process.stdout is not None and self._process.stderr is not None
+        self._process.stdout.close()  # A process that is still writing would otherwise never exit.
+        lines = self._process.stderr.read().decode(errors="replace").strip().splitlines()
+        reason = lines[-1] if lines else f"its process exited with code {self._process.wait()}"
+        return EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {reason}")
+
+    def kill(self) -> None:
+        """Kills the subprocess if it is running. Does not wait for it."""
         if self._process is not None:
             self._process.kill()
-            self._process.wait()
-            if self._process.stderr is not None:
-                self._process.stderr.close()
-        self.path.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Kills the subprocess, waits for it, and closes its pipes."""
+        if self._process is not None:
+            with self._process:
+                self._process.kill()
