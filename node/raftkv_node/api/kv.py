@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeVar, final
 from google.protobuf.message import DecodeError
 from mypy_extensions import mypyc_attr
 
+from raftkv_node.api.checked_txn import CheckedTxn
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.compare_and_put import match_compare_and_put
@@ -155,7 +156,7 @@ def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max
             txns.writes.payloads.append(payload)
             continue
         request = _parse(rpc_pb2.TxnRequest.FromString, payload, limit_bytes)
-        error = request if isinstance(request, EtcdError) else check_txn(request, max_txn_ops)
+        error = request if isinstance(request, EtcdError) else _check_txn(payload, request, max_txn_ops)
         if error is not None or isinstance(request, EtcdError):
             txns.writes.errors.append((call_id, error or MALFORMED_REQUEST))
         elif not is_read_only(request):
@@ -167,6 +168,10 @@ def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max
         else:
             txns.linearizable.append((call_id, request))
     return txns
+
+
+def _check_txn(payload: bytes, request: rpc_pb2.TxnRequest, max_txn_ops: int) -> EtcdError | None:
+    return payload.error if isinstance(payload, CheckedTxn) else check_txn(request, max_txn_ops)
 
 
 def admit_ranges(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Ranges:

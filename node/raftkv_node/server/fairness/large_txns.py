@@ -1,20 +1,27 @@
 """Spreads the validation of large transactions over several turns.
 
-Validation runs on the event loop, and one request with nested transactions can hold over 100,000 operations. A few such
-requests in one turn would delay heartbeats beyond the election timeout. They therefore wait here, before their callers
-are authorized, and clients are charged with the time that their requests take. An idle member dispatches them in the
-turn in which they arrive.
+Validation runs on the event loop. Many large requests in one turn would delay heartbeats beyond the election timeout.
+They therefore wait here, before their callers are authorized, and clients are charged with the time that their requests
+take. An idle member dispatches them in the turn in which they arrive.
+
+One request with nested transactions can hold over 200,000 operations, and its validation alone takes half a second. A
+worker thread validates such a request, which then returns to the queue.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Container
+from functools import partial
+from queue import Full
 from typing import Final, NamedTuple
 
 from raftkv_node import _engine
+from raftkv_node.api.checked_txn import checked, is_slow_to_check
 from raftkv_node.api.errors import TIMEOUT
-from raftkv_node.server.fairness.clients import FAIR_SHARE, Clients
+from raftkv_node.config import NodeConfig
+from raftkv_node.server.fairness.clients import FAIR_SHARE
+from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
@@ -45,20 +52,26 @@ class LargeTxns:
 
     def __init__(
         self,
-        clients: Clients,
+        config: NodeConfig,
+        jobs: ClientJobs,
+        on_event_loop: Callable[[Callable[[], None]], None],
         dispatch: Callable[[LargeTxn], None],
         reject: Callable[[int, EtcdError], None],
         max_waiting_bytes: int,
-        timeout_seconds: float,
         clock: Callable[[], float],
     ) -> None:
-        self._clients = clients
+        self._config = config
+        self._jobs = jobs
+        self._on_event_loop = on_event_loop
         self._dispatch = dispatch
         self._reject = reject
         self._max_waiting_bytes = max_waiting_bytes
-        self._timeout_seconds = timeout_seconds
         self._clock = clock
-        self._queue: FairQueue[LargeTxn] = FairQueue(clients.weights)
+        self._queue: FairQueue[LargeTxn] = FairQueue(jobs.clients.weights)
+        self._checking: dict[int, LargeTxn] = {}
+        """The transactions that a worker validates, by call ID. They still count as waiting."""
+        self.due_at: float | None = None
+        """Time at which `serve` must be called, or None if the queue is empty."""
         self._waiting_bytes = 0
         self._bytes_by_client: Counter[Client] = Counter()
         self._resume_at = 0.0
@@ -68,7 +81,7 @@ class LargeTxns:
     @property
     def waiting(self) -> int:
         """Number of waiting transactions."""
-        return self._queue.length
+        return self._queue.length + len(self._checking)
 
     def add(self, txn: LargeTxn) -> None:
         """Queues a transaction, or rejects it if the queue is full and its client has a large part of it."""
@@ -77,8 +90,9 @@ class LargeTxns:
         if has_space(self._waiting_bytes + size_bytes, self._bytes_by_client[txn.client], self._max_waiting_bytes):
             self._queue.push(txn.client, txn)
             self._count(txn.client, size_bytes)
+            self.due_at = self._resume_at
         else:
-            self._clients.count_rejected(txn.client, FAIR_SHARE)
+            self._jobs.clients.count_rejected(txn.client, FAIR_SHARE)
             self._reject(txn.call_id, TOO_MANY_REQUESTS)
 
     def cancel(self, call_ids: Container[int]) -> None:
@@ -87,7 +101,7 @@ class LargeTxns:
 
     def tick(self) -> None:
         """Fails the transactions that have exceeded the request timeout."""
-        oldest = self._clock() - self._timeout_seconds
+        oldest = self._clock() - self._config.request_timeout_seconds
         for txn in self._remove(lambda waiting: waiting.received_at <= oldest):
             self._reject(txn.call_id, TIMEOUT)
         self._queue.forget_idle()
@@ -97,24 +111,47 @@ class LargeTxns:
         for txn in self._remove(lambda _txn: True):
             self._reject(txn.call_id, error)
 
-    def serve(self) -> float | None:
-        """Dispatches transactions within the turn's budget. Returns the time of the next call, or None if none wait."""
+    def serve(self) -> None:
+        """Dispatches transactions within the turn's budget."""
         now = self._clock()
         deadline = now + TURN_SECONDS
         if now >= self._resume_at:
             while (found := self._queue.pop()) is not None:
                 client, txn = found
-                self._count(client, -len(txn.message))
-                self._dispatch(txn)
+                if is_slow_to_check(txn.message, self._config.max_request_bytes):
+                    self._start_check(txn)
+                else:
+                    self._count(client, -len(txn.message))
+                    self._dispatch(txn)
                 started, now = now, self._clock()
                 self._queue.charge(client, now - started)
                 if now >= deadline:
                     self._resume_at = now + min(now - deadline, MAX_BACKOFF_SECONDS)
                     break
-        return self._resume_at if self._queue.length else None
+        self.due_at = self._resume_at if self._queue.length else None
+
+    def _start_check(self, txn: LargeTxn) -> None:
+        self._checking[txn.call_id] = txn
+        try:
+            # The job holds only the ID, so that a cancelled or expired request frees its memory at once.
+            self._jobs.submit(txn.client, partial(self._check, txn.call_id))
+        except Full:
+            self._remove(lambda waiting: waiting is txn)
+            self._reject(txn.call_id, TOO_MANY_REQUESTS)
+
+    def _check(self, call_id: int) -> None:
+        """Validates a transaction on a worker thread, unless it has been removed."""
+        if (txn := self._checking.get(call_id)) is not None:
+            self._on_event_loop(partial(self._requeue, call_id, checked(txn.message, self._config.max_txn_ops)))
+
+    def _requeue(self, call_id: int, message: bytes) -> None:
+        if (txn := self._checking.pop(call_id, None)) is not None:
+            self._queue.push(txn.client, txn._replace(message=message))
+            self.due_at = self._resume_at
 
     def _remove(self, matches: Callable[[LargeTxn], bool]) -> list[LargeTxn]:
         removed = self._queue.remove(matches)
+        removed += [self._checking.pop(call_id) for call_id, txn in list(self._checking.items()) if matches(txn)]
         for txn in removed:
             self._count(txn.client, -len(txn.message))
         return removed

@@ -281,8 +281,8 @@ class Node:
                 if self.member is not None:
                     self.calls.cancel(self.member, cancelled)
                 cancelled.clear()
-        if self.calls.large_txns_due_at is not None:
-            self.calls.serve_large_txns()
+        if (large_txns := self.calls.large_txns) is not None and large_txns.due_at is not None:
+            large_txns.serve()
         if self.workers.done or self.workers.failures:
             self._workers_done()
         if started >= self._next_tick:

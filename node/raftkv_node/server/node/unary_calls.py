@@ -68,8 +68,6 @@ class UnaryDispatcher:
         """False if no user has a limit, and while calls are retried that have already waited for it."""
         self.large_txns: LargeTxns | None = None
         """None until the first large transactions arrive."""
-        self.large_txns_due_at: float | None = None
-        """Time at which `large_txns` must be served, or None if none wait."""
 
     def tick(self) -> None:
         """Retries the calls that wait for a feature level or a rate limit, and forgets obsolete cancellations."""
@@ -121,16 +119,22 @@ class UnaryDispatcher:
     ) -> None:
         clients = member.scheduler.clients
         if self.large_txns is None:
-            limit_bytes, timeout = member.memory.waiting_write_bytes, self._node.config.request_timeout_seconds
-            self.large_txns = LargeTxns(clients, self._retry_txn, self._reject_txn, limit_bytes, timeout, monotonic)
+            self.large_txns = LargeTxns(
+                self._node.config,
+                member.scheduler.jobs,
+                self._node.workers.done.append,
+                self._retry_txn,
+                self._reject_txn,
+                member.memory.waiting_write_bytes,
+                monotonic,
+            )
         client = clients.of(call_id, self._node.auth_gate.user_of(metadata))
         self.large_txns.add(LargeTxn(call_id, message, metadata, client, now, is_within_rate))
-        self.large_txns_due_at = now
 
-    def serve_large_txns(self) -> None:
-        """Dispatches as many large transactions as fit in this turn."""
-        assert self.large_txns is not None
-        self.large_txns_due_at = self.large_txns.serve()
+    @property
+    def large_txns_due_at(self) -> float | None:
+        """Time at which `large_txns` must be served, or None if none wait."""
+        return self.large_txns.due_at if self.large_txns is not None else None
 
     def _retry_txn(self, txn: LargeTxn) -> None:
         applies = self._applies_rate_limits

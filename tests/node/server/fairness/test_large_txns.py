@@ -8,8 +8,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import grpc
 import pytest
 from raftkv_node.api import kv
+from raftkv_node.api.checked_txn import MAX_INLINE_BYTES
 from raftkv_node.api.errors import STOPPED, TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
@@ -17,6 +19,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness import large_txns
 from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.large_txns import LARGE_BATCH_BYTES, TURN_SECONDS, LargeTxn, LargeTxns
 from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.node.node import Node
@@ -35,17 +38,26 @@ TIMEOUT_SECONDS = 7.0
 class Queue:
     """A queue whose clock advances only while a transaction is dispatched."""
 
-    def __init__(self, clients: Clients) -> None:
+    def __init__(self, clients: Clients, limit_bytes: int = MAX_WAITING * REQUEST_BYTES) -> None:
         self.now = 100.0
         self.seconds_of = {"flood": 0.25, "other": TURN_SECONDS / 100}
         self.dispatched: list[int] = []
         self.errors: dict[int, EtcdError] = {}
-        limit_bytes = MAX_WAITING * REQUEST_BYTES
+        self.messages: list[bytes] = []
+        self.jobs: list[Any] = []
+        config = parse_arguments([], {})
+        assert config.request_timeout_seconds == TIMEOUT_SECONDS
+        jobs = ClientJobs(self.jobs.append, clients, lambda: self.now)
         self.txns = LargeTxns(
-            clients, self._dispatch, self.errors.__setitem__, limit_bytes, TIMEOUT_SECONDS, lambda: self.now
+            config, jobs, lambda done: done(), self._dispatch, self.errors.__setitem__, limit_bytes, lambda: self.now
         )
 
+    def serve(self) -> float | None:
+        self.txns.serve()
+        return self.txns.due_at
+
     def _dispatch(self, txn: LargeTxn) -> None:
+        self.messages.append(txn.message)
         self.dispatched.append(txn.call_id)
         self.now += self.seconds_of[str(txn.client)]
 
@@ -61,33 +73,33 @@ def queue(clients: Clients) -> Queue:
 
 def test_cheap_transactions_are_dispatched_in_one_turn(queue: Queue) -> None:
     queue.add("other", range(10))
-    assert (queue.txns.serve(), queue.dispatched) == (None, list(range(10)))
+    assert (queue.serve(), queue.dispatched) == (None, list(range(10)))
 
 
 def test_an_expensive_transaction_ends_the_turn_and_other_work_gets_as_much_time(queue: Queue) -> None:
     queue.add("flood", range(3))
-    due_at = queue.txns.serve()
+    due_at = queue.serve()
     assert due_at == pytest.approx(queue.now + 0.25 - TURN_SECONDS)
-    assert (queue.txns.serve(), queue.dispatched) == (due_at, [0])
+    assert (queue.serve(), queue.dispatched) == (due_at, [0])
 
 
 def test_a_suspension_of_the_process_does_not_cause_an_equally_long_pause(queue: Queue) -> None:
     queue.seconds_of["flood"] = 10.0
     queue.add("flood", range(2))
-    assert queue.txns.serve() == queue.now + large_txns.MAX_BACKOFF_SECONDS
+    assert queue.serve() == queue.now + large_txns.MAX_BACKOFF_SECONDS
 
 
 def test_waiting_transactions_fail_at_shutdown(queue: Queue) -> None:
     queue.add("flood", range(2))
     queue.txns.abandon(STOPPED)
-    assert (queue.errors, queue.txns.serve()) == ({0: STOPPED, 1: STOPPED}, None)
+    assert (queue.errors, queue.serve()) == ({0: STOPPED, 1: STOPPED}, None)
 
 
 def test_another_client_does_not_wait_for_the_queue_of_a_flood(queue: Queue) -> None:
     queue.add("flood", range(10))
-    queue.now = queue.txns.serve() or 0.0
+    queue.now = queue.serve() or 0.0
     queue.add("other", range(100, 103))
-    queue.txns.serve()
+    queue.serve()
     assert queue.dispatched == [0, 100, 101, 102, 1]
 
 
@@ -103,13 +115,53 @@ def test_cancelled_and_expired_transactions_are_not_dispatched_and_free_their_sp
     queue.now += TIMEOUT_SECONDS
     queue.add("flood", range(100, 100 + MAX_WAITING - 1))
     queue.txns.tick()
-    queue.txns.serve()
+    queue.serve()
     assert (queue.errors, queue.dispatched) == ({0: TIMEOUT}, [100])
 
 
 def large_txn(*keys: bytes) -> rpc_pb2.TxnRequest:
     puts = [rpc_pb2.PutRequest(key=key, value=bytes(LARGE_BATCH_BYTES)) for key in keys]
     return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
+
+
+def nested_txn(*keys: bytes) -> rpc_pb2.TxnRequest:
+    inner = large_txn(*keys)
+    assert inner.ByteSize() > MAX_INLINE_BYTES
+    return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_txn=inner)])
+
+
+def test_a_worker_validates_a_large_nested_transaction(clients: Clients) -> None:
+    queue, message = Queue(clients, 1 << 20), nested_txn(b"a", b"a").SerializeToString()
+    queue.txns.add(LargeTxn(1, message, None, "other", queue.now))
+    queue.txns.add(LargeTxn(2, large_txn(b"a", b"b").SerializeToString(), None, "other", queue.now))
+    assert (queue.serve(), queue.dispatched, queue.txns.waiting) == (None, [2], 1)
+    queue.jobs.pop()()
+    assert queue.txns.due_at is not None
+    assert (queue.serve(), queue.dispatched, queue.messages[1]) == (None, [2, 1], message)
+    # A limit of 0 operations would give a different error if the request were validated again.
+    assert kv.admit_txns([1], queue.messages[1:], 1 << 20, 0).writes.errors == [(1, DUPLICATE_KEY)]
+
+
+def test_a_transaction_counts_as_waiting_and_expires_during_its_validation(clients: Clients) -> None:
+    message = nested_txn(b"a", b"b").SerializeToString()
+    queue = Queue(clients, len(message))
+    queue.txns.add(LargeTxn(1, message, None, "flood", queue.now))
+    queue.serve()
+    queue.txns.add(LargeTxn(2, message, None, "flood", queue.now))
+    queue.now += TIMEOUT_SECONDS
+    queue.txns.tick()
+    queue.jobs.pop()()
+    assert (queue.serve(), queue.dispatched, queue.errors) == (None, [], {1: TIMEOUT, 2: TOO_MANY_REQUESTS})
+
+
+def test_a_member_applies_or_rejects_large_nested_transactions(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr") as running:
+        client = Client(running.members[0])
+        with pytest.raises(grpc.RpcError, match="duplicate key"):
+            client.kv.Txn(nested_txn(b"a", b"a"))
+        assert client.kv.Txn(nested_txn(b"b", b"c")).succeeded
+        stored = client.kv.Range(rpc_pb2.RangeRequest(key=b"a", range_end=b"d")).kvs
+        assert [(item.key, len(item.value)) for item in stored] == [(key, LARGE_BATCH_BYTES) for key in (b"b", b"c")]
 
 
 @pytest.mark.interpreted("a fake engine")
