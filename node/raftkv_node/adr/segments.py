@@ -45,6 +45,9 @@ REBUILT_SUFFIX = ".seg.new"
 #: Amount of zeros written ahead in disk mode. With a smaller value, more flushes have to write zeros. With a larger
 #: value, those flushes take longer (docs/internals/performance.md).
 ZERO_AHEAD_BYTES = 256 << 10
+#: No zeros follow a write of this size. Few such writes fit in them, so they would double the log's disk traffic and
+#: save few journal commits.
+LARGE_WRITE_BYTES = 64 << 10
 #: Amount at the end of a segment that stays in the page cache. Older data is dropped in steps of `UNCACHE_STEP_BYTES`.
 #: The log is written once and rarely read, and caching all of it would evict the backend's pages.
 CACHED_BYTES = 4 << 20
@@ -382,7 +385,7 @@ class Segments:
         end = segment.offset(lsn) + len(data)
         try:
             self._files.pwrite(self._fd, data, segment.offset(lsn))
-            if self.zero_ahead_bytes and end > self._zeros_to:
+            if self.zero_ahead_bytes and end > self._zeros_to and len(data) < LARGE_WRITE_BYTES:
                 self._zero_ahead(end)
         except OSError as error:
             self._suspect = not may_retry(error)

@@ -27,7 +27,7 @@ from raftkv_node.adr import (
 )
 from raftkv_node.adr.files import SyncFailed
 from raftkv_node.adr.ring_log import DRAIN_TRIES, RingLog
-from raftkv_node.adr.segments import REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, Segments
+from raftkv_node.adr.segments import LARGE_WRITE_BYTES, REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, Segments
 
 from tests.support.adr.faults import FaultyDisk
 from tests.support.adr.harness import NEVER_BYTES, Machine, Member, durably, entries, until
@@ -497,6 +497,15 @@ def test_each_segment_has_zeros_and_only_where_no_record_was(on_disk: Member) ->
             reached = reached if zeros else offset + size
         assert any(zeros for *_, zeros in made)
     recovers(on_disk, index - 1)
+
+
+@pytest.mark.parametrize("payload_bytes", [LARGE_WRITE_BYTES // 2, LARGE_WRITE_BYTES])
+def test_zeros_follow_only_small_writes(on_disk: Member, payload_bytes: int) -> None:
+    log, _ = on_disk.open(zero_ahead_bytes=4096, segment_size_bytes=1 << 20)
+    durably(log, [entry(1, 1, 0, b"x" * payload_bytes)])
+    (segment,) = on_disk.data.rglob("*.seg")
+    assert segment.read_bytes().endswith(bytes(4096)) == (payload_bytes < LARGE_WRITE_BYTES)
+    log.close(clean=False)
 
 
 def test_zeros_take_no_room_that_records_need(on_disk: Member) -> None:
