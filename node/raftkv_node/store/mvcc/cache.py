@@ -2,7 +2,8 @@
 
 Cached records are stored in their keys' index entries. The cache starts small and grows with each miss, up to its
 limit. A member thus keeps values that are read or rewritten, and does not fill its memory with values that are written
-only once.
+only once. Small records grow it further without a miss, because a miss costs the same CPU time for any size, while a
+small record takes no more memory than its index entry.
 """
 
 from __future__ import annotations
@@ -17,6 +18,9 @@ RECORD_OVERHEAD_BYTES: Final = 50
 """Memory cost of a cached record beyond its data: the object header, alignment, and its queue slot."""
 INITIAL_CAPACITY_BYTES: Final = 8 << 20
 """The initial capacity, before any miss has grown the cache."""
+SMALL_RECORD_BYTES: Final = 512
+SMALL_RECORDS_CAPACITY_BYTES: Final = 48 << 20
+"""The capacity up to which new records of at most `SMALL_RECORD_BYTES` grow the cache."""
 _SPARE_SLOTS: Final = 1024
 _SCANNED_PER_NEW: Final = 4
 
@@ -64,7 +68,10 @@ class ValueCache:
         Such an overwrite counts as a miss. Watchers need the previous value, and the key would otherwise enter and
         leave the cache on every write.
         """
-        if entry.record is None and entry.version > 1:
+        if entry.record is None and (
+            entry.version > 1
+            or (self.capacity_bytes < SMALL_RECORDS_CAPACITY_BYTES and len(record) <= SMALL_RECORD_BYTES)
+        ):
             self._grow(record)
         self.keep(entry, record)
 

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.mvcc.cache import INITIAL_CAPACITY_BYTES
+from raftkv_node.store.mvcc.cache import (
+    INITIAL_CAPACITY_BYTES,
+    SMALL_RECORD_BYTES,
+    SMALL_RECORDS_CAPACITY_BYTES,
+    ValueCache,
+)
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.reads import cold_keys
 from raftkv_node.store.reads.views import ColdRead
@@ -35,6 +40,16 @@ def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
     write_all(driver)
     assert INITIAL_CAPACITY_BYTES * 0.9 < driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES
     assert cached(driver) == KEYS[-len(cached(driver)) :]
+
+
+@pytest.mark.parametrize("limit_bytes", [16 << 20, 128 << 20])
+def test_small_records_grow_the_cache_without_a_miss(limit_bytes) -> None:
+    cache, record = ValueCache(limit_bytes), bytes(SMALL_RECORD_BYTES)
+    entry = Entry(b"key", 2, 0, 2, 1)
+    for _ in range(SMALL_RECORDS_CAPACITY_BYTES // SMALL_RECORD_BYTES):
+        cache.forget(entry)
+        cache.written(entry, record)
+    assert cache.capacity_bytes == pytest.approx(min(SMALL_RECORDS_CAPACITY_BYTES, limit_bytes), abs=2 * len(record))
 
 
 @pytest.mark.parametrize(
