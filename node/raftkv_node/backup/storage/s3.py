@@ -78,7 +78,9 @@ class S3Storage(Storage):
         try:
             from .s3_client import ClientSource
         except ImportError as error:
-            raise StorageError("S3 storage requires the s3 extra: pip install 'raftkv[s3]'") from error
+            raise StorageError(
+                "S3 storage requires the s3 extra; in RaftKV's sources, run: pip install '.[s3]'"
+            ) from error
         self.place = f"s3://{bucket}/{prefix}".rstrip("/")
         self._bucket = bucket
         self._key_prefix = f"{prefix}/" if prefix else ""
