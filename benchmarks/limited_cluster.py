@@ -2,36 +2,11 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 import time
 from pathlib import Path
 
 from benchmarks.clusters import Cluster, Member, RaftKVCluster
-from tests.support.server.containers import ContainerMember
-
-_DOCKER_SECONDS = 120
-_EMPTY_TAR = bytes(1024)
-
-
-def _docker(*arguments: str, stdin: bytes = b"") -> str:
-    """Runs a Docker command. Returns its output, or an empty string if it fails."""
-    done = subprocess.run(
-        ["docker", *arguments], input=stdin, capture_output=True, timeout=_DOCKER_SECONDS, check=False
-    )
-    return "" if done.returncode else done.stdout.decode().strip()
-
-
-def docker_is_available() -> bool:
-    """Whether a Docker daemon responds."""
-    return shutil.which("docker") is not None and bool(_docker("info"))
-
-
-class _Container(ContainerMember):
-    """The container in which the tests run a member."""
-
-    def command_prefix(self) -> list[str]:
-        return self._limits()
+from tests.support.server.containers import DOCKER_SECONDS, ContainerMember, docker, import_empty_image
 
 
 class LimitedCluster(RaftKVCluster):
@@ -44,12 +19,10 @@ class LimitedCluster(RaftKVCluster):
         super().__init__(size, directory, extra=extra)
         self._limit_bytes = limit_bytes
         self._image = ""
-        self._containers: dict[str, _Container] = {}
+        self._containers: dict[str, ContainerMember] = {}
 
     def __enter__(self) -> Cluster:
-        self._image = _docker("import", "-", stdin=_EMPTY_TAR)
-        if not self._image:
-            raise RuntimeError("Docker cannot import an empty image; check `docker info`")
+        self._image = import_empty_image()
         super().__enter__()
         try:
             if (found := set(self._metric_values("raftkv_memory_limit_bytes"))) != {self._limit_bytes}:
@@ -65,13 +38,13 @@ class LimitedCluster(RaftKVCluster):
     def start(self, member: Member) -> None:
         """Starts the member in a new container, and waits until its process exists."""
         limits = (f"--memory={self._limit_bytes}", f"--memory-swap={self._limit_bytes}")
-        container = self._containers[member.name] = _Container(
+        container = self._containers[member.name] = ContainerMember(
             member.name, member.directory, member.client_port, member.peer_port, image=self._image, limits=limits
         )
         super().start(member)
         assert member.process is not None
-        deadline = time.monotonic() + _DOCKER_SECONDS
-        while not (pid := int(_docker("inspect", "--format={{.State.Pid}}", container.container) or 0)):
+        deadline = time.monotonic() + DOCKER_SECONDS
+        while not (pid := int(docker("inspect", "--format={{.State.Pid}}", container.container).stdout.strip() or 0)):
             if member.process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"the container of member {member.name} did not start:\n{member.log_tail()}")
             time.sleep(0.05)
@@ -80,11 +53,11 @@ class LimitedCluster(RaftKVCluster):
     def kill(self, member: Member) -> None:
         """Kills the member's container. `docker run` forwards SIGTERM, but it cannot forward SIGKILL."""
         assert member.process is not None
-        _docker("kill", self._containers[member.name].container)
-        member.process.wait(_DOCKER_SECONDS)
+        docker("kill", self._containers[member.name].container)
+        member.process.wait(DOCKER_SECONDS)
 
     def _clean(self) -> None:
         for container in self._containers.values():
-            _docker("rm", "--force", container.container)
-        _docker("image", "rm", "--force", self._image)
+            docker("rm", "--force", container.container)
+        docker("image", "rm", "--force", self._image)
         super()._clean()

@@ -2,7 +2,7 @@
 
     make bench-scale                                      1 GB and 10 GB on three members
     make bench-scale GIGABYTES=10 MEMORY_LIMIT=1Gi        RaftKV's members run in containers with that limit
-    make bench-scale GIGABYTES=30 MEMBERS=1 NO_BACKUP=1   a backup needs space for two more copies of the database
+    make bench-scale GIGABYTES=30 MEMBERS=1 NO_BACKUP=1   a backup needs space for another copy of the database
 
 Both stores keep their logs on disk, and only one runs at a time. Each figure is printed as soon as it is measured. The
 tables follow at the end, also after Ctrl-C. The exit code is 0 if all targets are met, 1 if some are missed, and 2 if
@@ -24,13 +24,14 @@ from raftkv_node.config import values
 from benchmarks.clusters import EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.compare_with_etcd import this_machine
 from benchmarks.etcd_binary import etcd_directory
-from benchmarks.limited_cluster import LimitedCluster, docker_is_available
+from benchmarks.limited_cluster import LimitedCluster
 from benchmarks.scale_stages import WRITES_PER_SECOND, ScaleRun, Store
 from benchmarks.snapshot_save import RAFTKV
 from benchmarks.stages import Figures
+from tests.support.server.containers import docker_is_available
 from tools.debian import PackageUnavailable
 
-_FILE_BYTES_PER_BYTE = 1.3
+_FILE_BYTES_PER_BYTE = 1.2
 """The size of a database file or a backup relative to its values. Both stores round a pod up to whole pages."""
 _MAX_LOG_BYTES = 2e9
 """The log of one member. etcd 3.5 retains 100,000 entries, and deletes older segments with a delay."""
@@ -83,8 +84,8 @@ COSTS = {
 
 
 def needed_disk_bytes(gigabytes: float, members: int, *, with_backup: bool) -> float:
-    """Returns the peak disk usage. During a backup, RaftKV's leader and the client each write a copy."""
-    copies = members + (2 if with_backup else 0)
+    """Returns the peak disk usage. A backup is one more copy of the database."""
+    copies = members + int(with_backup)
     data_bytes = gigabytes * 1e9
     return copies * data_bytes * _FILE_BYTES_PER_BYTE + members * min(data_bytes, _MAX_LOG_BYTES) + _RESERVED_BYTES
 

@@ -41,6 +41,7 @@ _TIMEOUT_SECONDS = 3600.0
 _BASELINE_SECONDS = 20.0
 _PROGRESS_SECONDS = 60.0
 _MEMORY_SAMPLE_SECONDS = 0.2
+_PROMOTION_POLL_SECONDS = 0.1
 _MAX_FAILED_PUTS_SHARE = 0.01
 """One disk stall can fail all 100 puts in flight. That must not discard a fill that has taken many minutes."""
 
@@ -293,3 +294,9 @@ def _follower(cluster: Cluster) -> Member:
 def _start_and_wait(cluster: Cluster, member: Member) -> None:
     cluster.start(member)
     cluster.wait_healthy(_TIMEOUT_SECONDS)
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
+    # RaftKV adds a voter as a learner, and promotes it when it has caught up. A learner rejects most requests.
+    while b"\netcd_server_is_learner 1" in cluster.get(member, "/metrics"):
+        if time.monotonic() > deadline:
+            raise RuntimeError(f"member {member.name} was not promoted:\n{member.log_tail()}")
+        time.sleep(_PROMOTION_POLL_SECONDS)

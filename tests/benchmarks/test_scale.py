@@ -49,10 +49,10 @@ def test_a_run_that_would_fill_the_disk_is_refused_before_it_starts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=80e9))
-    assert scale.main(["--gigabytes", "1,30", "--members", "1", "--disk", str(tmp_path)]) == 2
-    assert "has 80.0 GB free, but --gigabytes 30 with --members 1 needs" in capsys.readouterr().err
+    assert scale.main(["--gigabytes", "1,40", "--members", "1", "--disk", str(tmp_path)]) == 2
+    assert "has 80.0 GB free, but --gigabytes 40 with --members 1 needs" in capsys.readouterr().err
     assert scale.needed_disk_bytes(10, 3, with_backup=True) < 80e9
-    assert scale.needed_disk_bytes(30, 1, with_backup=False) < 80e9
+    assert scale.needed_disk_bytes(30, 1, with_backup=True) < 80e9
 
 
 def _run(members: int, monkeypatch: pytest.MonkeyPatch, etcdctl: Path | None = None) -> ScaleRun:

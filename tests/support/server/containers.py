@@ -24,10 +24,25 @@ from tests.support.server.processes import Cluster, NodeProcess, cluster
 
 _CHECKOUT = Path(__file__).parents[3]
 _EMPTY_TAR = bytes(1024)
+DOCKER_SECONDS = 120
 
 
-def _docker(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run(["docker", *arguments], input=stdin, capture_output=True, timeout=120, check=False)
+def docker(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+    """Runs a Docker command, and captures its output."""
+    return subprocess.run(["docker", *arguments], input=stdin, capture_output=True, timeout=DOCKER_SECONDS, check=False)
+
+
+def docker_is_available() -> bool:
+    """Whether a Docker daemon responds."""
+    return shutil.which("docker") is not None and not docker("info").returncode
+
+
+def import_empty_image() -> str:
+    """Creates an image without files, and returns its ID. The caller must remove it."""
+    imported = docker("import", "-", stdin=_EMPTY_TAR)
+    if imported.returncode:
+        raise RuntimeError(f"Docker cannot import an empty image: {imported.stderr.decode(errors='replace')}")
+    return imported.stdout.decode().strip()
 
 
 @dataclass
@@ -39,7 +54,7 @@ class ContainerMember(NodeProcess):
     """Options of `docker run`, for example `--cpus=0.5`."""
     container: str = field(default_factory=lambda: f"raftkv-test-{uuid.uuid4().hex[:12]}")
 
-    def _limits(self) -> list[str]:
+    def command_prefix(self) -> list[str]:
         python_path = [entry for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
         shared = ["/usr", "/bin", "/lib", "/lib64", sys.base_prefix, sys.prefix, str(_CHECKOUT), *python_path]
         return [
@@ -50,12 +65,12 @@ class ContainerMember(NodeProcess):
 
     def signal(self, number: int) -> None:
         if self.running:
-            _docker("kill", f"--signal={int(number)}", self.container)
+            docker("kill", f"--signal={int(number)}", self.container)
 
     def throttled_periods(self) -> int:
         """Returns how often the CPU limit has suspended the member."""
         files = ("/sys/fs/cgroup/cpu.stat", "/sys/fs/cgroup/cpu/cpu.stat")  # cgroup v2 and v1
-        found = re.search(rb"nr_throttled (\d+)", _docker("exec", self.container, "/bin/cat", *files).stdout)
+        found = re.search(rb"nr_throttled (\d+)", docker("exec", self.container, "/bin/cat", *files).stdout)
         assert found is not None, "the container has no CPU controller"
         return int(found[1])
 
@@ -63,13 +78,11 @@ class ContainerMember(NodeProcess):
 @contextmanager
 def limited_cluster(root: Path, size: int, *limits: str) -> Iterator[Cluster]:
     """Runs a cluster in disk mode whose members each have `limits`. Skips the test if Docker is unavailable."""
-    if shutil.which("docker") is None or _docker("info").returncode:
+    if not docker_is_available():
         pytest.skip("requires Docker")
-    imported = _docker("import", "-", stdin=_EMPTY_TAR)
-    assert imported.returncode == 0, imported.stderr
-    image = imported.stdout.decode().strip()
+    image = import_empty_image()
     try:
         with cluster(root, size, "disk", make=partial(ContainerMember, image=image, limits=limits)) as running:
             yield running
     finally:
-        _docker("image", "rm", "--force", image)
+        docker("image", "rm", "--force", image)

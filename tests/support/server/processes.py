@@ -74,10 +74,14 @@ class NodeProcess:
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTKV_"))}
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [*self._limits(), *self.command()], stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=environment
+                [*self.command_prefix(), *self.command()],
+                stdout=log,
+                stderr=log,
+                stdin=subprocess.DEVNULL,
+                env=environment,
             )
 
-    def _limits(self) -> list[str]:
+    def command_prefix(self) -> list[str]:
         """Returns a command prefix that sets the limits and then executes the member."""
         if self.open_files is None:
             return []
