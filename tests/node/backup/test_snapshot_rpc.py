@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import base64
+import fcntl
 import hashlib
+import io
 import json
 import os
 import signal
@@ -11,15 +13,19 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import grpc
 import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.services import snapshot_save
 from raftkv_node.server.services.snapshot_save import CLIENT_STALLED, DIRECTORY, MAX_SNAPSHOTS, MAX_STALL_SECONDS
 from raftkv_node.server.streams.multi_step_calls import ServerStream
+from raftkv_node.store.backend.defragment import _locked
+from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.server.processes import Cluster, NodeProcess, cluster, free_ports, wait_until
@@ -84,7 +90,9 @@ def test_a_client_that_goes_leaves_nothing_and_one_too_many_is_refused(three: Cl
     assert sum(len(blob.blob) for blob in client.maintenance.Snapshot(rpc_pb2.SnapshotRequest())) > VALUES << 20
 
 
-def test_a_download_writes_no_file_and_ignores_later_changes(three: Cluster, tmp_path: Path) -> None:
+def test_a_download_writes_no_file_and_ignores_later_changes_and_a_defragmentation(
+    three: Cluster, tmp_path: Path
+) -> None:
     member = three.leader()
     client = Client(member)
     wait_until("no subprocess", lambda: not builders(member))
@@ -94,7 +102,12 @@ def test_a_download_writes_no_file_and_ignores_later_changes(three: Cluster, tmp
     assert not (member.data_dir / DIRECTORY).exists()
     later = client.kv.Put(rpc_pb2.PutRequest(key=b"during", value=b"after")).header.revision
     client.kv.Compact(rpc_pb2.CompactionRequest(revision=later, physical=True))
+    data_file = member.data_dir / BACKEND / "data.mdb"
+    inode = data_file.stat().st_ino
+    defragment = client.channel.unary_unary("/etcdserverpb.Maintenance/Defragment").future(b"", timeout=120)
+    wait_until("a new file", lambda: data_file.stat().st_ino != inode, 120)
     (tmp_path / "snapshot").write_bytes(b"".join(blobs + [response.blob for response in stream]))
+    defragment.result()
     found = SnapshotFile(tmp_path / "snapshot")
     ((_, record),) = found.records(revision - 1)
     assert found.revision == revision and b"before" in record
@@ -111,6 +124,32 @@ def test_the_call_fails_if_the_subprocess_dies_halfway(three: Cluster) -> None:
         list(stream)
     assert failed.value.code() == grpc.StatusCode.UNAVAILABLE
     assert failed.value.details() == "raftkv: cannot create the snapshot: its process exited with code -9"
+
+
+def test_a_cancellation_kills_a_subprocess_that_has_produced_nothing_yet(three: Cluster) -> None:
+    member = three.members[1]
+    wait_until("no subprocess", lambda: not builders(member))
+    with _locked(member.data_dir / BACKEND, fcntl.LOCK_EX):  # The subprocess waits for this lock.
+        stream = Client(member).maintenance.Snapshot(rpc_pb2.SnapshotRequest())
+        wait_until("a subprocess", lambda: builders(member))
+        stream.cancel()
+        wait_until("no subprocess", lambda: not builders(member))
+
+
+def test_a_download_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: Path) -> None:
+    builder = snapshot_save._Builder(tmp_path)
+    builder.start(backend_bytes=1000, map_bytes=3000)
+    builder.close()
+    ended: dict[int, object] = {}
+    store = SimpleNamespace(db_size_bytes=2000)
+    member: Any = SimpleNamespace(store=store, multi_step_calls=SimpleNamespace(end=ended.__setitem__))
+    service = snapshot_save.SnapshotService(tmp_path, member, cast(Any, None), Logger(stream=io.StringIO()))
+    service._running[7] = builder
+    service.tick()
+    assert not ended
+    store.db_size_bytes += 1
+    service.tick()
+    assert ended == {7: snapshot_save.OUT_OF_SPACE}
 
 
 def test_over_the_json_gateway(three: Cluster) -> None:

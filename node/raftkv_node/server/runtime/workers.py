@@ -44,6 +44,7 @@ class Workers:
         self._long_queue: Queue = SimpleQueue()
         self._long_thread: Thread | None = None
         self._dedicated: list[Thread] = []
+        self._private: dict[Thread, Queue] = {}
         self._shutting_down = Event()
         self.failures: deque[Exception] = deque()
         """Unexpected exceptions that jobs have raised, for the event loop to handle."""
@@ -86,10 +87,13 @@ class Workers:
     def start_private(self) -> Callable[[Job | None], None]:
         """Starts a thread for jobs that wait for another process, and would otherwise occupy a shared worker.
 
-        Returns the function that queues a job for it. Queueing None stops the thread after the earlier jobs.
+        Returns the function that queues a job for it. Queueing None stops the thread after the earlier jobs. Raises
+        `RuntimeError` if no thread can be started.
         """
         queue: Queue = SimpleQueue()
-        daemon("worker-private", partial(self._run, queue)).start()
+        thread = daemon("worker-private", partial(self._run, queue))
+        thread.start()
+        self._private = {other: jobs for other, jobs in self._private.items() if other.is_alive()} | {thread: queue}
         return queue.put
 
     def pause(self, seconds: float) -> None:
@@ -115,5 +119,7 @@ class Workers:
         self._shutting_down.set()
         for _ in self._threads:
             self._queue.put(None)
-        for thread in (*self._threads, *self._dedicated):
+        for queue in self._private.values():
+            queue.put(None)
+        for thread in (*self._threads, *self._dedicated, *self._private):
             thread.join(timeout_seconds)

@@ -5,7 +5,7 @@ member and does not compete for its GIL. The member waits until the backend has 
 passes the process's output on as fast as the client reads it. Nothing is written to the member's disk.
 
 The process holds a read transaction until the client has nearly all data. The backend cannot reuse pages meanwhile, so
-a stalled client is disconnected.
+its file grows with every commit. A download is cancelled if its client stalls, or before the file runs out of space.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ MAX_SNAPSHOTS: Final = 2
 BLOB_BYTES: Final = 32 << 10
 """Size of the blob in each response message, as in etcd."""
 CHUNK_BYTES: Final = 8 * BLOB_BYTES
-"""Amount of the file that one worker job reads and sends."""
+"""Amount of the snapshot that one job reads and sends."""
 DIGEST_BYTES: Final = 32
 STORAGE_VERSION: Final = "3.5.0"
 """The oldest etcd version that can open the file. All later versions can open it too."""
@@ -54,6 +54,13 @@ MAX_STALL_SECONDS: Final = 300.0
 """A client that reads nothing for this long is always disconnected."""
 CLIENT_STALLED: Final = EtcdError(
     UNAVAILABLE, f"raftkv: the snapshot was cancelled because the client read nothing for {MAX_STALL_SECONDS:.0f} s"
+)
+MAX_GROWTH_SHARE: Final = 0.5
+"""Share of the space that was left for the backend's file at the start of a download, which the file may use up."""
+OUT_OF_SPACE: Final = EtcdError(
+    RESOURCE_EXHAUSTED,
+    "raftkv: the snapshot was cancelled because the database grew too much during the download; "
+    "download it faster, or enlarge the member's disk and quota",
 )
 TOO_MANY_SNAPSHOTS: Final = EtcdError(
     RESOURCE_EXHAUSTED, f"raftkv: this member is already sending {MAX_SNAPSHOTS} snapshots; retry later"
@@ -71,14 +78,19 @@ class SnapshotService:
         self._member = member
         self._workers = workers
         self._logger = logger
-        self._running = 0
+        self._running: dict[int, _Builder] = {}
+        """The running calls, by call ID."""
         self._rejected_at = -STALL_SECONDS
         """Time at which a client was last rejected because `MAX_SNAPSHOTS` calls were running."""
         self._polls: list[tuple[Poll, Resume]] = []
         shutil.rmtree(data_dir / DIRECTORY, ignore_errors=True)
 
     def tick(self) -> None:
-        """Polls the conditions that calls wait for, and resumes the calls whose condition is met."""
+        """Cancels the calls that endanger the backend, and resumes the calls whose condition is met."""
+        for call_id, builder in list(self._running.items()):
+            if self._member.store.db_size_bytes > builder.max_backend_bytes:
+                self._logger.warn("cancelled a snapshot because the database grew too much during the download")
+                self._member.multi_step_calls.end(call_id, OUT_OF_SPACE)
         polls, self._polls = self._polls, []
         for poll, resume in polls:
             result = poll()
@@ -98,20 +110,24 @@ class SnapshotService:
 
     def _save(self, stream: ServerStream, authorize: Callable[[], EtcdError | None]) -> Steps[bytes]:
         yield stream.request
-        if self._running >= MAX_SNAPSHOTS:
+        if len(self._running) >= MAX_SNAPSHOTS:
             self._rejected_at = monotonic()
             raise TOO_MANY_SNAPSHOTS.fresh()
-        builder, submit = _Builder(self._backend), self._workers.start_private()
-        self._running += 1
+        try:
+            submit = self._workers.start_private()
+        except RuntimeError:
+            raise TOO_MANY_REQUESTS.fresh() from None
+        builder = self._running[stream.call_id] = _Builder(self._backend)
         started_at = monotonic()
         try:
             yield self._wait_for_read_index
             if (denied := authorize()) is not None:
                 raise denied
-            store = self._member.store
-            index = store.applied_index
+            index = self._member.store.applied_index
             yield partial(self._poll_until, lambda: b"" if self._member.store.committed_index >= index else None)
-            yield partial(self._run_job, submit, builder.start)
+            store = self._member.store
+            start = partial(builder.start, store.db_size_bytes, store.backend.map_bytes)
+            yield partial(self._run_job, submit, start)
             yield partial(self._run_job, submit, builder.read_size)
             size = builder.size
             offset = 0
@@ -128,7 +144,7 @@ class SnapshotService:
             )
             return b""
         finally:
-            self._running -= 1
+            del self._running[stream.call_id]
             builder.kill()  # This ends a job that waits for the subprocess.
             submit(partial(self._clean_up, builder))
             submit(None)
@@ -183,8 +199,8 @@ class SnapshotService:
 
         return cancel
 
-    def _run_job(self, submit: Callable[[Job], None], job: Callable[[], bytes], resume: Resume) -> None:
-        """Step that runs `job` on the call's thread. It cannot be cancelled."""
+    def _run_job(self, submit: Callable[[Job], None], job: Callable[[], bytes], resume: Resume) -> Cancel:
+        """Step that runs `job` on the call's thread. After a cancellation, killing the subprocess ends the job."""
 
         def work() -> None:
             result: bytes | EtcdError
@@ -198,6 +214,7 @@ class SnapshotService:
             self._workers.done.append(partial(resume, result))
 
         submit(work)
+        return no_cleanup
 
     def _send(self, stream: ServerStream, builder: _Builder, offset: int) -> bytes:
         """Sends the next blobs of the file. Runs on the call's thread.
@@ -225,9 +242,13 @@ class _Builder:
     def __init__(self, backend: Path) -> None:
         self._backend = backend
         self.size = 0
+        self.max_backend_bytes = sys.maxsize
+        """The size to which the backend's file may grow while the subprocess holds its read transaction."""
         self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self) -> bytes:
+    def start(self, backend_bytes: int, map_bytes: int) -> bytes:
+        spare_bytes = max(0, min(map_bytes - backend_bytes, shutil.disk_usage(self._backend).free))
+        self.max_backend_bytes = backend_bytes + int(spare_bytes * MAX_GROWTH_SHARE)
         command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend)]
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self._process = process
