@@ -43,12 +43,14 @@ def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
 
 
 @pytest.mark.parametrize("limit_bytes", [16 << 20, 128 << 20])
-def test_small_records_grow_the_cache_without_a_miss(limit_bytes) -> None:
+def test_small_records_grow_a_full_cache_without_a_miss(limit_bytes) -> None:
     cache, record = ValueCache(limit_bytes), bytes(SMALL_RECORD_BYTES)
-    entry = Entry(b"key", 2, 0, 2, 1)
-    for _ in range(SMALL_RECORDS_CAPACITY_BYTES // SMALL_RECORD_BYTES):
+    for _ in range(2 * INITIAL_CAPACITY_BYTES // SMALL_RECORD_BYTES):
+        cache.written(entry := Entry(b"deleted", 2, 0, 2, 1), record)
         cache.forget(entry)
-        cache.written(entry, record)
+    assert cache.capacity_bytes == INITIAL_CAPACITY_BYTES
+    for _ in range(SMALL_RECORDS_CAPACITY_BYTES // SMALL_RECORD_BYTES):
+        cache.written(Entry(b"kept", 2, 0, 2, 1), record)
     assert cache.capacity_bytes == pytest.approx(min(SMALL_RECORDS_CAPACITY_BYTES, limit_bytes), abs=2 * len(record))
 
 
