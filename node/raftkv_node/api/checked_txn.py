@@ -1,6 +1,6 @@
 """Validates a transaction with very many operations ahead of its dispatch, so that a worker thread can do that.
 
-Never compiled (`docs/internals/map.md`): background threads run this code, and a compiled class cannot extend `bytes`.
+Never compiled (`docs/internals/map.md`): a compiled class cannot extend `bytes`.
 """
 
 from __future__ import annotations

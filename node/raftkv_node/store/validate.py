@@ -127,7 +127,9 @@ def _contested_keys(puts: list[bytes], deletes: list[Interval]) -> list[bytes]:
     deleted = IntervalSet(deletes) if puts and deletes else None
     seen: set[bytes] = set()
     contested: set[bytes] = set()
-    for key in puts:
+    for number, key in enumerate(puts):
+        if number % YIELD_EVERY == 0:
+            yield_gil()
         if key in seen or (deleted is not None and key in deleted):
             contested.add(key)
         seen.add(key)

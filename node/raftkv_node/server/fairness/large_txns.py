@@ -19,10 +19,12 @@ from typing import Final, NamedTuple
 from raftkv_node import _engine
 from raftkv_node.api.checked_txn import checked, is_slow_to_check
 from raftkv_node.api.errors import TIMEOUT
+from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.fairness.clients import FAIR_SHARE
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
+from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 LARGE_TXN_BYTES: Final = 4 << 10
@@ -45,6 +47,8 @@ class LargeTxn(NamedTuple):
     received_at: float
     is_within_rate: bool = False
     """Whether the call has already waited for its user's rate limit."""
+    lacks_credentials: bool = False
+    """Whether auth is enabled and the call has no valid user. It is then rejected before it is validated."""
 
 
 class LargeTxns:
@@ -118,7 +122,7 @@ class LargeTxns:
         if now >= self._resume_at:
             while (found := self._queue.pop()) is not None:
                 client, txn = found
-                if is_slow_to_check(txn.message, self._config.max_request_bytes):
+                if not txn.lacks_credentials and is_slow_to_check(txn.message, self._config.max_request_bytes):
                     self._start_check(txn)
                 else:
                     self._count(client, -len(txn.message))
@@ -136,13 +140,17 @@ class LargeTxns:
             # The job holds only the ID, so that a cancelled or expired request frees its memory at once.
             self._jobs.submit(txn.client, partial(self._check, txn.call_id))
         except Full:
-            self._remove(lambda waiting: waiting is txn)
-            self._reject(txn.call_id, TOO_MANY_REQUESTS)
+            self._fail(txn, TOO_MANY_REQUESTS)
 
     def _check(self, call_id: int) -> None:
         """Validates a transaction on a worker thread, unless it has been removed."""
         if (txn := self._checking.get(call_id)) is not None:
-            self._on_event_loop(partial(self._requeue, call_id, checked(txn.message, self._config.max_txn_ops)))
+            with fault_guard(Method.TXN, lambda error: self._on_event_loop(partial(self._fail, txn, error))):
+                self._on_event_loop(partial(self._requeue, call_id, checked(txn.message, self._config.max_txn_ops)))
+
+    def _fail(self, txn: LargeTxn, error: EtcdError) -> None:
+        if self._remove(lambda waiting: waiting is txn):
+            self._reject(txn.call_id, error)
 
     def _requeue(self, call_id: int, message: bytes) -> None:
         if (txn := self._checking.pop(call_id, None)) is not None:

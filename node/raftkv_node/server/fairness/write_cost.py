@@ -21,6 +21,8 @@ written as much, and they should not time out."""
 MAX_COUNTED_RANGES: Final = 512
 """A transaction with more ranges gets `MAX_COST`. Nested transactions can hold over 100,000 ranges, and counting their
 keys would block the event loop."""
+MAX_COUNTED_OPERATIONS: Final = 2 * MAX_COST
+"""A transaction with more operations, in all its branches together, gets `MAX_COST` for the same reason."""
 
 
 def deletion_cost(store: Store, payload: bytes) -> int:
@@ -46,8 +48,12 @@ class _TxnEstimate:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._ranges = 0
+        self._operations = 0
 
     def cost_of(self, request: rpc_pb2.TxnRequest) -> int:
+        self._operations += len(request.compare) + len(request.success) + len(request.failure)
+        if self._operations > MAX_COUNTED_OPERATIONS:
+            return MAX_COST
         cost = 0
         for compare in request.compare:
             cost += 1 + (self._cost_of_range(compare.key, compare.range_end) if compare.range_end else 0)

@@ -128,8 +128,9 @@ class UnaryDispatcher:
                 member.memory.waiting_write_bytes,
                 monotonic,
             )
-        client = clients.of(call_id, self._node.auth_gate.user_of(metadata))
-        self.large_txns.add(LargeTxn(call_id, message, metadata, client, now, is_within_rate))
+        user = self._node.auth_gate.user_of(metadata)
+        client, lacks_credentials = clients.of(call_id, user), member.store.accounts.enabled and not user
+        self.large_txns.add(LargeTxn(call_id, message, metadata, client, now, is_within_rate, lacks_credentials))
 
     @property
     def large_txns_due_at(self) -> float | None:

@@ -39,7 +39,14 @@ from raftkv_node.store.apply.txn import (
 )
 from raftkv_node.store.apply.txn_quotas import check_quotas
 from raftkv_node.store.auth.apply import apply_auth
-from raftkv_node.store.auth.checks import Caller, authorize_command, decode_caller, may_put
+from raftkv_node.store.auth.checks import (
+    Caller,
+    authorize_command,
+    authorize_next_txn,
+    decode_caller,
+    may_put,
+    permissions_of_caller,
+)
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.budget import BYTES_PER_KEY, Budget
@@ -463,6 +470,8 @@ class StateMachine:
         if request is None and kind in _REQUEST_TYPES:
             request = _REQUEST_TYPES[kind](payload)
         if mvcc.accounts.enabled:
+            if isinstance(request, rpc_pb2.TxnRequest):
+                return self._run(self._authorize_and_apply_txn(request, want_response))
             authorize_command(kind, request, payload, self._caller, mvcc.accounts, mvcc.leases)
         if kind in commands.LEASE_KINDS:
             return self._run(apply_lease(kind, payload, mvcc.chunk.term, mvcc, self._header, self.budget))
@@ -511,6 +520,15 @@ class StateMachine:
         mvcc.begin()
         deleted = yield from delete_in_revision(mvcc, request, want_response and request.prev_kv, self.budget)
         yield concatenate([self._header.field(mvcc.end()), deleted])
+
+    def _authorize_and_apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> Steps:
+        """Authorization may pause too, because nested transactions can hold over 200,000 operations."""
+        permissions = permissions_of_caller(commands.TXN, self._caller, self.mvcc.accounts)
+        unchecked = [request]
+        while unchecked:
+            if self.budget.spend(authorize_next_txn(permissions, self.mvcc.leases, unchecked)):
+                yield None
+        yield from self._apply_txn(request, want_response)
 
     def _apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> Steps:
         mvcc, view = self.mvcc, self._view

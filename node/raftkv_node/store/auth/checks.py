@@ -10,7 +10,6 @@ authentication is enabled.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from struct import Struct
 from typing import Final, final
 
@@ -130,25 +129,34 @@ def _authorize_delete(permissions: UserPermissions, delete: rpc_pb2.DeleteRangeR
 
 def authorize_txn(permissions: UserPermissions, leases: Leases, txn: rpc_pb2.TxnRequest) -> None:
     """Requires permission for all comparisons and both branches of a transaction, recursively. Raises `EtcdError`."""
+    unchecked = [txn]
+    while unchecked:
+        authorize_next_txn(permissions, leases, unchecked)
+
+
+def authorize_next_txn(permissions: UserPermissions, leases: Leases, unchecked: list[rpc_pb2.TxnRequest]) -> int:
+    """Authorizes the last transaction in `unchecked`, and replaces it with its nested ones. Raises `EtcdError`.
+
+    Returns the number of operations that were examined.
+    """
+    txn = unchecked.pop()
     if permissions.is_root:
-        return
-    for compare in txn.compare:
+        return 0
+    compares, success, failure = txn.compare, txn.success, txn.failure
+    for compare in compares:
         require_read(permissions, compare.key, compare.range_end)
-    _authorize_operations(permissions, leases, txn.success)
-    _authorize_operations(permissions, leases, txn.failure)
-
-
-def _authorize_operations(permissions: UserPermissions, leases: Leases, ops: Iterable[rpc_pb2.RequestOp]) -> None:
-    for op in ops:
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            require_read(permissions, op.request_range.key, op.request_range.range_end)
-        elif kind == "request_put":
-            _authorize_put(permissions, leases, op.request_put)
-        elif kind == "request_delete_range":
-            _authorize_delete(permissions, op.request_delete_range)
-        elif kind == "request_txn":
-            authorize_txn(permissions, leases, op.request_txn)
+    for branch in (success, failure):
+        for op in branch:
+            kind = op.WhichOneof("request")
+            if kind == "request_range":
+                require_read(permissions, op.request_range.key, op.request_range.range_end)
+            elif kind == "request_put":
+                _authorize_put(permissions, leases, op.request_put)
+            elif kind == "request_delete_range":
+                _authorize_delete(permissions, op.request_delete_range)
+            elif kind == "request_txn":
+                unchecked.append(op.request_txn)
+    return len(compares) + len(success) + len(failure)
 
 
 def authorize_read(
@@ -170,6 +178,15 @@ def may_put(accounts: AuthState, caller: Caller | None, key: bytes) -> bool:
     return permissions is not None and (permissions.is_root or key in permissions.writes)
 
 
+def permissions_of_caller(kind: int, caller: Caller | None, accounts: AuthState) -> UserPermissions:
+    """Returns the permissions of a log command's caller. Raises `EtcdError` if the caller is missing or outdated."""
+    if caller is None:
+        raise USER_EMPTY.fresh()
+    if caller.revision < accounts.revision and kind in _NEED_CURRENT_AUTH_REVISION:
+        raise AUTH_OLD_REVISION.fresh()
+    return permissions_of(accounts, caller.user)
+
+
 def authorize_command(
     kind: int, request: Message | None, payload: bytes, caller: Caller | None, accounts: AuthState, leases: Leases
 ) -> None:
@@ -180,11 +197,7 @@ def authorize_command(
     """
     if kind in commands.INTERNAL_KINDS:
         return
-    if caller is None:
-        raise USER_EMPTY.fresh()
-    if caller.revision < accounts.revision and kind in _NEED_CURRENT_AUTH_REVISION:
-        raise AUTH_OLD_REVISION.fresh()
-    permissions = permissions_of(accounts, caller.user)
+    permissions = permissions_of_caller(kind, caller, accounts)
     if isinstance(request, rpc_pb2.PutRequest):
         _authorize_put(permissions, leases, request)
     elif isinstance(request, rpc_pb2.DeleteRangeRequest):

@@ -23,6 +23,7 @@ from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.large_txns import LARGE_BATCH_BYTES, TURN_SECONDS, LargeTxn, LargeTxns
 from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.node.node import Node
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.errors import DUPLICATE_KEY, TOO_MANY_REQUESTS, EtcdError
 
@@ -140,6 +141,22 @@ def test_a_worker_validates_a_large_nested_transaction(clients: Clients) -> None
     assert (queue.serve(), queue.dispatched, queue.messages[1]) == (None, [2, 1], message)
     # A limit of 0 operations would give a different error if the request were validated again.
     assert kv.admit_txns([1], queue.messages[1:], 1 << 20, 0).writes.errors == [(1, DUPLICATE_KEY)]
+
+
+def test_a_transaction_without_credentials_gets_no_worker(clients: Clients) -> None:
+    queue, message = Queue(clients, 1 << 20), nested_txn(b"a", b"b").SerializeToString()
+    queue.txns.add(LargeTxn(1, message, None, "other", queue.now, lacks_credentials=True))
+    assert (queue.serve(), queue.dispatched, queue.jobs) == (None, [1], [])
+
+
+def test_a_fault_in_the_validation_fails_only_its_call(clients: Clients, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_txns, "checked", lambda *_: 1 / 0)
+    queue = Queue(clients, 1 << 20)
+    queue.txns.add(LargeTxn(1, nested_txn(b"a", b"b").SerializeToString(), None, "other", queue.now))
+    queue.serve()
+    with pytest.raises(RequestFault):
+        queue.jobs.pop()()
+    assert (queue.errors, queue.txns.waiting) == ({1: INTERNAL_FAULT}, 0)
 
 
 def test_a_transaction_counts_as_waiting_and_expires_during_its_validation(clients: Clients) -> None:

@@ -200,6 +200,21 @@ def test_the_caller_of_a_request_is_kept_during_a_pause(guarded: Driver, may: bo
     assert store.mvcc.index.live.count(b"a0", b"a1") == (0 if may else len(many))
 
 
+@pytest.mark.parametrize("forbidden", [None, 0, SLICE_KEYS - 1])
+def test_the_authorization_of_a_large_transaction_pauses(guarded: Driver, forbidden: int | None) -> None:
+    store = guarded.store
+    nested = [within(Op(request_put=Put(key=b"n" if at == forbidden else b"a"))) for at in range(SLICE_KEYS)]
+    # The nested transactions are in the branch that does not run, so only their authorization can pause.
+    txn = Txn(success=[Op(request_put=Put(key=b"a2"))], failure=[Op(request_txn=inner) for inner in nested])
+    requests, revision = [As("both"), txn], store.revision
+    result = store.apply(guarded.index + 1, store.applied_term, batch_of(*requests), must_pause=lambda: True)
+    assert store.paused and store.revision == revision
+    while store.paused:
+        result = store.resume()
+    answer = guarded.parse(requests, result.results or [])[1]
+    assert (answer == e.PERMISSION, store.revision) == (forbidden is not None, revision + (forbidden is None))
+
+
 # Logging in.
 
 
