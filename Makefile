@@ -337,7 +337,7 @@ bench-scale: compiled
 bench-nodes: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),adr) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
 
-## Plot throughput and latency as SVG files in docs/images.
+## Plot throughput and latency as SVG files in build/bench.
 ## ROUNDS=N
 bench-plots: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))

@@ -1,9 +1,9 @@
-"""Measures and draws the charts of docs/internals/performance.md.
+"""Measures RaftKV and etcd, and draws the results as charts.
 
 The charts show puts per second and latency by number of clients, latency percentiles, latency by the cost of a disk
 flush, and a timeline of a stall of all disks.
 
-    make bench-plots                          measures (about eight minutes) and draws into docs/images
+    make bench-plots                          measures (about eight minutes) and draws into build/bench
     python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
 The kinds of cluster alternate, and each is started fresh in each round. A point is the median over the rounds, and its
@@ -185,7 +185,7 @@ def main() -> int:
         "--scale", type=float, default=1.0, help="factor for call and key counts; below 1 for a trial run"
     )
     parser.add_argument("--disk", type=Path, help="directory on the regular disk (default: the temporary directory)")
-    parser.add_argument("--images", type=Path, default=_ROOT / "docs" / "images", help="directory for the charts")
+    parser.add_argument("--images", type=Path, default=_ROOT / "build" / "bench", help="directory for the charts")
     parser.add_argument("--into", type=Path, default=_ROOT / "build" / "bench", help="directory for the samples")
     options = parser.parse_args()
     interrupt_on_sigterm()
