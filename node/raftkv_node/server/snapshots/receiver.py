@@ -6,7 +6,7 @@ Then, on the event loop thread, the Raft core replaces its log (`Raft.restore`) 
 log. When the marker is durable, the store switches to the new backend in one step. The acknowledgement is not sent
 before the marker is durable. `store.install` describes the order of the steps on disk.
 
-Only one received a snapshot at a time. A chunk of a newer transfer cancels the current one. Chunks of an older
+Only one snapshot is received at a time. A chunk of a newer transfer cancels the current one. Chunks of an older
 transfer are ignored.
 """
 
@@ -106,7 +106,7 @@ class SnapshotReceiver:
         self._jobs: deque[Callable[[], Callable[[], None]]] = deque()
         self._busy = False
         self.preparing = False
-        """Whether a complete snapshot is being synced and opened. No other received a snapshot during that time."""
+        """Whether a complete snapshot is being synced and opened. No other snapshot is received during that time."""
         self.prepared: Prepared | None = None
         """The snapshot that the Raft core has accepted, until the store has switched to it."""
         self.renaming = False
