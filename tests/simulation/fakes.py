@@ -162,6 +162,7 @@ class SimSink(SnapshotSink):
     def _write(self) -> None:
         self.reach("in snapshot chunk")
         super()._write()
+        self._wait_for_write()
         self.reach("in snapshot chunk")
 
     def finish(self) -> Snapshot:

@@ -6,7 +6,7 @@ applied index. The transaction prevents LMDB from reusing the pages that it sees
 indefinitely.
 
 `SnapshotSink` accepts the stream in pieces of any size, verifies it, and writes it to a separate LMDB environment. It
-modifies nothing else. Its memory use is bounded by `SINK_BYTES` plus one record and one piece.
+modifies nothing else. Its memory use is bounded by two batches of `SINK_BYTES` plus one record and one piece.
 `docs/formats/snapshot.md` specifies the format.
 
 Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
@@ -18,6 +18,7 @@ import hashlib
 import shutil
 import struct
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -120,7 +121,7 @@ class SnapshotSource:
                 self._release()
             else:
                 buffer += piece
-        data = bytes(buffer[:max_bytes])
+        data = bytes(memoryview(buffer)[:max_bytes])
         del buffer[:max_bytes]
         return data
 
@@ -181,6 +182,9 @@ class SnapshotSink:
         self._buffered: dict[int, list[tuple[bytes, bytes]]] = {number: [] for number, _ in DATABASES}
         self._buffered_bytes = 0
         self._last = (0, b"")
+        self._writer = ThreadPoolExecutor(1, "snapshot-sink")
+        self._writing: Future[None] | None = None
+        """The transaction of the previous batch. The next batch is received and parsed while it waits for the disk."""
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700)
         self._env: lmdb.Environment | None = lmdb.open(
@@ -210,6 +214,8 @@ class SnapshotSink:
             self._parse_trailer()
         if self._buffered_bytes >= SINK_BYTES or self.complete:
             self._write()
+        if self.complete:
+            self._wait_for_write()
 
     def _parse_header(self) -> int:
         """Parses and validates the header. Returns its end offset, or 0 if it has not fully arrived yet."""
@@ -268,7 +274,7 @@ class SnapshotSink:
             if (number, key) <= (last_number, last_key):
                 raise SnapshotInvalid(f"snapshot record {key.hex()} is out of order")
             offset = value_at + value_bytes
-            buffered[number].append((key, bytes(buffer[value_at:offset])))
+            buffered[number].append((key, bytes(memoryview(buffer)[value_at:offset])))
             self._buffered_bytes += RECORD.size + key_bytes + value_bytes
             self._records += 1
             last_number, last_key = number, key
@@ -286,16 +292,27 @@ class SnapshotSink:
         self.complete = True
 
     def _write(self) -> None:
-        """Writes the buffered records in one synced transaction (D13)."""
+        """Hands the buffered records to the writing thread, after it has finished the previous batch."""
+        self._wait_for_write()
+        batch, self._buffered = self._buffered, {number: [] for number in self._buffered}
+        self._buffered_bytes = 0
+        self._writing = self._writer.submit(self._commit, batch)
+
+    def _wait_for_write(self) -> None:
+        """Waits for the previous batch, and raises its error if it failed."""
+        writing, self._writing = self._writing, None
+        if writing is not None:
+            writing.result()
+
+    def _commit(self, batch: dict[int, list[tuple[bytes, bytes]]]) -> None:
+        """Writes a batch of records in one synced transaction (D13)."""
         assert self._env is not None
         with self._env.begin(write=True) as txn:
-            for number, items in self._buffered.items():
+            for number, items in batch.items():
                 if items:
                     _, added = txn.cursor(self._databases[number]).putmulti(items, append=True)
                     if added != len(items):
                         raise SnapshotInvalid(f"LMDB stored only {added} of {len(items)} snapshot records")
-                    items.clear()
-        self._buffered_bytes = 0
 
     def finish(self) -> Snapshot:
         """Checks the received state against the header, adds the snapshot metadata, syncs, and closes the sink.
@@ -319,7 +336,8 @@ class SnapshotSink:
         return snapshot
 
     def close(self) -> None:
-        """Closes the environment.  May be called more than once."""
+        """Closes the environment. May be called more than once."""
+        self._writer.shutdown()  # A transaction must not outlive its environment.
         if self._env is not None:
             env, self._env = self._env, None
             env.close()

@@ -255,6 +255,26 @@ def test_memory_of_a_sink_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert highest <= (1 << 16) + 8192 + 6000
 
 
+@pytest.mark.parametrize("marker", [b"first", b"last"])
+def test_a_failed_batch_fails_the_stream(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, marker: bytes) -> None:
+    monkeypatch.setattr(snapshot_module, "SINK_BYTES", 1 << 16)
+    large = Store.open(tmp_path / "backend", start_thread=False)
+    for key in [b"first", *(b"%d" % number for number in range(50)), b"last"]:
+        apply(large, put(key, bytes(5000)))
+    commit(large)
+    stream, made = stream_of(large.backend), sink(tmp_path)
+
+    def commit_batch(batch: dict[int, list[tuple[bytes, bytes]]]) -> None:
+        if any(marker in value for _, value in batch[3]):
+            raise OSError("disk failure")
+
+    monkeypatch.setattr(made, "_commit", commit_batch)
+    with pytest.raises(OSError, match="disk failure"):
+        for at in range(0, len(stream), 8192):
+            made.feed(stream[at : at + 8192])
+    made.close()
+
+
 # -- installing ------------------------------------------------------------------------------------------------------
 
 
