@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +58,30 @@ def test_ranges_of_85_mb_are_served_or_rejected_within_256_mib(tmp_path: Path, k
             limit = keys // 50
             streams = [kv.RangeStream(Range(**ALL, limit=limit), timeout=TIMEOUT_SECONDS) for _ in range(200)]
             assert [sum(len(piece.range_response.kvs) for piece in stream) for stream in streams] == [limit] * 200
+        assert member.healthy()
+
+
+def test_small_writes_on_280_mb_of_values_do_not_exceed_256_mib(tmp_path: Path) -> None:
+    value, keys = random.Random(1).randbytes(1_400_000), [b"k%03d" % number for number in range(200)]
+    with limited_cluster(tmp_path, 1, f"--memory={LIMIT_BYTES}", f"--memory-swap={LIMIT_BYTES}") as running:
+        (member,) = running.members
+        with connect(member.endpoint) as connection:
+            kv = rpc_pb2_grpc.KVStub(connection)
+            for key in keys:
+                kv.Put(Put(key=key, value=value), timeout=TIMEOUT_SECONDS)
+            write_and_read = Txn(success=[Op(request_put=Put(key=b"a")), Op(request_range=Range(**ALL, limit=64))])
+            with pytest.raises(grpc.RpcError) as refusal:
+                kv.Txn(write_and_read, timeout=TIMEOUT_SECONDS)
+            assert refusal.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
+
+            create = rpc_pb2.WatchCreateRequest(**ALL, prev_kv=True, fragment=True)
+            requests = iter([rpc_pb2.WatchRequest(create_request=create)])
+            watch = rpc_pb2_grpc.WatchStub(connection).Watch(requests, timeout=TIMEOUT_SECONDS)
+            assert next(watch).created
+            assert kv.DeleteRange(rpc_pb2.DeleteRangeRequest(**ALL), timeout=TIMEOUT_SECONDS).deleted == len(keys)
+            events = islice((event for response in watch for event in response.events), len(keys))
+            assert [event.kv.key for event in events if event.prev_kv.value == value] == keys
+            watch.cancel()
         assert member.healthy()
 
 

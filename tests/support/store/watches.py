@@ -26,6 +26,8 @@ class Watching:
     def apply(self, *requests: Any) -> None:
         driver = self.driver
         result = driver.store.apply(driver.index + 1, TERM, batch_of(*requests))
+        if result.skipped is not None:
+            self.hub.skip(result.skipped)
         self.hub.publish(result.events)
 
     def put(self, key: bytes, value: bytes = b"x") -> None:

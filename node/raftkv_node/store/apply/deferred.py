@@ -1,6 +1,6 @@
 """Responses to writes that a worker completes after the entry has been applied.
 
-The ranges of a transaction and the `prev_kv` of a deletion never affect what is written. If they are large, apply only
+The ranges of a transaction and the `prev_kv` of a write never affect what is written. If they are large, apply only
 notes what they must see, and later entries do not wait for them. `reads.deferred` reads them from the history.
 """
 
@@ -17,26 +17,35 @@ from raftkv_node.store.ranges import interval_end, scan_limit
 
 MAX_INLINE_KEYS: Final = 64
 """Apply reads a range itself only if it has to visit at most this many keys."""
+MAX_INLINE_RANGE_BYTES: Final = 4 << 20
+"""Apply reads a range itself only if its keys and values are at most this large."""
+MAX_INLINE_PAST_KEYS: Final = 4
+"""The limit on keys for a range at a past revision. The index does not know the sizes of past values."""
 MAX_INLINE_BYTES: Final = 16 << 20
-"""Once apply has read this many bytes for the responses of one entry, all further ranges are deferred."""
+"""Once apply has read this many bytes for the responses of one entry, all further reads are deferred."""
 
 
 @final
 class DeferredRange:
-    """A RangeResponse or DeleteRangeResponse whose records have not been read."""
+    """A RangeResponse, DeleteRangeResponse or PutResponse whose records have not been read."""
 
-    __slots__ = ("before", "head", "request", "revision", "total")
+    __slots__ = ("before", "end", "head", "request", "revision", "total")
 
-    def __init__(self, request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest, head: bytes, mvcc: Mvcc) -> None:
-        """Notes the current position in the open revision. For a deletion, create it before any key is deleted."""
+    def __init__(
+        self, request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.PutRequest, head: bytes, mvcc: Mvcc
+    ) -> None:
+        """Notes the current position in the open revision. For a write, create it before any key is changed."""
         self.request: Final = request
+        self.end: Final = interval_end(
+            b"" if isinstance(request, rpc_pb2.PutRequest) else request.range_end, request.key
+        )
         self.head: Final = head
         """The encoded fields that precede the records."""
         self.revision: Final = mvcc.revision
         """The last closed revision."""
         self.before: Final = record_id(mvcc.main, mvcc.sub)
         """The read sees exactly the records with a lower id, which include the transaction's earlier writes."""
-        self.total: Final = mvcc.index.live.count(request.key, interval_end(request.range_end, request.key))
+        self.total: Final = mvcc.index.live.count(request.key, self.end)
         """The number of keys in the range at this position."""
 
 
@@ -67,16 +76,23 @@ def concatenate(parts: list[Part]) -> Part:
 
 
 def is_large(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest, mvcc: Mvcc) -> bool:
-    """Returns whether reading the range at the current position visits more than `MAX_INLINE_KEYS` keys."""
+    """Returns whether reading the range at the current position visits too many keys or bytes for apply."""
     if not request.range_end:
         return False
     index, key, end = mvcc.index, request.key, interval_end(request.range_end, request.key)
+    limit = MAX_INLINE_KEYS + 1
     if isinstance(request, rpc_pb2.RangeRequest):
         if 0 < request.revision < mvcc.read_revision:
-            return index.live.count(key, end) + index.dead.count(key, end) > MAX_INLINE_KEYS
-        if request.count_only or 0 < scan_limit(request) <= MAX_INLINE_KEYS:
+            return index.live.count(key, end) + index.dead.count(key, end) > MAX_INLINE_PAST_KEYS
+        if request.count_only:
             return False
-    return index.live.count(key, end) > MAX_INLINE_KEYS
+        if 0 < scan_limit(request) < limit:
+            limit = scan_limit(request)
+    keys = index.live.slice(key, end, limit)
+    return (
+        len(keys) > MAX_INLINE_KEYS
+        or sum([index.live_bytes(index.entries[one]) for one in keys]) > MAX_INLINE_RANGE_BYTES
+    )
 
 
 def must_defer(request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest, mvcc: Mvcc, budget: Budget) -> bool:

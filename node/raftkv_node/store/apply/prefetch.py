@@ -175,13 +175,14 @@ def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Messa
 class _UncachedIds:
     """Collects the ids of records that are not in memory, up to `MAX_PREFETCH_RECORDS`."""
 
-    __slots__ = ("_have", "_mvcc", "examined", "ids")
+    __slots__ = ("_have", "_mvcc", "_selected_bytes", "examined", "ids")
 
     def __init__(self, mvcc: Mvcc, have: dict[bytes, bytes]) -> None:
         self._mvcc = mvcc
         self._have = have
         self.ids: dict[bytes, None] = {}
         self.examined = 0
+        self._selected_bytes = 0
 
     @property
     def remaining(self) -> int:
@@ -201,8 +202,12 @@ class _UncachedIds:
     def key(self, key: bytes) -> None:
         """Adds the newest record of `key`, if the key exists and the record is not cached."""
         entry = self._mvcc.index.entries.get(key)
-        if entry is not None and entry.version and entry.record is None:
+        if entry is not None and entry.version and entry.record is None and self._selected_bytes < MAX_PREFETCH_BYTES:
+            # A worker reads many records at once, so it would notice too late that they are large.
+            selected = len(self.ids)
             self.add(entry.rid)
+            if len(self.ids) > selected:
+                self._selected_bytes += self._mvcc.index.live_bytes(entry)
         self.examined += 1
 
     def span(self, key: bytes, end: bytes | None, limit: int = 0) -> None:

@@ -26,7 +26,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.apply.compare_and_put import apply_compare_and_put, match_compare_and_put
-from raftkv_node.store.apply.deferred import Part, concatenate
+from raftkv_node.store.apply.deferred import MAX_INLINE_BYTES, Part, concatenate
 from raftkv_node.store.apply.replica_cluster import ReplicaState
 from raftkv_node.store.apply.txn import (
     apply_path,
@@ -34,6 +34,7 @@ from raftkv_node.store.apply.txn import (
     check_ranges,
     choose_path,
     delete_in_revision,
+    previous_field,
     put_in_revision,
     txn_response,
 )
@@ -51,7 +52,6 @@ from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.budget import BYTES_PER_KEY, Budget
 from raftkv_node.store.encoding import HeaderEncoder, main_of, simple_put
-from raftkv_node.store.encoding import field as encode_field
 from raftkv_node.store.errors import (
     COMPACTED,
     FUTURE_REVISION,
@@ -280,6 +280,8 @@ class StateMachine:
 
     def _take_result(self, results: list[Result] | None) -> ApplyResult:
         mvcc = self.mvcc
+        if mvcc.prev_bytes:
+            mvcc.limit_events()
         events, skipped = mvcc.events, mvcc.skipped
         if events:
             mvcc.events = []
@@ -408,6 +410,8 @@ class StateMachine:
                 if kind == commands.TXN and request is None and not accounts.enabled
                 else None
             )
+            if self.budget.response_bytes >= MAX_INLINE_BYTES:
+                cas = None  # Only the general path can defer the read of a failed comparison.
             result: Result | None
             try:
                 if cas is not None:
@@ -429,6 +433,8 @@ class StateMachine:
             cost = len(result) // BYTES_PER_KEY if isinstance(result, bytes) else 0
             if cas is None:
                 cost += self.budget.slice_keys if kind in commands.AUTH_KINDS else 1  # A role may have many users.
+            elif cost:
+                self.budget.response_bytes += cost * BYTES_PER_KEY
             if cost and self.budget.spend(cost):
                 return i + 1
         return len(kinds)
@@ -501,7 +507,7 @@ class StateMachine:
             return self._apply_member(request)
         raise CommandError(f"internal error: command kind {kind} was decoded as a {type(request).__name__}")
 
-    def _apply_put(self, request: rpc_pb2.PutRequest, want_response: bool) -> bytes:
+    def _apply_put(self, request: rpc_pb2.PutRequest, want_response: bool) -> Part:
         mvcc = self.mvcc
         if request.lease and request.lease not in mvcc.leases.ttls:
             raise LEASE_NOT_FOUND.fresh()
@@ -509,11 +515,11 @@ class StateMachine:
             raise KEY_NOT_FOUND.fresh()
         if mvcc.quotas.active and not request.ignore_value:
             mvcc.quotas.check_put(request.key, len(request.value))
-        prev = mvcc.newest(request.key) if want_response and request.prev_kv else None
         mvcc.begin()
+        prev = previous_field(request, mvcc, self.budget) if want_response and request.prev_kv else None
         put_in_revision(mvcc, request)
         header = self._header.field(mvcc.end())
-        return header if prev is None else header + encode_field(b"\x12", prev)
+        return header if prev is None else concatenate([header, prev])
 
     def _apply_delete(self, request: rpc_pb2.DeleteRangeRequest, want_response: bool) -> Steps:
         mvcc = self.mvcc

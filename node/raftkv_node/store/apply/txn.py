@@ -17,7 +17,15 @@ from collections.abc import Container, Generator, Sequence
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.apply.compare import compare_holds, range_compare_holds
-from raftkv_node.store.apply.deferred import MAX_INLINE_KEYS, DeferredRange, Part, as_field, concatenate, must_defer
+from raftkv_node.store.apply.deferred import (
+    MAX_INLINE_BYTES,
+    MAX_INLINE_KEYS,
+    DeferredRange,
+    Part,
+    as_field,
+    concatenate,
+    must_defer,
+)
 from raftkv_node.store.budget import Budget
 from raftkv_node.store.encoding import field, inner_header, varint
 from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, StoreError
@@ -113,6 +121,17 @@ def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest) -> None:
     mvcc.put(put.key, value, lease)
 
 
+def previous_field(put: rpc_pb2.PutRequest, mvcc: Mvcc, budget: Budget) -> Part:
+    """Returns the field `prev_kv` of a PutResponse, which is empty for a new key. Call it before the put."""
+    if budget.must_pause is not None and budget.response_bytes >= MAX_INLINE_BYTES:
+        return DeferredRange(put, b"", mvcc)
+    prev = mvcc.newest(put.key)
+    if prev is None:
+        return b""
+    budget.count_response(len(prev))
+    return field(b"\x12", prev)
+
+
 def delete_in_revision(
     mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev: bool, budget: Budget
 ) -> Generator[None, None, Part]:
@@ -164,14 +183,11 @@ def apply_path(
         kind = op.WhichOneof("request")
         if kind == "request_put":
             put = op.request_put
-            prev = mvcc.newest(put.key) if want_results and put.prev_kv else None
+            prev = previous_field(put, mvcc, budget) if want_results and put.prev_kv else None
             put_in_revision(mvcc, put)
             if want_results:
-                body = inner_header(mvcc.main)
-                if prev is not None:
-                    body += field(b"\x12", prev)
-                    budget.count_response(len(prev))
-                responses.append(field(b"\x12", body))
+                header = inner_header(mvcc.main)
+                responses.append(as_field(b"\x12", header if prev is None else concatenate([header, prev])))
         elif kind == "request_delete_range":
             delete = op.request_delete_range
             deleted = yield from delete_in_revision(mvcc, delete, want_results and delete.prev_kv, budget)

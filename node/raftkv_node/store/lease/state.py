@@ -27,7 +27,17 @@ MAX_UNORDERED_KEYS: Final = 1024
 class Leases:
     """All leases with their TTLs, checkpoints and attached keys. Only the apply thread modifies them."""
 
-    __slots__ = ("_keys", "changed", "deleted_total", "grant_index", "granted_total", "lease_of", "remaining", "ttls")
+    __slots__ = (
+        "_keys",
+        "_within",
+        "changed",
+        "deleted_total",
+        "grant_index",
+        "granted_total",
+        "lease_of",
+        "remaining",
+        "ttls",
+    )
 
     def __init__(self) -> None:
         self.ttls: Final[dict[int, int]] = {}
@@ -40,6 +50,9 @@ class Leases:
         self.lease_of: Final[dict[bytes, int]] = {}
         """The lease id of each key that is attached to a lease."""
         self._keys: Final[dict[int, bytes | set[bytes] | SortedKeys]] = {}
+        self._within: Final[dict[int, IntervalSet]] = {}
+        """For a lease with a set of keys, the last permission that contained all of them. Without it, every keep-alive
+        and put would check up to `MAX_UNORDERED_KEYS` keys."""
         self.changed: list[int] | None = None
         """Leases granted or deleted since the observer last read this list. None while there is no observer."""
 
@@ -122,6 +135,9 @@ class Leases:
             self._keys[lease] = key
         elif isinstance(keys, set):
             keys.add(key)
+            allowed = self._within.get(lease)
+            if allowed is not None and key not in allowed:
+                del self._within[lease]
             if len(keys) > MAX_UNORDERED_KEYS:
                 ordered = SortedKeys()
                 ordered.build(keys)
@@ -143,6 +159,7 @@ class Leases:
             keys.remove(key)
             if keys:
                 return
+            self._within.pop(lease, None)
         del self._keys[lease]
 
     def keys(self, lease: int, limit: int = 0) -> list[bytes]:
@@ -167,7 +184,11 @@ class Leases:
         if isinstance(keys, bytes):
             return keys in allowed
         if isinstance(keys, set):
-            return all(key in allowed for key in keys)
+            if self._within.get(lease) is not allowed:
+                if not all(key in allowed for key in keys):
+                    return False
+                self._within[lease] = allowed
+            return True
         return not any(keys.slice(start, end, 1) for start, end in allowed.gaps())
 
     def count_keys(self, lease: int) -> int:

@@ -79,12 +79,13 @@ RevisionEvents = tuple[int, list[Event]]
 
 @final
 class SkippedRevision:
-    """A revision whose events were not kept. The affected watchers must read them from the history."""
+    """One or more revisions whose events were not kept. The affected watchers must read them from the history."""
 
     __slots__ = ("first_key", "last_key", "revision")
 
     def __init__(self, revision: int, key: bytes) -> None:
         self.revision: Final = revision
+        """The first of the revisions."""
         self.first_key = key
         self.last_key: bytes | None = key
         """All changed keys are between `first_key` and this key, inclusive. None means unbounded."""
@@ -98,6 +99,9 @@ class SkippedRevision:
 
 MAX_PAUSED_EVENTS: Final = 5000
 """Maximum events that a paused revision keeps. They are all published in one turn, which takes a few milliseconds."""
+
+MAX_EVENT_PREV_BYTES: Final = 16 << 20
+"""Maximum size of the previous records in unpublished events. A request of a few bytes can delete gigabytes."""
 
 INCREMENTAL_FREE_KEYS = 20_000
 """A replaced state with at least this many keys is freed incrementally."""
@@ -129,6 +133,10 @@ class Mvcc:
         """Set while the events of the open revision are discarded."""
         self.skipped: SkippedRevision | None = None
         """A closed revision that is missing from `events`, and that precedes all revisions in it."""
+        self.prev_bytes = 0
+        """The size of the previous records in the unpublished events. If it is not 0, call `limit_events`."""
+        self._lacks_prev = False
+        """Whether an unpublished event lacks its previous record because of `MAX_EVENT_PREV_BYTES`."""
         self.puts_total = 0
         self.deletes_total = 0
         self.delete_ranges_total = 0
@@ -194,10 +202,36 @@ class Mvcc:
             self._skipped.include(events)
             self._open_events = []
 
-    @property
-    def _needs_deleted_records(self) -> bool:
-        """Whether the events of the open revision's deletions must carry the previous records."""
-        return self.collect_prev and self._skipped is None
+    def limit_events(self) -> None:
+        """Discards the unpublished events if one lacks its previous record. Call it before `events` is taken."""
+        if self._lacks_prev:
+            self._lacks_prev = False
+            for revision, events in self.events:
+                if self.skipped is None:
+                    self.skipped = SkippedRevision(revision, events[0].key)
+                self.skipped.include(events)
+            self.events = []
+            if self._open_events and self._skipped is None:
+                self._skipped = SkippedRevision(self.main, self._open_events[0].key)
+        if self._skipped is not None or not self._open_events:
+            self.prev_bytes = 0
+
+    def _previous_record(self, cached: bytes | None, rid: bytes = b"") -> bytes | None:
+        """Returns `cached`, or else record `rid`, for an event. Returns None if the event will be discarded."""
+        if self._skipped is not None:
+            return None
+        if self.prev_bytes > MAX_EVENT_PREV_BYTES:
+            self._lacks_prev = True
+            return None
+        found = self.read(rid) if cached is None else cached
+        self.prev_bytes += len(found)
+        return found
+
+    def _deletion_event(self, key: bytes, data: bytes) -> Event:
+        """Builds the watch event for a deletion. Call it before updating the index."""
+        entry = self.index.entries.get(key) if self.collect_prev else None
+        prev = self._previous_record(entry.record, entry.rid) if entry is not None and entry.version else None
+        return Event(key, data, True, False, prev)
 
     @property
     def read_revision(self) -> int:
@@ -277,8 +311,10 @@ class Mvcc:
         created, prev, history = entry.version == 1, None, entry.history
         if self.collect_prev and not created:
             prev = entry.record
-            if prev is None and history is not None:
-                prev = self.read(bytes(history[-RECORD_ID_BYTES:]))
+            if prev is not None:
+                prev = self._previous_record(prev)
+            elif history is not None:
+                prev = self._previous_record(None, bytes(history[-RECORD_ID_BYTES:]))
         return Event(entry.key, data, False, created, prev)
 
     def replicate(self, rid: bytes, data: bytes) -> int:
@@ -293,8 +329,7 @@ class Mvcc:
             if self.quotas.active:
                 self.quotas.count_delete(key)
             if self.collect_events:
-                prev = self.newest(key) if self._needs_deleted_records else None
-                self._open_events.append(Event(key, data, True, False, prev))
+                self._open_events.append(self._deletion_event(key, data))
             self.cache.forget(self.index.replicate(key, rid, 0, 0))
             self.leases.detach(key)
             self.deletes_total += 1
@@ -327,8 +362,7 @@ class Mvcc:
         """Does everything that deleting a key requires, except moving it to the index's set of deleted keys."""
         entry, sub = self.index.entries[key], self._next_sub()
         if self.collect_events:
-            prev = self.record_of(entry) if self._needs_deleted_records else None
-            self._open_events.append(Event(key, data, True, False, prev))
+            self._open_events.append(self._deletion_event(key, data))
         if self.quotas.active:
             self.quotas.count_delete(key)
         self.index.mark_deleted(entry, self.main, sub)

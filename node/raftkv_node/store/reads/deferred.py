@@ -13,7 +13,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange, Part
 from raftkv_node.store.apply.txn import range_body
 from raftkv_node.store.encoding import RECORD_ID_BYTES, field, is_tombstone, varint
-from raftkv_node.store.ranges import count_response, interval_end, range_response, scan_limit
+from raftkv_node.store.ranges import count_response, range_response, scan_limit
 from raftkv_node.store.reads.views import PinnedView, Rows, read_uncached
 
 if TYPE_CHECKING:
@@ -49,8 +49,9 @@ def _pieces(part: Part, mvcc: Mvcc, meter: PinnedView) -> list[bytes]:
 
 def _read(deferred: DeferredRange, mvcc: Mvcc, meter: PinnedView) -> bytes:
     request, head = deferred.request, deferred.head
-    if isinstance(request, rpc_pb2.DeleteRangeRequest):
-        return b"".join([head, *[field(b"\x1a", record) for record in _records(deferred, mvcc, meter, 0)]])
+    if not isinstance(request, rpc_pb2.RangeRequest):
+        tag = b"\x12" if isinstance(request, rpc_pb2.PutRequest) else b"\x1a"
+        return b"".join([head, *[field(tag, record) for record in _records(deferred, mvcc, meter, 0)]])
     if request.revision:  # Apply has already checked that the revision exists.
         view = PinnedView(mvcc, deferred.revision)
         view.allowance_bytes = meter.allowance_bytes
@@ -64,14 +65,12 @@ def _read(deferred: DeferredRange, mvcc: Mvcc, meter: PinnedView) -> bytes:
 
 def _records(deferred: DeferredRange, mvcc: Mvcc, meter: PinnedView, limit: int) -> list[bytes]:
     """Returns the first `limit` records (0 means all) that the range had at its position in the transaction."""
-    request = deferred.request
-    start: bytes | None = request.key
-    end = interval_end(request.range_end, request.key)
+    start: bytes | None = deferred.request.key
     wanted = min(limit or deferred.total, deferred.total)
     records: list[bytes] = []
     while start is not None and len(records) < wanted:
         with mvcc.lock:
-            rows = _look_up(mvcc, start, end, deferred.before)
+            rows = _look_up(mvcc, start, deferred.end, deferred.before)
         rows = rows.cut(wanted - len(records))
         records += meter.charge(rows.filled(read_uncached(mvcc, rows.missing, meter.allowance_bytes)))
         start = None if rows.last is None else rows.last + b"\0"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -10,10 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.store import ColdRead, Store, StoreError, ranges
+from raftkv_node.store import StoreError, ranges
 from raftkv_node.store.apply import deferred, prefetch, state_machine
-from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
-from raftkv_node.store.apply.state_machine import ApplyResult
 from raftkv_node.store.budget import SLICE_KEYS
 from raftkv_node.store.encoding import main_of
 from raftkv_node.store.errors import LEASE_NOT_FOUND
@@ -23,7 +21,8 @@ from raftkv_node.store.mvcc import state as mvcc_state
 from raftkv_node.store.reads import deferred as deferred_reads
 
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain
-from tests.support.store.driver import TERM, Driver, Expiry, batch_of, fast_folder
+from tests.support.store.driver import Driver, Expiry, batch_of, fast_folder
+from tests.support.store.pauses import finish, publish, slices, start_deferred
 from tests.support.store.strategies import txns, writes
 from tests.support.store.watches import Client, Create, Watching, create
 
@@ -39,29 +38,6 @@ DELETIONS = {
     "LeaseRevoke": rpc_pb2.LeaseRevokeRequest(ID=LEASE),
     "lease expiry": Expiry(LEASE),
 }
-
-
-def slices(store: Store, *requests: Any) -> Iterator[ApplyResult]:
-    """Applies one entry with a pause at every opportunity, and yields the result of each slice."""
-    yield store.apply(store.applied_index + 1, TERM, batch_of(*requests), must_pause=lambda: True)
-    while store.paused:
-        yield store.resume()
-
-
-def start_deferred(store: Store, result: ApplyResult) -> list[Any]:
-    assert result.results is not None
-    deferred_types = (DeferredRange, DeferredMessage)
-    return [store.start_deferred(item) if isinstance(item, deferred_types) else item for item in result.results]
-
-
-def finish(results: list[Any]) -> list[Any]:
-    return [item.run() if isinstance(item, ColdRead) else item for item in results]
-
-
-def publish(watching: Watching, result: ApplyResult) -> None:
-    if result.skipped is not None:
-        watching.hub.skip(result.skipped)
-    watching.hub.publish(result.events)
 
 
 def fill(driver: Driver) -> Driver:
@@ -287,6 +263,33 @@ def test_the_keys_of_a_lease_of_any_size_are_listed_and_checked(driver: Driver, 
         assert not leases.keys_within(LEASE, IntervalSet([(b"a", key), (key + b"\0", b"z")]))
 
 
+def test_a_repeated_permission_check_sees_every_change_of_the_lease(driver: Driver) -> None:
+    driver.grant(LEASE)
+    leases, allowed = driver.store.leases, IntervalSet([(b"k", b"l")])
+
+    def attach(*keys: bytes) -> bool:
+        driver.apply(*[Put(key=key, lease=LEASE) for key in keys])
+        return leases.keys_within(LEASE, allowed)
+
+    assert attach(b"k1", b"k2") and attach(b"k3")
+    assert not leases.keys_within(LEASE, IntervalSet([(b"k1", b"k3")]))
+    assert not attach(b"x") and not attach(b"k4")
+    driver.delete(b"x")
+    assert attach(b"k5")
+    driver.delete(**ALL)
+    assert not attach(b"x", b"y")
+
+
+@pytest.mark.interpreted("counts calls")
+def test_a_repeated_permission_check_does_not_visit_the_keys(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+    driver.grant(LEASE)
+    driver.apply(*[Put(key=key, lease=LEASE) for key in KEYS[:1000]])
+    allowed, visited = IntervalSet([(b"k", b"l")]), []
+    monkeypatch.setattr(IntervalSet, "__contains__", lambda _, key: visited.append(key) is None)
+    assert all(driver.store.leases.keys_within(LEASE, allowed) for _ in range(10))
+    assert len(visited) == 1000
+
+
 class PausingPair(Pair):
     """Compares the store with the model during each pause. A new watcher starts at every other pause."""
 
@@ -350,10 +353,12 @@ def test_pauses_change_no_result(steps: list[tuple[list[Any], str]], watch_first
     with fast_folder() as directory, pytest.MonkeyPatch.context() as patch:
         patch.setattr(deferred, "MAX_INLINE_KEYS", limit)
         patch.setattr(deferred, "MAX_INLINE_BYTES", limit * 100)
+        patch.setattr(state_machine, "MAX_INLINE_BYTES", limit * 100)
         patch.setattr(deferred_reads, "SLICE_KEYS", 2)
         patch.setattr(ranges, "SLICE_RECORDS", 2)
         patch.setattr(lease_state, "MAX_UNORDERED_KEYS", 2)
         patch.setattr(mvcc_state, "MAX_PAUSED_EVENTS", limit)
+        patch.setattr(mvcc_state, "MAX_EVENT_PREV_BYTES", limit * 20)
         patch.setattr(state_machine, "MAX_PAUSED_CHUNK_RECORDS", 2)
         pair = PausingPair(Path(directory), watch_first)
         pair.write(rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=60))
