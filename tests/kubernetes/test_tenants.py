@@ -32,7 +32,7 @@ PHASE_SECONDS = 5.0
 
 
 @pytest.mark.long
-def test_a_flood_and_a_full_quota_do_not_affect_the_other_tenants(tmp_path: Path) -> None:
+def test_a_flood_and_a_full_quota_cause_no_error_for_the_other_tenants(tmp_path: Path) -> None:
     try:
         programs()
     except conda.PackageUnavailable as error:

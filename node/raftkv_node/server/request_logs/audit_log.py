@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -38,6 +39,8 @@ MAX_QUEUED_BYTES: Final = 8 << 20
 """Maximum size of the records that wait for the writer thread."""
 MAX_PENDING_BYTES: Final = 16 << 20
 """Maximum size of the records whose calls are in progress."""
+MAX_PENDING_BYTES_OF_USER: Final = MAX_PENDING_BYTES * 3 // 8
+"""The part of that size for one user's key accesses. A Lock call keeps its record for as long as it waits."""
 MAX_CHUNK_BYTES: Final = 64 << 10
 """Size at which the lines of a turn are passed to the writer thread, before the turn ends."""
 ANONYMOUS_BYTES_PER_SECOND: Final = 512
@@ -82,6 +85,8 @@ class _Record:
     unix_time: float
     details: str
     """The policy's details, as the members of a JSON object without its braces."""
+    charged_user: str = ""
+    """The user whose `MAX_PENDING_BYTES_OF_USER` the record counts toward, if any. `user` may be corrected later."""
 
     @property
     def size_bytes(self) -> int:
@@ -127,6 +132,7 @@ class AuditLog:
         """The rate limit for the records of failed calls without credentials."""
         self._pending: dict[int, _Record] = {}
         self._pending_bytes = 0
+        self._pending_bytes_by_user: Counter[str] = Counter()
         self._streams: dict[int, tuple[int, _engine.Metadata]] = {}
         """The method and metadata of each open stream whose further requests may be recorded."""
         self._lines: list[str] = []
@@ -145,8 +151,7 @@ class AuditLog:
     ) -> None:
         """Examines the unary calls to one method, before anything can reject them."""
         if method in self.policy.methods:
-            for position, message in enumerate(messages):
-                details = self.policy.describe(method, message)
+            for position, details in enumerate(self.policy.describe_all(method, messages)):
                 if details is not None:
                     self._hold(call_ids[position], method, metadata[position] if metadata else None, details)
 
@@ -182,7 +187,7 @@ class AuditLog:
         record = self._pending.pop(call_id, None)
         if record is None:
             return
-        self._pending_bytes -= record.size_bytes
+        self._release(record)
         record.user = record.user or self._callers.user_of(record.metadata)
         outcome: Details = {"code": GRPC_CODES[code]}
         if code:
@@ -215,11 +220,25 @@ class AuditLog:
 
     def _reserve(self, record: _Record) -> bool:
         """Counts a record toward `MAX_PENDING_BYTES`. Drops it and returns False if it does not fit."""
-        if self._pending_bytes + record.size_bytes > record.limit_bytes(MAX_PENDING_BYTES):
+        user = "" if record.method in ADMINISTRATIVE_METHODS else record.user
+        if (
+            self._pending_bytes + record.size_bytes > record.limit_bytes(MAX_PENDING_BYTES)
+            or self._pending_bytes_by_user[user] + record.size_bytes > MAX_PENDING_BYTES_OF_USER
+        ):
             self._output.count_dropped(1)
             return False
         self._pending_bytes += record.size_bytes
+        if user:
+            record.charged_user = user
+            self._pending_bytes_by_user[user] += record.size_bytes
         return True
+
+    def _release(self, record: _Record) -> None:
+        self._pending_bytes -= record.size_bytes
+        if user := record.charged_user:
+            self._pending_bytes_by_user[user] -= record.size_bytes
+            if not self._pending_bytes_by_user[user]:
+                del self._pending_bytes_by_user[user]
 
     def _hold(self, call_id: int, method: int, metadata: _engine.Metadata, details: Details) -> None:
         record = self._record(method, metadata, details)
@@ -231,7 +250,7 @@ class AuditLog:
             self._callers.when_identified(record.metadata, partial(self._write_as, record))
 
     def _write_as(self, record: _Record, user: str) -> None:
-        self._pending_bytes -= record.size_bytes
+        self._release(record)
         record.user = user
         self._write(record, {})
 

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError, Message
 
 from raftkv_node.api.methods import BY_NUMBER, Method
 from raftkv_node.pb import admin_pb2, rpc_pb2
+from raftkv_node.store.apply.compare_and_put import match_compare_and_put
 
 MAX_TEXT_BYTES: Final = 4096
 """Maximum length of a key or name in a record. A longer one is cut off, and the record is marked as truncated."""
@@ -22,6 +23,9 @@ MAX_LISTED_BYTES: Final = 128 << 10
 """Maximum size of the operations that one record lists, before escaping."""
 MAX_EXAMINED_OPERATIONS: Final = 4096
 """Maximum number of operations of a transaction that are examined. A larger transaction is always recorded."""
+MAX_TURN_OPERATIONS: Final = 65_536
+"""Maximum number of operations that are examined in all transactions of one turn. This happens before authorization, so
+any client could otherwise delay heartbeats. Further transactions are recorded without their operations."""
 MAX_LIST_ITEMS: Final = 32
 """Maximum number of items that are recorded from a repeated field."""
 _OPERATION_OVERHEAD_BYTES: Final = 64
@@ -99,6 +103,21 @@ class AuditPolicy:
             _KEY_WRITES if write_prefixes else (), _KEY_READS if read_prefixes else ()
         )
         """The methods whose requests may be recorded."""
+        self._examined_operations = 0
+
+    def describe_all(self, method: int, messages: list[bytes]) -> list[Details | None]:
+        """Describes the requests to one method that arrived in a turn, within `MAX_TURN_OPERATIONS`."""
+        if method != Method.TXN:
+            return [self.describe(method, message) for message in messages]
+        self._examined_operations = 0
+        described: list[Details | None] = [None] * len(messages)
+        # The smallest come first, so that a flood of large transactions does not cost other clients their details.
+        for position, message in sorted(enumerate(messages), key=lambda item: len(item[1])):
+            if self._examined_operations < MAX_TURN_OPERATIONS or match_compare_and_put(message) is not None:
+                described[position] = self.describe(method, message)
+            else:
+                described[position] = _Renderer(truncated=True).operations([])
+        return described
 
     def describe(self, method: int, message: bytes) -> Details | None:
         """Returns the details to record for a request to one of `methods`, or None if it is not recorded."""
@@ -110,6 +129,7 @@ class AuditPolicy:
         if method in ADMINISTRATIVE_METHODS or method in (Method.LEASE_REVOKE, Method.LEASE_TIME_TO_LIVE):
             return _Renderer().request(request) if _is_relevant(method, request) else None
         operations = list(islice(_operations(method, request), MAX_EXAMINED_OPERATIONS + 1))
+        self._examined_operations += len(operations)
         matching = [operation for operation in operations if self._matches(operation)]
         truncated = len(operations) > MAX_EXAMINED_OPERATIONS
         return _Renderer(truncated).operations(matching) if matching or truncated else None

@@ -115,6 +115,22 @@ def test_the_records_of_calls_in_progress_are_bounded_and_written_at_shutdown(tm
     assert [record["code"] for record in records if "code" in record] == ["Unavailable"] * (3000 - log.dropped_records)
 
 
+def test_the_waiting_calls_of_one_user_do_not_displace_the_records_of_another(tmp_path: Path) -> None:
+    output = file_output(tmp_path / "audit.log")
+    callers: Any = SimpleNamespace(user_of=lambda _: "greedy", has_admin_token=lambda _: False, auth_enabled=True)
+    log = AuditLog(AuditPolicy([b"/"], []), output, "n1", callers)
+    log.calls_arrived(Method.PUT, list(range(2, 3002)), [PUT] * 3000, None)
+    dropped = log.dropped_records
+    callers.user_of = lambda _: "modest"
+    call(log, Method.PUT, PUT)
+    log.call_ended(2, 0, "", b"")
+    callers.user_of = lambda _: "greedy"
+    call(log, Method.PUT, PUT)
+    assert output.drain(DRAIN_SECONDS)
+    assert log.dropped_records == dropped > 0
+    assert '"user":"modest"' in (tmp_path / "audit.log").read_text()
+
+
 def test_a_call_is_recorded_with_the_user_that_the_member_identifies_later(tmp_path: Path) -> None:
     output = file_output(tmp_path / "audit.log")
     log = log_to(output)

@@ -28,6 +28,19 @@ def put(key: bytes) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v"))
 
 
+def test_a_turn_examines_a_bounded_number_of_operations_and_records_the_other_transactions() -> None:
+    large = rpc_pb2.TxnRequest(success=[put(b"other")] * 4000).SerializeToString()
+    small = rpc_pb2.TxnRequest(success=[put(b"/w/small")]).SerializeToString()
+    compare_and_put = rpc_pb2.TxnRequest(
+        compare=[rpc_pb2.Compare(key=b"/w/pod", target=rpc_pb2.Compare.MOD, mod_revision=5)],
+        success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"/w/pod", value=bytes(2 * len(large))))],
+    ).SerializeToString()
+    *flood, first, second = POLICY.describe_all(Method.TXN, [*[large] * 20, small, compare_and_put])
+    assert flood == [None] * 17 + [{"operations": [], "truncated": True}] * 3
+    assert [details["operations"][0]["key"] for details in (first, second)] == ["/w/small", "/w/pod"]
+    assert POLICY.describe_all(Method.TXN, [large]) == [None]
+
+
 def test_a_range_touches_a_prefix_exactly_if_it_contains_a_key_with_that_prefix() -> None:
     def strings(longest: int) -> list[bytes]:
         return [bytes(item) for size in range(1, longest + 1) for item in itertools.product(b"\0a\xff", repeat=size)]
