@@ -262,7 +262,14 @@ class Member:
         self._timestamps = Timestamps(self.raft, store, environment.unix_milliseconds)
         self.reads = Reads(timeout)
         self.watches = Watches(
-            store, transport, self._workers, metrics, limit_bytes, config.watch_progress_notify_interval, jobs
+            store,
+            transport,
+            self._workers,
+            metrics,
+            limit_bytes,
+            config.watch_progress_notify_interval,
+            jobs,
+            self.memory.watcher_bytes,
         )
         self.range_streams = RangeStreams(
             store, self.reads, transport, self._workers, metrics, limit_bytes, jobs=jobs, memory=self.memory

@@ -49,6 +49,8 @@ class MemoryBudget:
     """The engine's limit for the requests and for the unsent responses of one connection."""
     stream_bytes: int = 256 << 20
     """Unsent messages of all streams."""
+    watcher_bytes: int = 4 << 30
+    """The watchers and their keys."""
     chunk_bytes: int = 64 << 20
     """The chunks of all ranges that are read in parts."""
     unread_response_bytes: int = 256 << 20
@@ -77,6 +79,7 @@ class MemoryBudget:
             # The engine signals a full stream with this value, so it must exceed the watch hub's limit per stream.
             connection_bytes=min(max(spare // 8, 16 << 20), default.connection_bytes),
             stream_bytes=min(spare // 8, default.stream_bytes),
+            watcher_bytes=min(spare // 4, default.watcher_bytes),
             chunk_bytes=min(spare // 16, default.chunk_bytes),
             unread_response_bytes=min(spare // 8, default.unread_response_bytes),
             read_bytes=spare // 4,

@@ -17,11 +17,12 @@ from google.protobuf.message import DecodeError
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.jobs import ClientJobs
-from raftkv_node.server.fairness.queue import Client
+from raftkv_node.server.fairness.queue import Client, has_space
 from raftkv_node.server.fairness.rate_limits import LimitRate
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.auth.checks import permissions_of, require_read, user_for_key_access
 from raftkv_node.store.errors import (
@@ -47,6 +48,11 @@ MAX_MESSAGE_BYTES = (1 << 32) - 1
 """Maximum size of a gRPC message, whose length prefix has four bytes."""
 REVISION_TOO_LARGE = EtcdError(
     RESOURCE_EXHAUSTED, "raftkv: the events of one revision exceed the maximum gRPC message size; watch with fragments"
+)
+
+TOO_MANY_WATCHES = EtcdError(
+    RESOURCE_EXHAUSTED,
+    "raftkv: the member has no memory for more watches; cancel unused watches, or raise its memory limit",
 )
 
 REPLAYS = -1
@@ -77,10 +83,12 @@ class Watches(ClientStreams[WatchStream]):
         max_request_bytes: int,
         progress_seconds: float = DEFAULT_PROGRESS_SECONDS,
         jobs: ClientJobs | None = None,
+        max_watcher_bytes: int = DEFAULT_BUDGET.watcher_bytes,
     ) -> None:
         """`jobs` shares the workers between clients. Without it, history is read in the order of the requests."""
         super().__init__()
         self._jobs = jobs
+        self._max_watcher_bytes = max_watcher_bytes
         self.limit_rate: LimitRate | None = None
         """None if no user has a rate limit."""
         self._held: dict[WatchStream, int] = {}
@@ -183,7 +191,15 @@ class Watches(ClientStreams[WatchStream]):
                 return
         if self._jobs is not None:
             stream.client = self._jobs.clients.of(call_id, self._users.get(stream, ""))
+        if request.HasField("create_request") and not self._has_space(stream.client, len(message)):
+            self.hub.reject(stream, cancel_reason(TOO_MANY_WATCHES))
+            return
         stream.receive(request)
+
+    def _has_space(self, client: Client, request_bytes: int) -> bool:
+        """Returns whether a client may create another watcher. Clients with few watchers have a reserve."""
+        of_client = self.hub.watcher_bytes_by_client.get(client, 0)
+        return has_space(self.hub.watcher_bytes + request_bytes, of_client + request_bytes, self._max_watcher_bytes)
 
     def _authorize(self, stream: WatchStream, create: rpc_pb2.WatchCreateRequest) -> EtcdError | None:
         """Returns the error if the stream's user may not watch the requested keys. Otherwise records the user."""

@@ -78,6 +78,8 @@ class WatchHub:
         self.output = Output(stream_limit_bytes)
         self.streams: dict[WatchStream, None] = {}
         self.watchers_total = 0
+        self.watcher_bytes = 0
+        self.watcher_bytes_by_client: dict[str | int, int] = {}
         self._synced = SyncedWatchers()
         sizes = SizeLimits(response_bytes, large_revision_bytes)
         self._catch_up = CatchUp(store, self.output, self._synced, sizes, self._cancel_compacted)
@@ -165,8 +167,7 @@ class WatchHub:
         start = request.start_revision or revision + 1
         watcher = Watcher(stream, watch_id, key, end, start, request=request)
         stream.watchers[watch_id] = watcher
-        self.watchers_total += 1
-        self._count(key, 1)
+        self._count(watcher, 1)
         self._with_prev += watcher.variant.prev
         self.store.watching(True, self._with_prev > 0)
         stream.send([b"".join((self.store.header(), watcher.head, b"\x18\x01"))])
@@ -239,14 +240,17 @@ class WatchHub:
         self._synced.leave(watcher)
         self._catch_up.remove(watcher)
         del watcher.stream.watchers[watcher.id]
-        self.watchers_total -= 1
-        self._count(watcher.key, -1)
+        self._count(watcher, -1)
         self._with_prev -= watcher.variant.prev
         self.store.watching(self.watchers_total > 0, self._with_prev > 0)
 
-    def _count(self, key: bytes, change: int) -> None:
+    def _count(self, watcher: Watcher, change: int) -> None:
+        self.watchers_total += change
+        self.watcher_bytes += change * watcher.size_bytes
+        if of_client := self.watcher_bytes_by_client.pop(watcher.client, 0) + change * watcher.size_bytes:
+            self.watcher_bytes_by_client[watcher.client] = of_client
         if self.store.listed is not None:
-            self.store.listed.count_watch(key, change)
+            self.store.listed.count_watch(watcher.key, change)
 
     def _cancel_compacted(self, watcher: Watcher, compacted: int) -> None:
         self._drop(watcher)

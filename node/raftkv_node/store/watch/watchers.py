@@ -23,6 +23,9 @@ BLOCKED_QUEUE_BYTES: Final = 1 << 60
 _Request = rpc_pb2.WatchRequest
 _Create = rpc_pb2.WatchCreateRequest
 
+WATCHER_BYTES: Final = 1024
+"""The estimated memory of a watcher with its own group, apart from its keys."""
+
 MANY_CHANGES: Final = 1000
 """A revision with at least this many changes is matched by binary search instead of event by event."""
 
@@ -166,6 +169,7 @@ class Watcher:
     """One watch.  `next_revision` is the first revision whose events it has not been given."""
 
     __slots__ = (
+        "client",
         "end",
         "group",
         "head",
@@ -183,6 +187,8 @@ class Watcher:
         self, stream: WatchStream, watch_id: int, key: bytes, end: bytes | None, start: int, *, request: _Create
     ) -> None:
         self.stream = stream
+        self.client = stream.client
+        """The client to which the watcher's memory is charged. The stream's client may change."""
         self.id = watch_id
         self.key = key
         self.end = end
@@ -199,6 +205,11 @@ class Watcher:
         self.group: Group | None = None
         """The watcher's group, or None while it is unsynced."""
         self.head = b"\x10" + varint(watch_id) if watch_id else b""
+
+    @property
+    def size_bytes(self) -> int:
+        """The estimated memory of the watcher."""
+        return WATCHER_BYTES + len(self.key) + len(self.end or b"")
 
 
 class PendingRevision:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from queue import Full
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -109,6 +110,31 @@ def server(tmp_path: Path) -> Iterator[Server]:
 
 def events(server: Server, call_id: int) -> int:
     return sum(len(response.events) for response in server.transport.messages(call_id))
+
+
+def test_a_client_with_too_many_watches_is_refused_and_others_are_not(server: Server) -> None:
+    jobs: Any = SimpleNamespace(clients=SimpleNamespace(of=lambda call_id, _user: call_id))
+    limited = Watches(server.store, server.transport, server.workers, Metrics(), 1_500_000, 600.0, jobs, 1 << 20)
+
+    def send(call_id: int, **request: Any) -> rpc_pb2.WatchResponse:
+        limited.receive(call_id, rpc_pb2.WatchRequest(**request).SerializeToString())
+        limited.flush()
+        return server.transport.messages(call_id)[-1]
+
+    limited.open(7, False, 0.0)
+    limited.open(8, False, 0.0)
+    large = {"key": bytes(100_000)}
+    responses = [send(7, create_request=large) for _ in range(10)]
+    assert [response.canceled for response in responses] == [False] * 5 + [True] * 5
+    assert responses[-1].created and responses[-1].cancel_reason.endswith(watches.TOO_MANY_WATCHES.message)
+    while not send(7, create_request={"key": b"k"}).canceled:
+        assert limited.hub.watchers_total < 100
+    assert not send(8, create_request={"key": b"k"}).canceled
+    send(7, cancel_request={"watch_id": responses[0].watch_id})
+    assert not send(7, create_request=large).canceled
+    limited.end(7)
+    limited.end(8)
+    assert (limited.hub.watcher_bytes, limited.hub.watcher_bytes_by_client) == (0, {})
 
 
 def test_pieces_follow_as_the_client_takes_them(server: Server) -> None:
