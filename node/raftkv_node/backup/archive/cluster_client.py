@@ -13,6 +13,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.remote.client import stub
 from raftkv_node.remote.credentials import Credentials, Metadata
 from raftkv_node.remote.target import Target, TargetError, describe
+from raftkv_node.util.scans import scan_timeout_seconds
 
 CALL_SECONDS: Final = 10.0
 HASH_SECONDS: Final = 3600.0
@@ -74,23 +75,26 @@ class ClusterClient:
         """Returns HashKV at a revision."""
         self.describe()  # A linearizable read makes the member catch up first.
         request = rpc_pb2.HashKVRequest(revision=revision)
+        timeout = scan_timeout_seconds(HASH_SECONDS, self._database_bytes())
         response: rpc_pb2.HashKVResponse = self._call(
-            lambda channel, metadata: stub("Maintenance", channel).HashKV(
-                request, timeout=HASH_SECONDS, metadata=metadata
-            )
+            lambda channel, metadata: stub("Maintenance", channel).HashKV(request, timeout=timeout, metadata=metadata)
         )
         return response
 
-    def snapshot(self) -> Snapshot:
-        """Starts a snapshot on a member that answers."""
-        status = self._call(
+    def _database_bytes(self) -> int:
+        status: rpc_pb2.StatusResponse = self._call(
             lambda channel, metadata: stub("Maintenance", channel).Status(
                 rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata
             )
         )
+        return status.dbSize
+
+    def snapshot(self) -> Snapshot:
+        """Starts a snapshot on a member that answers."""
+        database_bytes = self._database_bytes()
         assert self._channel is not None
         channel, self._channel = self._channel, None
-        return Snapshot(channel, self._credentials, status.dbSize)
+        return Snapshot(channel, self._credentials, database_bytes)
 
     def close(self) -> None:
         """Closes the connection. The next call opens a new one."""

@@ -22,7 +22,7 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.store.backend.defragment import Defragmentation, NotEnoughSpace
+from raftkv_node.store.backend.defragment import Defragmentation, NotEnoughSpace, require_space
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 
@@ -100,10 +100,23 @@ class Defragmenter:
         for call, answer_at in calls:
             if self._stats.active and now < answer_at:
                 self._calls.append((call, answer_at))
-                continue
-            if self._stats.active:
-                self._logger.info("answered a defragmentation request before its deadline; the work continues")
-            call.ok(_WITHOUT_HEADER)
+            elif self._stats.active:
+                self._answer_early(call)
+            else:
+                call.ok(_WITHOUT_HEADER)
+
+    def _answer_early(self, call: Call) -> None:
+        """Answers a call at its deadline. A copy that has not started and would not fit now is no success."""
+        try:
+            if self._running is None:
+                require_space(self._files, self._directory.parent, self._member.store.db_size_in_use_bytes)
+        except (NotEnoughSpace, OSError) as error:
+            call.error(
+                EtcdError(RESOURCE_EXHAUSTED, f"raftkv: {error}, or wait until the running compaction has ended")
+            )
+            return
+        self._logger.info("answered a defragmentation request before its deadline; the work continues")
+        call.ok(_WITHOUT_HEADER)
 
     def _may_start(self, waited_seconds: float) -> bool:
         store = self._member.store

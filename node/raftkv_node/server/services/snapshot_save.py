@@ -31,7 +31,9 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Job, Workers
 from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, ServerStream, Steps, no_cleanup
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
+from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.install import BACKEND
+from raftkv_node.store.backend.snapshot import max_backend_bytes
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 
 DIRECTORY: Final = "saving"
@@ -55,8 +57,6 @@ MAX_STALL_SECONDS: Final = 300.0
 CLIENT_STALLED: Final = EtcdError(
     UNAVAILABLE, f"raftkv: the snapshot was cancelled because the client read nothing for {MAX_STALL_SECONDS:.0f} s"
 )
-MAX_GROWTH_SHARE: Final = 0.5
-"""Share of the space that was left for the backend's file at the start of a download, which the file may use up."""
 OUT_OF_SPACE: Final = EtcdError(
     RESOURCE_EXHAUSTED,
     "raftkv: the snapshot was cancelled because the database grew too much during the download; "
@@ -126,8 +126,7 @@ class SnapshotService:
             index = self._member.store.applied_index
             yield partial(self._poll_until, lambda: b"" if self._member.store.committed_index >= index else None)
             store = self._member.store
-            start = partial(builder.start, store.db_size_bytes, store.backend.map_bytes)
-            yield partial(self._run_job, submit, start)
+            yield partial(self._run_job, submit, partial(builder.start, store.backend))
             yield partial(self._run_job, submit, builder.read_size)
             size = builder.size
             offset = 0
@@ -246,9 +245,8 @@ class _Builder:
         """The size to which the backend's file may grow while the subprocess holds its read transaction."""
         self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self, backend_bytes: int, map_bytes: int) -> bytes:
-        spare_bytes = max(0, min(map_bytes - backend_bytes, shutil.disk_usage(self._backend).free))
-        self.max_backend_bytes = backend_bytes + int(spare_bytes * MAX_GROWTH_SHARE)
+    def start(self, backend: Backend) -> bytes:
+        self.max_backend_bytes = max_backend_bytes(backend)
         command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend)]
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self._process = process

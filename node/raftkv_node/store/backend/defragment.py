@@ -1,7 +1,7 @@
 """Online defragmentation: replaces the backend's file with a copy that has no free pages.
 
 The backend thread does the work in short steps between its commits, so no other thread ever writes to either file.
-Applying entries and serving reads never wait for a step.
+Reads never wait for a step. Applying entries waits only if the buffer of uncommitted changes fills up during one.
 
 1. **Copy.** Each step appends the next keys to `defrag.mdb` in one synced transaction, table by table. It first repeats
    the changes that commits have made to keys that are already copied. No read transaction outlives a step, so the
@@ -62,6 +62,16 @@ RELEASE_STEP_BYTES = 32 << 20
 
 class NotEnoughSpace(StoreError):
     """The disk cannot hold the copy."""
+
+
+def require_space(files: Files, directory: Path, copy_bytes: int) -> None:
+    """Raises `NotEnoughSpace` unless the disk of `directory` has room for a copy of this size."""
+    free, needed = files.free_bytes(directory), copy_bytes + RESERVE_BYTES
+    if free < needed:
+        raise NotEnoughSpace(
+            f"defragmentation needs {needed} bytes on the member's disk, but only {free} are free; "
+            "compact the history or enlarge the disk"
+        )
 
 
 def recover(directory: Path) -> None:
@@ -135,11 +145,11 @@ class Defragmentation:
             return self._release(self._obsolete)
         try:
             if self._copy is None:
-                self._require_space(self._backend.size_in_use_bytes)
+                require_space(self._files, self._directory, self._backend.size_in_use_bytes)
                 _remove_copy(self._directory)
                 self._copy = _Copy(self._backend, self._directory / COPY_FILE)
                 return True
-            self._require_space(0)
+            require_space(self._files, self._directory, 0)
             return not self._copy.advance() or self._switch(self._copy)
         except _SwitchFailed:
             raise
@@ -154,14 +164,6 @@ class Defragmentation:
             self._obsolete.leave()
             self._obsolete = None
         self.cancelled = self.finished = True
-
-    def _require_space(self, copy_bytes: int) -> None:
-        free, needed = self._files.free_bytes(self._directory), copy_bytes + RESERVE_BYTES
-        if free < needed:
-            raise NotEnoughSpace(
-                f"defragmentation needs {needed} bytes on the member's disk, but only {free} are free; "
-                "compact the history or enlarge the disk"
-            )
 
     def _switch(self, copy: _Copy) -> bool:
         """Replaces the original with the complete copy. Returns False if another process is opening the original."""

@@ -3,7 +3,7 @@
 `SnapshotSource` holds an LMDB read transaction, which sees exactly one synced commit, and produces the stream in
 pieces. Changes that are applied but not yet committed are not included. They are in the log, and the stream states its
 applied index. The transaction prevents LMDB from reusing the pages that it sees, so a source must not stay open
-indefinitely.
+indefinitely, and it fails before the growth of the file endangers the backend.
 
 `SnapshotSink` accepts the stream in pieces of any size, verifies it, and writes it to a separate LMDB environment. It
 modifies nothing else. Its memory use is bounded by two batches of `SINK_BYTES` plus one record and one piece.
@@ -39,7 +39,7 @@ from raftkv_node.store.backend.database import (
     Backend,
 )
 from raftkv_node.store.backend.database import FORMAT_VERSION as BACKEND_VERSION
-from raftkv_node.store.errors import StoreCorrupt, StoreNewer
+from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer
 
 MAGIC = b"RAFTKVSN"
 FORMAT_VERSION = 1
@@ -61,6 +61,18 @@ PIECE_BYTES = 64 << 10
 """The source collects records up to this size before it hashes and emits them."""
 SINK_BYTES = 4 << 20
 """The sink writes a transaction once it has buffered this many bytes."""
+MAX_GROWTH_SHARE = 0.5
+"""Share of the space that is left for the backend's file at the start of a snapshot, which the file may use up."""
+
+
+def max_backend_bytes(backend: Backend) -> int:
+    """Returns the size to which the backend's file may grow during a snapshot that starts now.
+
+    A full disk or map would stop the member. The free space is that of the parent directory, because a backend that
+    came from a snapshot has been renamed since it was opened.
+    """
+    spare_bytes = min(backend.map_bytes - backend.size_bytes, shutil.disk_usage(backend.path.parent).free)
+    return backend.size_bytes + int(max(0, spare_bytes) * MAX_GROWTH_SHARE)
 
 
 class SnapshotInvalid(StoreCorrupt):
@@ -86,6 +98,8 @@ class SnapshotSource:
         """`bootstrap_configuration` is in encoded form, and is used if no configuration entry has been applied yet."""
         self.size_bytes = backend.size_in_use_bytes
         """The approximate size of the stream."""
+        self._backend = backend
+        self._max_backend_bytes = max_backend_bytes(backend)
         database = backend.database
         self._txn: lmdb.Transaction | None = database.env.begin()
         self._buffer = bytearray()
@@ -113,7 +127,12 @@ class SnapshotSource:
             raise
 
     def read(self, max_bytes: int) -> bytes:
-        """Returns up to `max_bytes` of the stream, or b"" at its end. Raises `lmdb.Error` if reading fails."""
+        """Returns up to `max_bytes` of the stream, or b"" at its end.
+
+        Raises `lmdb.Error` if reading fails, and `StoreError` if the backend has grown beyond `max_backend_bytes`.
+        """
+        if self._txn is not None and self._backend.size_bytes > self._max_backend_bytes:
+            raise StoreError("the database grew too much during the transfer; enlarge the member's disk and quota")
         buffer = self._buffer
         while len(buffer) < max_bytes and self._pieces is not None:
             piece = next(self._pieces, None)
@@ -296,7 +315,10 @@ class SnapshotSink:
         self._wait_for_write()
         batch, self._buffered = self._buffered, {number: [] for number in self._buffered}
         self._buffered_bytes = 0
-        self._writing = self._writer.submit(self._commit, batch)
+        try:
+            self._writing = self._writer.submit(self._commit, batch)
+        except RuntimeError as error:  # For example at the limit on processes. That must fail only the transfer.
+            raise OSError(f"cannot start the thread that writes the snapshot: {error}") from error
 
     def _wait_for_write(self) -> None:
         """Waits for the previous batch, and raises its error if it failed."""

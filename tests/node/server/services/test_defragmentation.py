@@ -154,6 +154,19 @@ def test_a_lack_of_space_is_the_response_and_is_reported(rig: Rig) -> None:
     assert rig.member.metrics.defragmentation.failures == 1 and not rig.completed
 
 
+def test_a_call_that_ends_during_a_purge_reports_a_lack_of_space(rig: Rig) -> None:
+    rig.free = 1000
+    rig.compact()
+    call = rig.request(5.0)
+    rig.advance(4.0)
+    (error,) = call.results
+    assert isinstance(error, EtcdError) and error.grpc_code == RESOURCE_EXHAUSTED
+    rig.free = 1 << 40
+    rig.purge()
+    rig.advance(5.0)
+    assert rig.completed == 1, "the request stays valid, because the purge may make the copy fit"
+
+
 def test_it_starts_again_after_a_snapshot_has_replaced_the_backend_and_its_directory(rig: Rig) -> None:
     call = rig.request()
     rig.service.tick(0.0)

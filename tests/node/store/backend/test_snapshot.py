@@ -9,16 +9,19 @@ import gc
 import hashlib
 import shutil
 import struct
+import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from time import monotonic, sleep
+from types import SimpleNamespace
 
 import pytest
 from raftkv_node._engine import crc32c
 from raftkv_node.adr import Files
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Snapshot, initial_configuration
-from raftkv_node.store import Batch, Store, StoreCorrupt, StoreNewer, commands
+from raftkv_node.store import Batch, Store, StoreCorrupt, StoreError, StoreNewer, commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend import snapshot as snapshot_module
 from raftkv_node.store.backend.database import Backend
@@ -273,6 +276,39 @@ def test_a_failed_batch_fails_the_stream(tmp_path: Path, monkeypatch: pytest.Mon
         for at in range(0, len(stream), 8192):
             made.feed(stream[at : at + 8192])
     made.close()
+
+
+def test_the_next_batch_and_closing_wait_for_the_running_commit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made, may_finish = sink(tmp_path), threading.Semaphore(0)
+    monkeypatch.setattr(made, "_commit", lambda _batch: may_finish.acquire())
+    made._write()
+    with ThreadPoolExecutor(1) as pool:
+        for step in (made._write, made.close):
+            running = pool.submit(step)
+            finished_early = wait([running], 0.1).done
+            may_finish.release()
+            running.result(60)
+            assert not finished_early
+
+
+def test_a_source_fails_before_the_growing_backend_fills_the_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    free_bytes = 4 << 20
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: SimpleNamespace(free=free_bytes))
+    growing = Store.open(tmp_path / "backend", start_thread=False)
+    for number in range(20):
+        apply(growing, put(b"%d" % number, bytes(50_000)))
+    commit(growing)
+    source, before = SnapshotSource(growing.backend, CLUSTER, b""), growing.db_size_bytes
+    with pytest.raises(StoreError, match="grew too much"):
+        while source.read(1000):
+            apply(growing, put(b"key", bytes(100_000)))
+            commit(growing)
+    source.close()
+    assert free_bytes / 2 < growing.db_size_bytes - before < free_bytes
 
 
 # -- installing ------------------------------------------------------------------------------------------------------
