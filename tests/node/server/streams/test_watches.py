@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.workers import Workers
@@ -113,7 +115,8 @@ def events(server: Server, call_id: int) -> int:
 
 
 def test_a_client_with_too_many_watches_is_refused_and_others_are_not(server: Server) -> None:
-    jobs: Any = SimpleNamespace(clients=SimpleNamespace(of=lambda call_id, _user: call_id))
+    one_connection_per_call: Any = SimpleNamespace(connection_runs=lambda call_ids: [(call_ids[0], 1)])
+    jobs = ClientJobs(server.workers.submit, Clients(one_connection_per_call, Metrics(), {}, ()), lambda: 0.0)
     limited = Watches(server.store, server.transport, server.workers, Metrics(), 1_500_000, 600.0, jobs, 1 << 20)
 
     def send(call_id: int, **request: Any) -> rpc_pb2.WatchResponse:
