@@ -44,7 +44,7 @@ def fill(kv: rpc_pb2_grpc.KVStub, keys: int) -> None:
 
 
 class Other:
-    """A client that repeats one request and records its longest response time."""
+    """A client that repeats one request and records the longest time until it succeeds."""
 
     def __init__(self, cluster: Cluster, request: Callable[[rpc_pb2_grpc.KVStub], object]) -> None:
         self._channel, self._kv = connect(cluster)
@@ -57,8 +57,19 @@ class Other:
     def _run(self) -> None:
         while not self._ended.is_set():
             began = time.monotonic()
-            self._request(self._kv)
+            while not self._succeeds() and not self._ended.is_set():
+                pass
             self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
+
+    def _succeeds(self) -> bool:
+        """Sends the request once. A server that blocks for longer than its request timeout rejects it."""
+        try:
+            self._request(self._kv)
+        except grpc.RpcError as error:
+            if error.details() != "etcdserver: request timed out":
+                raise
+            return False
+        return True
 
     def end(self) -> float:
         """Stops the client. Returns its longest response time since `longest_seconds` was reset."""
