@@ -100,6 +100,7 @@ class SnapshotSource:
         """The approximate size of the stream."""
         self._backend = backend
         self._max_backend_bytes = max_backend_bytes(backend)
+        self._is_outgrown = False
         database = backend.database
         self._txn: lmdb.Transaction | None = database.env.begin()
         self._buffer = bytearray()
@@ -132,6 +133,9 @@ class SnapshotSource:
         Raises `lmdb.Error` if reading fails, and `StoreError` if the backend has grown beyond `max_backend_bytes`.
         """
         if self._txn is not None and self._backend.size_bytes > self._max_backend_bytes:
+            self._is_outgrown = True
+            self.close()  # The caller may keep the source for retries, but the growth must stop now.
+        if self._is_outgrown:
             raise StoreError("the database grew too much during the transfer; enlarge the member's disk and quota")
         buffer = self._buffer
         while len(buffer) < max_bytes and self._pieces is not None:
@@ -147,7 +151,7 @@ class SnapshotSource:
     @property
     def done(self) -> bool:
         """Whether the whole stream has been read."""
-        return self._pieces is None and not self._buffer
+        return self._pieces is None and not self._buffer and not self._is_outgrown
 
     def close(self) -> None:
         """Releases the source. May be called more than once, but not while another thread is reading."""
