@@ -138,7 +138,7 @@ def test_a_cancellation_kills_a_subprocess_that_has_produced_nothing_yet(three: 
 
 def test_a_download_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: Path) -> None:
     builder = snapshot_save._Builder(tmp_path)
-    builder.start(backend_bytes=1000, map_bytes=3000)
+    builder.start(cast(Any, SimpleNamespace(path=tmp_path, size_bytes=1000, map_bytes=3000)))
     builder.close()
     ended: dict[int, object] = {}
     store = SimpleNamespace(db_size_bytes=2000)
