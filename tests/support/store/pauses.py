@@ -10,7 +10,6 @@ from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.apply.state_machine import ApplyResult
 
 from tests.support.store.driver import TERM, batch_of
-from tests.support.store.watches import Watching
 
 
 def slices(store: Store, *requests: Any) -> Iterator[ApplyResult]:
@@ -28,9 +27,3 @@ def start_deferred(store: Store, result: ApplyResult) -> list[Any]:
 
 def finish(results: list[Any]) -> list[Any]:
     return [item.run() if isinstance(item, ColdRead) else item for item in results]
-
-
-def publish(watching: Watching, result: ApplyResult) -> None:
-    if result.skipped is not None:
-        watching.hub.skip(result.skipped)
-    watching.hub.publish(result.events)

@@ -7,6 +7,7 @@ from typing import Any
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import Event
+from raftkv_node.store.apply.state_machine import ApplyResult
 from raftkv_node.store.watch.hub import WatchHub, WatchStream
 
 from tests.support.store.driver import TERM, Driver, batch_of
@@ -25,7 +26,9 @@ class Watching:
 
     def apply(self, *requests: Any) -> None:
         driver = self.driver
-        result = driver.store.apply(driver.index + 1, TERM, batch_of(*requests))
+        self.publish(driver.store.apply(driver.index + 1, TERM, batch_of(*requests)))
+
+    def publish(self, result: ApplyResult) -> None:
         if result.skipped is not None:
             self.hub.skip(result.skipped)
         self.hub.publish(result.events)

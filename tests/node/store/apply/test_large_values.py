@@ -7,7 +7,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.apply import prefetch
 
 from tests.support.store.driver import batch_of
-from tests.support.store.pauses import finish, publish, slices, start_deferred
+from tests.support.store.pauses import finish, slices, start_deferred
 from tests.support.store.watches import Watching, create
 
 Compare, Delete, Op = rpc_pb2.Compare, rpc_pb2.DeleteRangeRequest, rpc_pb2.RequestOp
@@ -93,7 +93,7 @@ def test_watchers_read_many_large_previous_values_from_the_history(make_driver, 
     create(stream, b"x", b"y", watch_id=2)
     watching.take(stream)
     for result in slices(driver.store, Put(key=b"k", value=b"1"), *CHANGES_VALUES[name], Put(key=b"k", value=b"2")):
-        publish(watching, result)
+        watching.publish(result)
     assert driver.store.cache_misses_total <= MAX_READ_VALUES
     assert [watcher.id for watcher in watching.hub.unsynced] == [1]
     events = read_events(watching, stream)

@@ -22,7 +22,7 @@ from raftkv_node.store.reads import deferred as deferred_reads
 
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain
 from tests.support.store.driver import Driver, Expiry, batch_of, fast_folder
-from tests.support.store.pauses import finish, publish, slices, start_deferred
+from tests.support.store.pauses import finish, slices, start_deferred
 from tests.support.store.strategies import txns, writes
 from tests.support.store.watches import Client, Create, Watching, create
 
@@ -171,7 +171,7 @@ def test_only_the_affected_watchers_read_a_long_revision_from_the_history(driver
     watching.take(stream)
     for result in slices(driver.store, Put(key=b"k", value=b"1"), Delete(**ALL), Put(key=b"k", value=b"2")):
         assert sum(len(events) for _, events in result.events) <= 1
-        publish(watching, result)
+        watching.publish(result)
     assert [watcher.id for watcher in watching.hub.unsynced] == [2]
     watching.catch_up()
     events = [event for response in watching.take(stream) for event in response.events]
@@ -312,7 +312,7 @@ class PausingPair(Pair):
         index = store.applied_index
         expected = [self.expected(request) for request in requests]
         for number, result in enumerate(slices(store, *requests)):
-            publish(self.watching, result)
+            self.watching.publish(result)
             if store.paused:
                 self.check_visible()
                 driver.commit(index + 1)
