@@ -108,6 +108,9 @@ prometheusRule:
   enabled: false
   # Labels that your Prometheus uses to select the PrometheusRule.
   labels: {}
+  # Address at which your team browses this repository, for example `https://git.example/team/raftkv/blob/main`. If set,
+  # each alert gets the annotation `runbook_url`.
+  runbookBaseURL: ""
 
 dashboards:
   # Create a ConfigMap for each Grafana dashboard. Grafana's sidecar discovers them by label.

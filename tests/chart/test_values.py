@@ -136,6 +136,16 @@ def test_monitoring_holds_the_repositorys_dashboards_and_alerts() -> None:
     assert all(one["metadata"]["labels"]["grafana_dashboard"] == "1" for one in release.of("ConfigMap"))
 
 
+@pytest.mark.parametrize("base", ["https://git.example/raftkv", "https://git.example/raftkv/"])
+def test_each_alert_links_to_its_runbook_under_the_base_url(base: str) -> None:
+    (rule,) = _render(prometheusRule={"enabled": True, "runbookBaseURL": base}).of("PrometheusRule")
+    alerts = [one for group in rule["spec"]["groups"] for one in group["rules"] if "alert" in one]
+    assert alerts
+    for alert in alerts:
+        expected = f"https://git.example/raftkv/docs/alerts.md#{alert['alert'].lower()}"
+        assert alert["annotations"]["runbook_url"] == expected
+
+
 def test_namespaces_narrow_the_rights() -> None:
     release = _render(namespaces=["shop", "bank"], podMonitor={"enabled": True})
     assert sorted(one["metadata"]["namespace"] for one in release.of("Role")) == ["bank", "raftkv-system", "shop"]

@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: >-
             The log buffer of {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} is
-            {{ $value | humanizePercentage }} full. Writes block when it is full.
+            {{ $value | humanizePercentage }} full. Writes wait above 90%.
           runbook: docs/alerts.md#raftkvlogbuffernearlyfull
 
       - alert: RaftKVNoSpace

@@ -105,5 +105,15 @@ metadata:
   labels:
     {{- toYaml (merge (include "raftkv-operator.labels" . | fromYaml) (.Values.prometheusRule).labels) | nindent 4 }}
 spec:
-  {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
+  {{- $alerts := .Files.Get "files/alerts.yaml" | fromYaml }}
+  {{- with $base := (.Values.prometheusRule).runbookBaseURL }}
+  {{- range $alerts.groups }}
+  {{- range .rules }}
+  {{- if .alert }}
+  {{- $_ := set .annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" $base) .annotations.runbook) }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
+  {{- toYaml $alerts | nindent 2 }}
 {{- end }}
