@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -27,19 +28,24 @@ def sections() -> dict[int, str]:
 
 def commands(task: int) -> list[str]:
     """The commands of a task's console blocks."""
-    return re.findall(r"^\$ (.+)$", sections()[task].replace("\\\n", ""), flags=re.MULTILINE)
+    return re.findall(r"^ *\$ (.+)$", sections()[task].replace("\\\n", ""), flags=re.MULTILINE)
 
 
 def inline(task: int, beginning: str) -> str:
-    """The only code span or one-line YAML block of a task that has this beginning."""
-    text = re.sub(r"```yaml\n(.*)\n```", r"`\1`", sections()[task])
-    (found,) = set(re.findall(rf"`({re.escape(beginning)}[^`\n]*)`", text))
+    """The only code span of a task that has this beginning."""
+    (found,) = set(re.findall(rf"`({re.escape(beginning)}[^`\n]*)`", sections()[task]))
     return found
 
 
 def fields(task: int, beginning: str) -> dict[str, Any]:
     """A code span that holds YAML, parsed."""
     return yaml.safe_load(inline(task, beginning))
+
+
+def manifest(task: int) -> str:
+    """The only YAML block of a task."""
+    (found,) = re.findall(r"```yaml\n(.*?)```", sections()[task], flags=re.DOTALL)
+    return textwrap.dedent(found)
 
 
 def shell(command: str, placeholders: Mapping[str, str] | None = None) -> str:

@@ -10,6 +10,7 @@ import re
 import uuid
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
+from pathlib import Path
 
 import pytest
 
@@ -17,7 +18,7 @@ from tests.chart.helm import helm
 from tests.cluster import hosts, setup
 from tests.cluster.helpers import crashed, member_hosts, run_pod
 from tests.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, RELEASE, VERSION
-from tests.cluster.task_page import commands, fields, inline, sections, shell
+from tests.cluster.task_page import commands, fields, inline, manifest, sections, shell
 from tests.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
@@ -154,18 +155,21 @@ def test_task_06_changes_the_version_in_both_directions() -> None:
         trial.remove()
 
 
-def test_task_07_backs_up_to_s3_and_restores(demo: Trial) -> None:
-    back_up, list_backups = commands(7)
+def test_task_07_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) -> None:
+    create_secret, back_up, list_backups, restore, wait = commands(7)
     endpoint = start_minio(KUBECTL, "backups")
-    KUBECTL.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "backups"}, "stringData": S3_CREDENTIALS})
+    key_id, secret_key = S3_CREDENTIALS.values()
+    shell(create_secret, {"=KEY_ID": f"={key_id}", "=SECRET_KEY": f"={secret_key}"})
     try:
         with _writes(demo) as load:
             shell(back_up, {"https://s3.example.com": endpoint})
         (backup,) = KUBECTL.get("rkvb")["items"]
         assert "Completed" in shell(list_backups)
-        spec = fields(7, "spec:")["spec"]
-        spec["bootstrap"]["restore"]["backup"] = backup["metadata"]["name"]
-        restored = _create(KUBECTL, "restored", spec)
+        saved_manifest = tmp_path / "restored.yaml"
+        saved_manifest.write_text(manifest(7).replace("NAME", backup["metadata"]["name"]))
+        shell(restore, {saved_manifest.name: str(saved_manifest)})
+        shell(wait)
+        restored = Trial(KUBECTL, "restored")
         _wait_for(restored, 3)
         history = load.writer.history
         saved = history.of_cluster(demo.status()["clusterID"], backup["status"]["revision"])
@@ -215,22 +219,26 @@ def test_task_11_installs_the_alerts(demo: Trial) -> None:
     assert set(re.findall(r"`(RaftKV\w+)`", sections()[11])) <= alerts
 
 
-def test_task_12_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl) -> None:
+def test_task_12_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl, tmp_path: Path) -> None:
+    create, following, cut_over, taking_over, confirm, done = (
+        f"{command} --namespace={kubectl.namespace}" for command in commands(12)
+    )
+    saved_manifest, moved = tmp_path / "follow.yaml", Trial(kubectl, "demo")
+    saved_manifest.write_text(manifest(12))
     source = Writer(start_etcd(kubectl), "/etcd/", threads=2, pause_seconds=0.05)
     source.start()
     try:
         wait_until("writes to etcd", lambda: source.count() > 50, START_SECONDS)
-        moved = _create(kubectl, "demo", fields(12, "spec:")["spec"])
-        read_phase = f"{inline(12, 'kubectl get rkv')} --namespace={kubectl.namespace}"
-        moved.wait("Following", lambda: '"Following"' in shell(read_phase))
-        moved.patch({"bootstrap": {"follow": fields(12, "cutover:")}})
-        moved.wait("TakingOver", lambda: '"TakingOver"' in shell(read_phase))
+        shell(create, {saved_manifest.name: str(saved_manifest)})
+        for command in (following, cut_over, taking_over):
+            shell(command)
     finally:
         history = source.stop()
     with _writes(moved):
         kubectl.run("delete", "statefulset", "etcd", "--cascade=foreground")
-        moved.patch({"bootstrap": {"follow": fields(12, "sourceIsClosed:")}})
-        moved.wait("Done", lambda: '"Done"' in shell(read_phase) and settled(kubectl, 3))
+        shell(confirm)
+        shell(done)
+        _wait_for(moved, 3)
     check_writes(member_pods(kubectl), history)
 
 
