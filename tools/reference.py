@@ -70,15 +70,14 @@ def status() -> str:
 
 
 def calls() -> str:
-    """Returns the table of etcd's services, with their supported and unsupported RPCs."""
-    rows = ["| service | reads | changes | answers UNIMPLEMENTED |", "| --- | --- | --- | --- |"]
+    """Returns the table of etcd's services and their RPCs. Raises `KeyError` for an RPC that members do not serve."""
+    rows = ["| service | reads | changes |", "| --- | --- | --- |"]
     served = {method.path: method for method in Method}
     files = rpc_pb2.DESCRIPTOR, lock_pb2.DESCRIPTOR, election_pb2.DESCRIPTOR
     for name, service in [one for file in files for one in file.services_by_name.items()]:
-        found: tuple[list[str], ...] = ([], [], [])
+        found: tuple[list[str], ...] = ([], [])
         for call in service.methods:
-            method = served.get(f"/{service.full_name}/{call.name}")
-            found[2 if method is None else int(method.writes)].append(call.name)
+            found[int(served[f"/{service.full_name}/{call.name}"].writes)].append(call.name)
         rows.append(f"| {name} | {' | '.join(', '.join(names) for names in found)} |")
     return "\n".join(rows)
 

@@ -117,6 +117,6 @@ def test_the_manual_does_what_it_says(tmp_path: Path) -> None:
         assert len(programs) == 2 and "--user root:SECRET auth disable" in disable
         for program in programs:
             subprocess.run([sys.executable, "-c", program], check=True)
-        assert run(one, "root:FOUND", "get", "shop/orders/2") == "shop/orders/2\nnew\n"
-        disable = exported + disable.replace("SECRET", "FOUND")
+        assert run(one, "root:NEW_PASSWORD", "get", "shop/orders/2") == "shop/orders/2\nnew\n"
+        disable = exported + disable.replace("SECRET", "NEW_PASSWORD")
         assert subprocess.run(["bash", "-c", disable], capture_output=True, check=True).stdout.startswith(b"Auth")
