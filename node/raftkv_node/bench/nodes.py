@@ -182,13 +182,13 @@ class HeartbeatResult:
         return "\n".join([*lines, *report.problem_lines(self.outcome)])
 
 
-_HEAD = f"  {'':<10}{'per second':>12}{'p50':>10}{'p99':>10}{'p99.9':>10}{'slowest':>10}"
+_HEAD = f"  {'':<10}{'per second':>12}{'p50':>12}{'p99':>12}{'p99.9':>12}{'slowest':>12}"
 
 
 def _line(name: str, measured: Histogram, seconds: float) -> str:
     times = [measured.percentile(p) / 1e6 for p in (50, 99, 99.9)] + [measured.max_ns / 1e6]
     rate = measured.count / seconds if seconds else 0.0
-    return f"  {name:<10}{rate:>12,.1f}" + "".join(f"{latency:>7.2f} ms" for latency in times)
+    return f"  {name:<10}{rate:>12,.1f}" + "".join(f" {latency:>8.2f} ms" for latency in times)
 
 
 def cannot_pass(snapshot: LoadSnapshot, plan: LoadPlan, max_renewals: float, p999_seconds: float) -> bool:

@@ -97,6 +97,13 @@ def test_history_is_compacted_one_round_later(
     assert compactor.compactions == 3
 
 
+def test_latencies_of_seconds_stay_separate_in_the_report() -> None:
+    slow = SimpleNamespace(count=1, max_ns=31_000_000_000, percentile=lambda _: 2_100_000_000)
+    line = nodes._line("event", slow, 1.0)
+    assert line.split()[2:] == ["2100.00", "ms"] * 3 + ["31000.00", "ms"]
+    assert len(line) == len(nodes._HEAD)
+
+
 def test_the_search_ends_within_a_tenth_of_the_limit() -> None:
     for limit in (120, 999, 20_000, 47_000, 5_000_000, 9_999_999):
         asked: list[int] = []
