@@ -36,12 +36,13 @@ def flags_markdown() -> str:
     sections = []
     for treatment, (title, last_column) in _SECTIONS.items():
         has_defaults = treatment is Treatment.IMPLEMENTED
-        heading = ["flag", "environment", "other key in the file", *["default"] * has_defaults, last_column]
+        heading = ["flag, variables and other key in the file", *["default"] * has_defaults, last_column]
         rows = [heading, ["---"] * len(heading)]
         for flag in _rows(treatment):
-            names = _code(*(f"--{name}" for name in flag.names))
+            # The names share a column, because separate columns would push the description off the page.
+            names = _code(*(f"--{name}" for name in flag.names), *flag.variables, *flag.keys)
             default = [_code(flag.default or "")] * has_defaults
-            rows.append([names, _code(*flag.variables), _code(*flag.keys), *default, flag.help])
+            rows.append([names, *default, flag.help])
         sections.append("\n".join([f"## {title}", "", *(f"| {' | '.join(row)} |" for row in rows)]))
     return "\n\n".join(sections)
 
@@ -51,4 +52,4 @@ def _rows(treatment: Treatment) -> list[Flag]:
 
 
 def _code(*words: str) -> str:
-    return ", ".join(f"`{word}`" for word in words if word)
+    return "<br>".join(f"`{word}`" for word in words if word)
