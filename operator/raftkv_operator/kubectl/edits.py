@@ -186,7 +186,7 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], allowed: Sequence[str] = 
         return Edit(patch, f"Members can be scheduled on {free}. No member is moved now.")
     present = [entry["name"] for entry in _status(cluster).get("members") or () if entry.get("host") in desired]
     effect = (
-        f"{', '.join(present)}: moved to other hosts, one at a time, as hosts become available. A member keeps its "
+        f"{', '.join(present)}: will move to other hosts, one at a time, as hosts become available. A member keeps its "
         "disk, unless the disk is local to the host. In that case a new member replaces it first."
         if present
         else f"No member runs on {' or '.join(desired)}, and none will be scheduled there."

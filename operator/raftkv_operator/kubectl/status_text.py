@@ -212,7 +212,7 @@ def _member_problems(document: Object, now: datetime) -> Iterator[str]:
             detail = "" if why and why in document.get("message", "") else why
             yield f"{name}: not ready for {since}" + (f": {detail}" if detail else "")
         if member.get("missingSince"):
-            yield f"{name}: has been eligible for replacement for {age(member['missingSince'], now)}"
+            yield f"{name}: its host, disk or log buffer has been missing for {age(member['missingSince'], now)}"
         disk, pod = member.get("disk", {}), member.get("pod", {})
         if disk.get("deleted"):
             yield f"{name}: its volume claim {disk['name']} is being deleted"

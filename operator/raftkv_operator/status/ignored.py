@@ -62,7 +62,10 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     elif request.cluster_id != cluster_identity.abandoned or (
         cluster_identity.phase == "Opened" and cluster_identity.origin
     ):
-        why = f"cluster {named} was already replaced. Remove the field, or set clusterID to {actual} to recover again"
+        why = (
+            f"cluster {named} was already replaced, so you can remove the field. "
+            f"To recover again, set clusterID to {actual}"
+        )
         other_target = (
             request.back_to is not None
             and bool(cluster_identity.origin)

@@ -46,7 +46,8 @@ def recovery_report(
         return None
     if since is None or observed.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
         return None
-    if not old.get("recovery") and _quorum_is_loading(observed, members):
+    reported = (old.get("recovery") or {}).get("clusterID") == hex_id(cluster_identity.cluster_id)
+    if not reported and (_quorum_is_loading(observed, members) or _successor_is_starting(observed, cluster_identity)):
         return None
     before = {member_status["name"]: member_status for member_status in (old.get("recovery") or {}).get("members", ())}
     messages = {member_status["name"]: member_status.get("message", "") for member_status in members}
@@ -74,6 +75,25 @@ def recovery_report(
             else {}
         ),
     }
+
+
+def _successor_is_starting(observed: Observed, cluster_identity: ClusterIdentity) -> bool:
+    """Returns whether the only member of a recovered cluster is on its way to run, with no sign of a failure.
+
+    The time without a leader includes the outage of the abandoned cluster. Without this check, the status would offer a
+    second recovery while the first one is still in progress.
+    """
+    if not cluster_identity.abandoned or len(cluster_identity.members) != 1:
+        return False
+    number = cluster_identity.members[0].number
+    if _disk(observed, number) != "there" or observed.lost_buffer_host(number):
+        return False
+    pod = observed.pods.get(number)
+    if pod is None:
+        return True
+    if pod.exit_code is not None or pod.preparation_error or pod.blocked_reason:
+        return False
+    return pod.started is None or observed.now - pod.started < REPORT_AFTER
 
 
 def _quorum_is_loading(observed: Observed, members: Sequence[Object]) -> bool:

@@ -262,7 +262,7 @@ def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
     host = cluster["status"]["members"][1]["host"]
     edit = edits.leave_hosts(cluster, [host, host])
     assert edit.patch == {"spec": {"scheduling": {"leaveHosts": [host]}}}
-    assert edit.effect.startswith("demo-2: moved to other hosts") and edit.effect.endswith(
+    assert edit.effect.startswith("demo-2: will move to other hosts") and edit.effect.endswith(
         f"\nkubectl raftkv leave-hosts demo -n default --return={host}"
     )
     assert "No member runs on n99" in edits.leave_hosts(cluster, ["n99"]).effect

@@ -288,7 +288,7 @@ def _stuck_hint(view: ClusterView, pod: PodView, is_chosen: bool) -> str:
         return ""
     if is_chosen:
         return f": host {pod.host} is not responding. If it is powered off, run: kubectl delete pod {pod.name} --force"
-    return f": {remedy_for(pod)}"
+    return f": {remedy_for(view, pod)}"
 
 
 def _issue_successor(view: ClusterView) -> Iterator[RuleResult]:

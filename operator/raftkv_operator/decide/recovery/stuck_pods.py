@@ -30,9 +30,16 @@ def is_switched_off(view: ClusterView, request: Recovery, pod: PodView) -> bool:
     return pod.host in request.switched_off and (host is None or not host.usable)
 
 
-def remedy_for(pod: PodView) -> str:
+def remedy_for(view: ClusterView, pod: PodView) -> str:
     """Returns the message that explains how a user can resolve a stuck pod."""
-    return f"host {pod.host} is not responding. If it is powered off, add it to spec.recovery.switchedOff"
+    remedy = f"host {pod.host} is not responding. If it is powered off, add it to spec.recovery.switchedOff"
+    hosts = sorted({other.host for other in view.observed.pods.values() if is_stuck(view, other)})
+    if len(hosts) > 1:
+        remedy += (
+            ". A patch replaces that list, so name every host that is powered off. "
+            f"These hosts are not responding: {', '.join(hosts)}"
+        )
+    return remedy
 
 
 def stuck_message(view: ClusterView, request: Recovery) -> str:
@@ -42,5 +49,5 @@ def stuck_message(view: ClusterView, request: Recovery) -> str:
     """
     for number, pod in sorted(view.observed.pods.items()):
         if is_stuck(view, pod) and not is_switched_off(view, request, pod):
-            return f"{view.names.member(number)} cannot be stopped: {remedy_for(pod)}"
+            return f"{view.names.member(number)} cannot be stopped: {remedy_for(view, pod)}"
     return ""

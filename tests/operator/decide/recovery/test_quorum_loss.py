@@ -94,6 +94,28 @@ def test_m2_a_new_cluster_goes_on_with_what_one_member_has() -> None:
     assert not [words for words in world.writes[before:] if "latch" in words], "the word stays in Git, and is done"
 
 
+def test_the_status_names_every_unreachable_host_because_a_patch_replaces_the_list() -> None:
+    world = without_quorum()
+    word(world, switchedOff=off(world)[:1])
+    loop = world.operator()
+    for _ in range(40):
+        world.step(loop)
+    assert f"These hosts are not responding: {', '.join(off(world))}" in world.status["message"]
+
+
+def test_no_second_recovery_is_offered_while_the_new_cluster_elects_its_first_leader() -> None:
+    world = without_quorum()
+    loop = world.operator()
+    for _ in range(60):
+        world.step(loop)
+    old = world.status["recovery"]["clusterID"]
+    word(world, switchedOff=off(world))
+    for _ in range(100):
+        world.step(loop)
+        assert world.status.get("recovery", {"clusterID": old})["clusterID"] == old
+    check(world, int(old, 16))
+
+
 def test_the_status_says_what_is_left_and_the_way_on() -> None:
     world = without_quorum()
     loop = world.operator()
