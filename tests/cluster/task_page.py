@@ -9,9 +9,6 @@ import sys
 import textwrap
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
-
-import yaml
 
 from tests.chart.helm import program as helm_program
 from tests.cluster.hosts import ROOT
@@ -35,11 +32,6 @@ def inline(task: int, beginning: str) -> str:
     """The only code span of a task that has this beginning."""
     (found,) = set(re.findall(rf"`({re.escape(beginning)}[^`\n]*)`", sections()[task]))
     return found
-
-
-def fields(task: int, beginning: str) -> dict[str, Any]:
-    """A code span that holds YAML, parsed."""
-    return yaml.safe_load(inline(task, beginning))
 
 
 def manifest(task: int) -> str:

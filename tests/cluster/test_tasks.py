@@ -13,12 +13,13 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.chart.helm import helm
 from tests.cluster import hosts, setup
 from tests.cluster.helpers import crashed, member_hosts, run_pod
 from tests.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, RELEASE, VERSION
-from tests.cluster.task_page import commands, fields, inline, manifest, sections, shell
+from tests.cluster.task_page import commands, inline, manifest, sections, shell
 from tests.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
@@ -98,34 +99,37 @@ def test_task_02_reports_that_an_ordinary_directory_is_not_persistent_memory() -
 
 
 def test_task_03_has_valid_sizes_and_a_working_benchmark(demo: Trial) -> None:
-    sizes = {**fields(3, "resources:"), **fields(3, "options:"), **fields(3, "storage:")}
+    sizes = yaml.safe_load(manifest(3))["spec"]
     # No host has two CPUs to spare, so the API server only validates the sizes.
     KUBECTL.run("patch", "rkv/demo", "--type=merge", "--dry-run=server", "-p", json.dumps({"spec": sizes}))
-    service = KUBECTL.get("service", "demo")["spec"]["clusterIP"]
+    host = {"HOST": KUBECTL.get("service", "demo")["spec"]["clusterIP"]}
+    benchmark, clean_up = commands(3)
     with _writes(demo):
-        shell(inline(3, "raftkv bench"), {"HOST": service, "--rate 5000": "--rate 100", "60s": "3s"})
+        assert "Requests/sec" in shell(benchmark, {**host, "--rate 5000": "--rate 100", "60s": "3s"})
+        assert int(shell(clean_up, host)) > 0
 
 
 def test_task_04_lets_an_application_connect_with_tls(demo: Trial) -> None:
     with _writes(demo):
-        shell(*commands(4))
-        demo.wait("TLS", lambda: demo.status()["tls"]["peers"] == "Required" and settled(KUBECTL, 3))
+        for command in commands(4):
+            shell(command)
+        assert demo.status()["tls"]["peers"] == "Required", "the wait ends after the last rolling restart"
+        pod = yaml.safe_load(manifest(4))
         endpoint = inline(4, "https://").replace("NAMESPACE", KUBECTL.namespace)
         application = {
             "image": f"raftkv:{VERSION}",
             "args": ["snapshot", "save", "/tmp/copy.db", f"--endpoints={endpoint}", "--cacert=/tls/ca.crt"],
-            "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
+            "volumeMounts": pod["containers"][0]["volumeMounts"],
         }
-        secret = {"name": "tls", "secret": {"secretName": inline(4, "demo-tls")}}
-        run_pod(KUBECTL, "application", application, volumes=[secret])
+        run_pod(KUBECTL, "application", application, volumes=pod["volumes"])
 
 
 def test_task_05_scales_from_three_to_five(demo: Trial) -> None:
-    scale, watch = commands(5)
+    scale, wait, show = commands(5)
     with _writes(demo):
         shell(scale)
-        _wait_for(demo, 5)
-        assert re.search(r"demo\s+5\s+5\s", shell(watch, {" -w": ""}))
+        shell(wait)
+        assert re.search(r"demo\s+5\s+5\s", shell(show))
         shell(scale, {"5": "3"})
         _wait_for(demo, 3)
 
@@ -133,8 +137,8 @@ def test_task_05_scales_from_three_to_five(demo: Trial) -> None:
 @pytest.mark.usefixtures("demo")
 def test_task_06_changes_the_version_in_both_directions() -> None:
     """The cluster starts at the previous release, because one that this release creates cannot be rolled back."""
-    upgrade_operator, set_version = commands(6)
-    read_version, name = inline(6, "kubectl get rkv"), {"demo": "upgraded"}
+    upgrade_operator, set_version, wait = commands(6)
+    read_version, name = inline(6, "kubectl get rkv demo -o jsonpath"), {"demo": "upgraded"}
     load_previous_release()
     retention = {"retentionPolicy": {"whenDeleted": "Delete"}}
     trial = _create(KUBECTL, "upgraded", {"replicas": 3, "version": PREVIOUS, "storage": retention})
@@ -148,9 +152,8 @@ def test_task_06_changes_the_version_in_both_directions() -> None:
             assert trial.pods() == pods, "upgrading the operator restarts no member"
             for version in (VERSION, PREVIOUS):
                 shell(set_version, {**name, "NEW": version})
-                trial.wait(
-                    version, lambda v=version: shell(read_version, name) == v and settled(KUBECTL, 3, trial.name)
-                )
+                shell(wait, name)
+                assert shell(read_version, name) == version
     finally:
         trial.remove()
 
@@ -274,8 +277,14 @@ def test_task_08_recovers_from_the_last_member(demo: Trial) -> None:
     status = shell(f"{inline(8, 'kubectl raftkv status')} || true")  # the exit code reports the lost quorum
     shell(re.findall(r"kubectl patch .*'", status)[0])
     demo.wait("the question about the hosts", lambda: demo.says("spec.recovery.switchedOff"))
-    shell(inline(8, "kubectl patch"), {'"NODE"': json.dumps(lost)[1:-1]})
-    demo.wait("a new cluster", lambda: demo.status()["clusterID"] != old and settled(KUBECTL, 3))
+    confirm, wait, delete_nodes, remove_request = commands(8)
+    shell(confirm, {'["node-2","node-4"]': json.dumps(lost)})
+    shell(wait)
+    assert demo.status()["clusterID"] != old
+    # The tests' kube-proxy watches the Node object of node-1.
+    shell(delete_nodes, {"node-2 node-4": " ".join(host for host in lost if host != "node-1")})
+    shell(remove_request)
+    _wait_for(demo, 3)
     check_writes(member_pods(KUBECTL), load.writer.history)
     with _writes(demo):
         setup.ensure_workers(_HOSTS)
