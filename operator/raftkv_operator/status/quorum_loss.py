@@ -46,10 +46,11 @@ def recovery_report(
         return None
     if since is None or observed.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
         return None
-    reported = (old.get("recovery") or {}).get("clusterID") == hex_id(cluster_identity.cluster_id)
+    previous = old.get("recovery") or {}
+    reported = previous.get("clusterID") == hex_id(cluster_identity.cluster_id)
     if not reported and (_quorum_is_loading(observed, members) or _successor_is_starting(observed, cluster_identity)):
         return None
-    before = {member_status["name"]: member_status for member_status in (old.get("recovery") or {}).get("members", ())}
+    before = {member_status["name"]: member_status for member_status in previous.get("members", ())}
     messages = {member_status["name"]: member_status.get("message", "") for member_status in members}
     remaining = [_member(observed, entry, messages, before) for entry in cluster_identity.members if entry.bound]
     if not remaining:

@@ -103,7 +103,7 @@ def test_the_status_names_every_unreachable_host_because_a_patch_replaces_the_li
     assert f"These hosts are not responding: {', '.join(off(world))}" in world.status["message"]
 
 
-def test_no_second_recovery_is_offered_while_the_new_cluster_elects_its_first_leader() -> None:
+def test_no_second_recovery_is_offered_while_the_first_one_is_in_progress() -> None:
     world = without_quorum()
     loop = world.operator()
     for _ in range(60):
