@@ -114,6 +114,7 @@ def test_task_04_lets_an_application_connect_with_tls(demo: Trial) -> None:
         for command in commands(4):
             shell(command)
         assert demo.status()["tls"]["peers"] == "Required", "the wait ends after the last rolling restart"
+        _wait_for(demo, 3)
         pod = yaml.safe_load(manifest(4))
         endpoint = inline(4, "https://").replace("NAMESPACE", KUBECTL.namespace)
         application = {
@@ -130,6 +131,7 @@ def test_task_05_scales_from_three_to_five(demo: Trial) -> None:
         shell(scale)
         shell(wait)
         assert re.search(r"demo\s+5\s+5\s", shell(show))
+        _wait_for(demo, 5)
         shell(scale, {"5": "3"})
         _wait_for(demo, 3)
 
@@ -154,6 +156,7 @@ def test_task_06_changes_the_version_in_both_directions() -> None:
                 shell(set_version, {**name, "NEW": version})
                 shell(wait, name)
                 assert shell(read_version, name) == version
+                _wait_for(trial, 3)
     finally:
         trial.remove()
 
