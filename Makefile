@@ -23,7 +23,7 @@ CRATES := node/native $(dir $(wildcard tests/*/*/Cargo.toml))
 unexport PYTHONDONTWRITEBYTECODE
 
 # tools/suites.py lists the suites of each level, runs them, and prints a summary table.
-RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES))
+RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES)) $(if $(PARALLEL),--parallel $(PARALLEL))
 PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
@@ -175,7 +175,7 @@ test: venv
 	@$(RUN_LEVEL)
 
 ## Run every suite in its long form. This takes several hours.
-## SUITES=NAME,...
+## SUITES=NAME,... PARALLEL=N runs N suites at once, with their output in build/suites.
 test-all: venv
 	@$(RUN_LEVEL)
 

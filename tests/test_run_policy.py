@@ -109,6 +109,28 @@ def test_a_failed_suite_fails_the_level_and_the_later_suites_still_run(capfd):
     assert suites.run({"only": ["true"]}) == 0
 
 
+@pytest.mark.parametrize("parallel", [1, 2])
+def test_no_suite_runs_after_a_failed_build(tmp_path, capfd, parallel):
+    commands = {"build": ["false"], "sources": ["touch", str(tmp_path / "ran")]}
+    assert suites.run(commands, parallel, tmp_path) == 1
+    assert capfd.readouterr().out.splitlines()[-2].split()[:3] == ["sources", "not", "run"]
+    assert not (tmp_path / "ran").exists()
+
+
+def test_parallel_suites_overlap_after_the_build_and_keep_their_output_apart(tmp_path, capfd):
+    # Opening a named pipe blocks until its other end is opened, so these two suites finish only if they overlap.
+    pipe = tmp_path / "pipe"
+    commands = {
+        "build": ["mkfifo", str(pipe)],
+        "reader": ["timeout", "60", "cat", str(pipe)],
+        "writer": ["timeout", "60", "sh", "-c", f"echo message >{pipe}; echo error >&2; exit 1"],
+    }
+    assert suites.run(commands, 2, tmp_path) == 1
+    table = [line.split()[:2] for line in capfd.readouterr().out.splitlines()[-4:]]
+    assert table == [["build", "passed"], ["reader", "passed"], ["writer", "FAILED"], ["total", "FAILED"]]
+    assert [(tmp_path / f"{name}.log").read_text() for name in ("reader", "writer")] == ["message\n", "error\n"]
+
+
 def test_a_suite_without_its_prerequisites_is_not_reported_as_passed(capfd):
     assert suites.run({"dax": ["sh", "-c", 'echo skipped >>"$SKIP_NOTE"']}) == 0
     assert capfd.readouterr().out.splitlines()[-2].split()[:2] == ["dax", "skipped"]

@@ -11,6 +11,7 @@ virtme-ng works similarly, but starts udev and Python before the first command. 
 
 from __future__ import annotations
 
+import fcntl
 import gzip
 import lzma
 import re
@@ -52,6 +53,13 @@ def kernel(cache: Path = CACHE) -> Kernel:
     busybox = shutil.which("busybox")
     if busybox is None:
         raise KernelUnavailable("there is no busybox: apt-get install busybox-static")
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Suites may run in parallel.
+        return _prepare(cache, Path(busybox))
+
+
+def _prepare(cache: Path, busybox: Path) -> Kernel:
     tree = _unpacked(cache)
     compressed = next((tree / "boot").glob("vmlinuz-*"))
     release = compressed.name.removeprefix("vmlinuz-")
@@ -60,7 +68,7 @@ def kernel(cache: Path = CACHE) -> Kernel:
         _write_whole(image, _uncompressed(compressed.read_bytes()))
     initial = cache / f"initial-{release}.cpio.gz"
     folder = next(path for path in (tree / "lib/modules", tree / "usr/lib/modules") if path.is_dir()) / release
-    _write_whole(initial, gzip.compress(_initial_file_system(Path(busybox), folder), 1))
+    _write_whole(initial, gzip.compress(_initial_file_system(busybox, folder), 1))
     return Kernel(release, image, initial)
 
 
@@ -74,7 +82,6 @@ def _unpacked(cache: Path) -> Path:
     tree = cache / "kernel"
     if tree.is_dir():
         return tree
-    cache.mkdir(parents=True, exist_ok=True)
     try:
         depends = _run(["apt-cache", "depends", "linux-image-amd64"], cache)
         found = re.search(r"Depends: (linux-image-[0-9]\S+)", depends)
