@@ -207,6 +207,7 @@ class MemberClient:
             feature_level=answer.settings.feature_level,
             next_feature_level=answer.next_feature_level,
             level_waits_for=answer.level_waits_for,
+            level_rises_in_seconds=answer.level_rises_in_seconds,
             quotas=tuple(Quota(q.prefix, q.max_bytes, q.max_keys, q.declared) for q in answer.quotas),
         )
 

@@ -171,6 +171,8 @@ class Configuration:
     0.1.0."""
     level_waits_for: str = ""
     """Why the cluster has not reached ``next_feature_level`` yet, in one sentence."""
+    level_rises_in_seconds: int = 0
+    """The rest of the rollback period. 0 if the period is not running."""
     quotas: tuple[Quota, ...] = ()
     """The quotas in force, ordered by prefix."""
 

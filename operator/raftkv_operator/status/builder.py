@@ -36,8 +36,6 @@ from raftkv_operator.status.quotas import quota_conditions
 from raftkv_operator.status.spread import voters_spread
 from raftkv_operator.status.summary import DecisionSummary
 
-"""Durability levels from the weakest to the strongest (D12)."""
-
 
 def build_status(
     spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: Mapping[str, Any]
@@ -165,7 +163,7 @@ def member_list(observed: Observed, old: Mapping[str, Any], hibernated: bool) ->
         state: Object = {"name": name, "number": entry.number, "ready": ready}
         if entry.bound:
             state["id"] = hex_id(entry.member_id)
-        role = _role(conf, entry.member_id) if conf is not None else before.get(name, {}).get("role", "")
+        role = _role(conf, entry.member_id) if conf is not None else _role_without_leader(before.get(name, {}))
         if role:
             state["role"] = role
         if pod is not None and pod.host:
@@ -204,6 +202,12 @@ def _role(conf: Configuration, member_id: int) -> str:
     if member is None:
         return "Removed" if member_id in conf.removed else ""
     return {Role.VOTER: "Voter", Role.LEARNER: "Learner", Role.STANDBY: "Standby"}[member.role]
+
+
+def _role_without_leader(before: Mapping[str, Any]) -> str:
+    """Returns a member's last reported role. No leader responds, so the former leader is only known to be a voter."""
+    role = str(before.get("role", ""))
+    return "Voter" if role == "Leader" else role
 
 
 def _status_message(

@@ -22,7 +22,7 @@ from raftkv_operator.status import defragmentation
 from raftkv_operator.status.notices import new_notices
 from raftkv_operator.status.planned import REASON_PLANNED, only_planned
 from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD
-from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, progress
+from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, progress, requirement
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,8 @@ def _upgrade(
             yield Event(_VERSION_REACHED, current["message"])
     risen = status.get("featureLevel", 0) > old.get("featureLevel", 0)
     if risen and before.get(FINAL, {}).get("status") == "False":  # a new cluster starts at its final level
-        yield Event(FINAL, found[FINAL]["message"])
+        oldest = status.get("oldestVersion")
+        yield Event(FINAL, "The upgrade is finalized" + (f". {requirement(oldest)}" if oldest else ""))
 
 
 def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) -> Iterator[Event]:

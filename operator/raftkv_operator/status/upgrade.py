@@ -91,19 +91,29 @@ def final(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) 
         return Condition(FINAL, *previous)
     supported = max((node.highest_feature_level for node in observed.nodes.values()), default=0)
     if max(supported, conf.next_feature_level) <= conf.feature_level:
-        text = (
-            f"The upgrade is finalized. The cluster requires at least version {observed.oldest_version}"
-            if observed.oldest_version
-            else ""
-        )
-        return Condition(FINAL, "True", "Final", text)
+        # This is also the state of a new cluster and of a cluster that was rolled back.
+        text = f"No upgrade is waiting to be finalized. {requirement(observed.oldest_version)}"
+        return Condition(FINAL, "True", "Final", text if observed.oldest_version else "")
     held = spec is not None and not spec.finalize_after_seconds
     why = (
         _with_member_names(conf.level_waits_for, conf, observed)
         or "the leader runs an older release that cannot finalize it"
     )
     text = f"The upgrade is not finalized, so a rollback is still possible: {why}"
+    if conf.level_rises_in_seconds:
+        text += f". The period ends in {_whole_hours(conf.level_rises_in_seconds)}"
     return Condition(FINAL, "False", "Held" if held else "Waiting", text)
+
+
+def requirement(oldest_version: str) -> str:
+    """Returns the sentence that names the oldest version that can start."""
+    return f"The cluster requires at least version {oldest_version}"
+
+
+def _whole_hours(seconds: int) -> str:
+    """Formats a duration, rounded down to hours. A finer unit would cause a status write in every pass."""
+    hours = seconds // 3600
+    return f"about {hours} hour{'s' if hours > 1 else ''}" if hours else "less than an hour"
 
 
 def _with_member_names(message: str, conf: Configuration, observed: Observed) -> str:

@@ -368,6 +368,8 @@ class FakeMembers:
         raft = self._leader(address)
         live = self.world.live_ids(raft)
         next_level = highest_level(self._disk(address)[0])
+        period = raft.settings.finalize_after_seconds
+        left = period - (self.world.now - raft.able_since).total_seconds() if period and raft.able_since else 0
         return Configuration(
             cluster_id=raft.cluster_id,
             index=raft.index,
@@ -383,6 +385,7 @@ class FakeMembers:
             feature_level=raft.feature_level,
             next_feature_level=next_level if next_level > raft.feature_level else 0,
             level_waits_for=f"member {raft.leader:x} has words" if next_level > raft.feature_level else "",
+            level_rises_in_seconds=max(0, int(left)),
             quotas=tuple(raft.quotas[prefix] for prefix in sorted(raft.quotas)),
         )
 

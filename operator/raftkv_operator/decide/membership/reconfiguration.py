@@ -220,7 +220,8 @@ def roles_reached(view: ClusterView) -> Wait | None:
             return Wait("RemoveMember", f"waiting for {member.name} to be demoted before its removal", member.name)
     for member in view.staying:
         if member.state is not None and not member.state.caught_up:
-            return Wait("CatchUp", f"waiting for {member.name} to catch up", member.name)
+            goal = "catch up" if member.state.recent_active else "respond to the leader"
+            return Wait("CatchUp", f"waiting for {member.name} to {goal}", member.name)
     if len(conf.voters) != view.spec.desired_voters:
         text = (
             f"waiting for the leader to change the number of voters from {len(conf.voters)} to "

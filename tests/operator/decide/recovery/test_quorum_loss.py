@@ -116,6 +116,35 @@ def test_no_second_recovery_is_offered_while_the_first_one_is_in_progress() -> N
     check(world, int(old, 16))
 
 
+def test_a_recovered_cluster_that_loses_its_only_host_is_reported() -> None:
+    world, old = abandoned()
+    loop, host = world.operator(), world.pod_of(3)["spec"]["nodeName"]
+    for _ in range(60):
+        world.step(loop)
+        if world.status["clusterID"] != hex_id(old):
+            break
+    assert "recovery" not in world.status
+    world.dead_hosts.add(host)
+    for _ in range(100):
+        world.step(loop)
+    assert world.status["recovery"]["clusterID"] == world.status["clusterID"] != hex_id(old)
+    assert world.status["recovery"]["message"].endswith("restore from a backup")
+
+
+def test_no_member_is_shown_as_the_leader_without_a_quorum() -> None:
+    world = without_quorum()
+    assert [member["role"] for member in world.status["members"]] == ["Voter"] * 3
+
+
+def test_a_member_on_a_dead_host_is_not_reported_as_catching_up() -> None:
+    world = settled(3, True)
+    world.dead_hosts.add(world.pod_of(2)["spec"]["nodeName"])
+    loop = world.operator()
+    for _ in range(10):
+        world.step(loop)
+    assert world.status["message"].startswith(f"Waiting for {NAME}-2 to respond to the leader")
+
+
 def test_the_status_says_what_is_left_and_the_way_on() -> None:
     world = without_quorum()
     loop = world.operator()

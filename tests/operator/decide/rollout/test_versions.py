@@ -109,6 +109,33 @@ def test_a_cluster_at_level_1_can_roll_back_from_0_3_0_until_it_reaches_level_2(
     assert_refused(world)
 
 
+@pytest.mark.parametrize(
+    ("period", "left"), [("24h", "about 23 hours"), ("90m", "about 1 hour"), ("30m", "less than an hour")]
+)
+def test_the_condition_reports_the_rest_of_the_rollback_period(period: str, left: str) -> None:
+    world, loop = first_cluster()
+    world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": period}})
+    world.settle(loop)
+    turns(world, loop, 5)
+    assert world.condition("UpgradeFinal")["message"].endswith(f". The period ends in {left}")
+    world.writes.clear()
+    turns(world, loop)
+    assert world.writes == []
+
+
+def test_a_rollback_is_not_reported_as_a_finalized_upgrade() -> None:
+    previous = {**sample(3), "version": "0.2.0"}
+    world = World(previous)
+    loop = world.settle()
+    for spec in (sample(3), previous):
+        world.apply(spec)
+        world.settle(loop)
+    assert world.condition("UpgradeFinal")["message"] == (
+        "No upgrade is waiting to be finalized. The cluster requires at least version 0.2.0"
+    )
+    assert events(world, "UpgradeFinal") == []
+
+
 def test_an_upgrade_does_not_become_final_while_its_members_wait_to_go_back() -> None:
     world, loop = first_cluster()
     world.apply({**FIRST, "version": "0.2.0"})
