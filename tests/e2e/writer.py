@@ -19,7 +19,8 @@ from tests.e2e.kube import CLIENT_PORT, ScenarioError
 
 _CHANNEL_OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 50),
+    # gRPC uses the minimum reconnect backoff as the timeout of a connection attempt.
+    ("grpc.min_reconnect_backoff_ms", 2_000),
     ("grpc.max_reconnect_backoff_ms", 500),
     # A crashed host closes no connection. Without pings, a client would wait on that connection for many minutes.
     ("grpc.keepalive_time_ms", 10_000),
