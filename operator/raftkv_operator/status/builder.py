@@ -228,11 +228,11 @@ def _status_message(
         return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
     if spec is not None and spec.hibernates:
         return f"Hibernated: all members are stopped, and their disks are retained ({len(members)} in total)"
-    plural = "member is" if len(members) == 1 else "members are"
+    ready = "The only member is ready" if len(members) == 1 else f"All {len(members)} members are ready"
     margin = {"Safe": "the quorum is safe", "Critical": "one more voter failure would lose the quorum"}.get(quorum, "")
     if quorum == "Safe" and (host := critical_host(observed)):
         margin = f"a failure of host {host} would lose the quorum"
-    parts = [f"All {len(members)} {plural} ready", margin if len(members) > 1 else "", *_remarks(spec, observed)]
+    parts = [ready, margin if len(members) > 1 else "", *_remarks(spec, observed)]
     return "; ".join(part for part in parts if part)
 
 

@@ -195,3 +195,7 @@ def test_a_patience_below_a_minute_is_said_to_be_one(patience: str, said: bool) 
     world.settle()
     assert ("nodeLossPolicy.replaceAfter is below the minimum" in world.status["message"]) == said
     assert world.condition("Ready")["status"] == "True"
+
+
+def test_a_single_member_is_reported_in_the_singular() -> None:
+    assert settled(1).status["message"] == "The only member is ready"
