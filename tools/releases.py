@@ -21,7 +21,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 BUILD_SECONDS = 1800
 _QUICK_PROFILE = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false"}
-RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3"}
+RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3", "0.3.0": "11a0865"}
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
 

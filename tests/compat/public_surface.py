@@ -34,8 +34,8 @@ from tests.support.server.processes import cluster
 ROOT = Path(raftkv_node.__file__).parents[2]
 """The root of the installed sources."""
 COMMANDS = (
-    *("adr", "archive", "bench", "contents", "follow", "operator", "playground"),
-    *("snapshot save", "snapshot status", "snapshot restore", "snapshot verify", "snapshot delete"),
+    *("adr", "archive", "bench", "contents", "follow", "operator", "playground", "quota"),
+    *("snapshot save", "snapshot status", "snapshot restore", "snapshot verify", "snapshot delete", "snapshot list"),
     *("backup", "certificates", "hibernate", "leave-hosts", "logs", "move-leader", "replace", "report", "restart"),
     *("status", "top", "wake"),
 )
