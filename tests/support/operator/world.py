@@ -44,7 +44,7 @@ from tests.support.operator.move import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
 
 NAMESPACE = "default"
-FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0")
+FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0", "0.4.0")
 """The release that introduced each feature level."""
 SIDECAR = "istio-proxy"
 _RUNNER = asyncio.Runner()
