@@ -1,0 +1,37 @@
+"""The coverage counts and the table of thresholds that the simulation shares with the chaos test."""
+
+from __future__ import annotations
+
+import random
+
+from raftkv_node.server.services import cold_reads, kv
+from raftkv_node.store import budget
+
+from tests.support.combined import coverage, thresholds
+
+
+def test_thresholds_are_shrunk_in_importing_modules_and_restored() -> None:
+    original, values = cold_reads.SMALL_RESPONSE_BYTES, thresholds.draw(random.Random(1), share=1.0)
+    with thresholds.shrunk(values):
+        assert values["server.services.cold_reads.SMALL_RESPONSE_BYTES"] == kv.SMALL_RESPONSE_BYTES < original
+    assert original == kv.SMALL_RESPONSE_BYTES == cold_reads.SMALL_RESPONSE_BYTES
+
+
+def test_a_probe_counts_only_real_pauses() -> None:
+    ran: list[str] = []
+    work = budget.Budget()
+    work.must_pause = lambda: True
+    with coverage.probed(ran.append):
+        work.spend(1)
+        work.spend(budget.SLICE_KEYS)
+    assert ran == ["paused entry"]
+
+
+def test_only_mechanisms_of_one_window_form_a_pair() -> None:
+    counted = coverage.Coverage()
+    for window in ("ba", "c"):
+        for mechanism in window:
+            counted.ran(mechanism)
+        counted.close_window()
+    assert coverage.never_ran(counted.counts, "abcd") == ["d"]
+    assert coverage.report(counted.counts, "abc").endswith("1 of 3 pairs ran together\n  never: a + c\n  never: b + c")
