@@ -42,7 +42,8 @@ _NO_TEST_SELECTED = 5
 
 def _pytest(*arguments: str) -> int:
     """Runs pytest in the control plane's network namespace, where pods and Services are reachable."""
-    environment = {**os.environ, "KUBECONFIG": str(KUBECONFIG), "REAL_CLUSTER": "1", "LONG": "1"}
+    environment = {**os.environ, "REAL_CLUSTER": "1", "LONG": "1"}
+    environment["KUBECONFIG"] = environment["E2E_KUBECONFIG"] = str(KUBECONFIG)
     command = ["nsenter", f"--net={hosts.network_namespace()}", sys.executable, "-m", "pytest", *arguments]
     with subprocess.Popen(command, cwd=ROOT, env=environment) as process:
         try:

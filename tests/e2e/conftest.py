@@ -1,16 +1,14 @@
-"""Fixtures for the end-to-end tests, which use the cluster in KUBECONFIG or else start their own playground."""
+"""Fixtures for the end-to-end tests, which use the cluster in E2E_KUBECONFIG or else start a playground."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.e2e.host_control import REAL, own_namespace
+from tests.e2e.host_control import EXISTING, own_namespace
 from tests.e2e.kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
 from tests.e2e.load import NOTED, Row, table
 from tests.e2e.trials import Trial
@@ -48,13 +46,8 @@ def _noted(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.fixture(scope="session")
 def kubectl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
     """kubectl against a cluster on which the operator runs."""
-    with ExitStack() as stack:
-        if REAL:
-            yield stack.enter_context(own_namespace())
-        elif given := os.environ.get("KUBECONFIG"):
-            yield Kubectl(Path(given))
-        else:
-            yield stack.enter_context(playground(tmp_path_factory.mktemp("playground")))
+    with own_namespace(EXISTING) if EXISTING else playground(tmp_path_factory.mktemp("playground")) as found:
+        yield found
 
 
 @pytest.fixture(scope="session")

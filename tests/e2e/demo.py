@@ -20,6 +20,7 @@ import time
 import urllib.request
 from pathlib import Path
 
+from tests.e2e.host_control import own_namespace
 from tests.e2e.kube import (
     CLIENT_PORT,
     METRICS_PORT,
@@ -184,13 +185,16 @@ def scenario(kubectl: Kubectl, state: Path) -> None:
 def main() -> int:
     """Runs the scenario on the given cluster, or else on a new playground."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kubeconfig", type=Path, help="a cluster on which the operator runs")
+    parser.add_argument(
+        "--kubeconfig", type=Path, help="a disposable cluster with the operator, whose pods the demo deletes"
+    )
     given: Path | None = parser.parse_args().kubeconfig
     with tempfile.TemporaryDirectory(prefix="raftkv-demo-") as folder:
         state = Path(folder)
         try:
             if given is not None:
-                scenario(Kubectl(given), given.parent)
+                with own_namespace(given) as kubectl:
+                    scenario(kubectl, given.parent)
                 say("demo passed")
                 return 0
             with playground(state) as kubectl:

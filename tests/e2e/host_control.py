@@ -9,14 +9,24 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.cluster import hosts, setup
 from tests.e2e import kube
 from tests.e2e.kube import Kubectl
 
 REAL = bool(os.environ.get("REAL_CLUSTER"))
 """Whether the tests run on the cluster of `make cluster`. tests/cluster/real_cluster.py sets the variable."""
-FOREIGN = bool(os.environ.get("KUBECONFIG")) and not REAL
+EXISTING = Path(os.environ["E2E_KUBECONFIG"]) if os.environ.get("E2E_KUBECONFIG") else None
+"""The kubeconfig of an existing cluster to test. If unset, the tests start a playground."""
+FOREIGN = EXISTING is not None and not REAL
 """Whether the tests run on a cluster whose hosts, processes and volumes they cannot reach."""
+
+
+def require_disposable_cluster() -> None:
+    """Skips a scenario that changes nodes or cluster-scoped objects, unless the cluster exists only for the tests."""
+    if FOREIGN and not os.environ.get("E2E_DISPOSABLE"):
+        pytest.skip("changes objects outside its namespace; set E2E_DISPOSABLE=1 to allow that")
 
 
 def switch_off(kubectl: Kubectl, node: str) -> None:
@@ -53,9 +63,9 @@ def pod_processes(kubectl: Kubectl, pod: str, pattern: str) -> list[int]:
 
 
 @contextmanager
-def own_namespace() -> Iterator[Kubectl]:
-    """A new namespace on the real cluster, which is deleted afterwards."""
-    kubectl = Kubectl(hosts.KUBECONFIG, f"e2e-{uuid.uuid4().hex[:6]}")
+def own_namespace(kubeconfig: Path = hosts.KUBECONFIG) -> Iterator[Kubectl]:
+    """A new namespace, which is deleted afterwards. The cluster defaults to that of `make cluster`."""
+    kubectl = Kubectl(kubeconfig, f"e2e-{uuid.uuid4().hex[:6]}")
     kubectl.run("create", "namespace", kubectl.namespace)
     try:
         kube.wait_until("a service account", lambda: bool(kubectl.get("serviceaccount", "default")), kube.START_SECONDS)

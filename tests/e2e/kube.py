@@ -19,6 +19,8 @@ from typing import Any
 
 import yaml
 
+from tools import PackageUnavailable
+
 ROOT = Path(__file__).parents[2]
 SAMPLE = ROOT / "deploy" / "samples" / "three-nodes.yaml"
 NAME = "demo"
@@ -112,7 +114,7 @@ def playground(
 ) -> Iterator[Kubectl]:
     """Starts a playground as a user would, and stops it like Ctrl-C. The kubectl call ``ready`` detects readiness."""
     if shutil.which("kubectl") is None:
-        raise ScenarioError("kubectl is not installed (make packages)")
+        raise PackageUnavailable("kubectl is not installed (make binaries)")
     kubeconfig = state / "kubeconfig"
     command = [str(Path(sys.executable).with_name("raftkv")), "playground", "up"]
     command += ["--state-dir", str(state / "state"), "--kubeconfig", str(kubeconfig), *options]

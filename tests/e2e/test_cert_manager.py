@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.e2e.cert_manager import GROUP, CertManager, cert_manager, is_there
+from tests.e2e.host_control import require_disposable_cluster
 from tests.e2e.kube import Kubectl, member_pods
 from tests.e2e.secure_clients import TAKEN_UP_SECONDS, by_tls, shown
 from tests.e2e.trials import DISK, Trial
@@ -16,6 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 @pytest.fixture
 def issuing(kubectl: Kubectl) -> Iterator[CertManager]:
+    require_disposable_cluster()
     if is_there(kubectl):
         pytest.skip("this cluster has a cert-manager of its own")
     with cert_manager(kubectl) as found:

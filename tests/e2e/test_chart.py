@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import yaml
 
 from tests.chart.helm import CHART, helm, why_not
+from tests.e2e.host_control import EXISTING, own_namespace, require_disposable_cluster
 from tests.e2e.kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
 
 _SPACE = "raftkv-system"
@@ -20,11 +19,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(why_not() is not None, reason
 
 @pytest.fixture(scope="module")
 def bare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
-    """The cluster of KUBECONFIG if nothing of RaftKV is there, or a playground."""
-    if given := os.environ.get("KUBECONFIG"):
-        if Kubectl(Path(given)).run("get", "crd", "raftkvclusters.raftkv.dev", "--ignore-not-found"):
+    """The cluster of E2E_KUBECONFIG if nothing of RaftKV is there, or a playground."""
+    if EXISTING:
+        require_disposable_cluster()
+        if Kubectl(EXISTING).run("get", "crd", "raftkvclusters.raftkv.dev", "--ignore-not-found"):
             pytest.skip("RaftKV is there already")
-        yield Kubectl(Path(given))
+        with own_namespace(EXISTING) as kubectl:
+            yield kubectl
         return
     folder = tmp_path_factory.mktemp("chart")
     (folder / "nothing.yaml").touch()

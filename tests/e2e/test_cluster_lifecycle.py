@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.e2e.host_control import require_disposable_cluster
 from tests.e2e.kube import Kubectl, default_class, member_pods
 from tests.e2e.load import under_load
 from tests.e2e.trials import DISK, Trial
@@ -36,6 +37,7 @@ def test_a_cluster_is_made_again_over_the_disks_that_it_left(new_cluster: NewClu
 
 
 def test_disks_that_cannot_grow_are_replaced_member_by_member(new_cluster: NewCluster) -> None:
+    require_disposable_cluster()
     trial = new_cluster("rigid", logBuffer=DISK, storage={"storageClassName": "rigid", "size": "1Gi"})
     standard = default_class(trial.kubectl)
     kept = ("provisioner", "parameters", "reclaimPolicy", "volumeBindingMode")

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.host_control import EXISTING
 from tests.e2e.kube import Kubectl, ScenarioError, playground, processes, wait_until
 from tests.e2e.trials import DISK, Trial
 from tests.support.machine import free_ports
@@ -33,7 +34,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 @pytest.fixture(scope="module")
 def led(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
     """A playground whose operator holds a Lease."""
-    if "KUBECONFIG" in os.environ:
+    if EXISTING is not None:
         pytest.skip("stops operators and API servers, which only a playground of its own has here")
     with playground(tmp_path_factory.mktemp("operators"), f"--operator-arg={_FLAG}") as kubectl:
         wait_until("a holder of the Lease", lambda: bool(_holder(kubectl)), 60)

@@ -130,10 +130,11 @@ class Scraped:
 
     work: Work
     prometheus: Prometheus
+    namespace: str
 
     def shown(self, expression: str, legend: str, peak: bool = False) -> dict[str, float]:
         """What a panel's query shows: values by their legends."""
-        expression = filled(expression, {"namespace": "default", "cluster": NAME, "__rate_interval": "1h"})
+        expression = filled(expression, {"namespace": self.namespace, "cluster": NAME, "__rate_interval": "1h"})
         found = self.prometheus.series(f"max_over_time(({expression})[1h:1s])" if peak else expression)
         return {named(legend, one["metric"]): float(one["value"][1]) for one in found}
 
@@ -154,7 +155,7 @@ def scraped(live_cluster: Kubectl, tmp_path_factory: pytest.TempPathFactory) -> 
             prometheus = stack.enter_context(scraping(live_cluster, tmp_path_factory.mktemp("prometheus"), 1))
         except PackageUnavailable as error:
             pytest.skip(f"no Prometheus with Kubernetes service discovery: {error}")
-        result = Scraped(Work(member_pods(live_cluster)), prometheus)
+        result = Scraped(Work(member_pods(live_cluster)), prometheus, live_cluster.namespace)
         result.work.begin()
         twice = "count_over_time(etcd_server_has_leader{job='raftkv'}[1h]) > 1"  # a rate needs a beginning
         wait_until("all members are scraped", lambda: len(prometheus.series(twice)) == MEMBERS, _DATA_SECONDS)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.e2e.host_control import require_disposable_cluster
 from tests.e2e.kube import Kubectl, ScenarioError, default_class
 from tests.e2e.trials import Trial
 
@@ -93,6 +94,7 @@ def a_follower_freezes(trial: Trial) -> None:
 
 
 def each_host_is_drained(trial: Trial) -> None:
+    require_disposable_cluster()
     for pod in sorted(trial.pods()):
         host = trial.host_of(pod)
         only = f"--pod-selector=raftkv.dev/cluster={trial.name}"

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 from pathlib import Path
 
 import pytest
 from raftkv_node import __version__ as PRESENT
 
+from tests.e2e.host_control import EXISTING
 from tests.e2e.kube import playground
 from tests.e2e.released_operator import released_operator
 from tests.e2e.trials import DISK, Trial
@@ -21,7 +21,7 @@ _STEPS = ((PRESENT, 5), (OLDEST, 3), (PRESENT, 4))
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
-@pytest.mark.skipif("KUBECONFIG" in os.environ, reason="changes operators, which only a playground of its own lets")
+@pytest.mark.skipif(EXISTING is not None, reason="changes operators, which only a playground of its own lets")
 @pytest.mark.skipif(not is_known(OLDEST), reason="this clone's history does not go back to the first release")
 def test_the_operator_changes_its_release_at_work(tmp_path: Path) -> None:
     """What one has begun the other one ends, and no member restarts for it."""

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.host_control import EXISTING
 from tests.e2e.kube import Kubectl
 from tests.support.browser import PROGRAM, Tab, browser
 
@@ -22,7 +23,7 @@ _MEMBERS = "document.querySelectorAll('.member{}').length"
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif("KUBECONFIG" in os.environ, reason="a part of the playground"),
+    pytest.mark.skipif(EXISTING is not None, reason="a part of the playground"),
     pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed (make packages)"),
 ]
 

@@ -166,7 +166,8 @@ def main(argv: Sequence[str] | None = None) -> int:
                 place = ("--namespace", "raftkv-system", "--create-namespace", "--wait")
                 helm("install", "raftkv", str(CHART), *place, kubeconfig=kubectl.kubeconfig)
             command = options.command or [os.environ.get("SHELL", "sh")]
-            environment = {**os.environ, "KUBECONFIG": str(kubectl.kubeconfig)}
+            environment = {**os.environ, "E2E_DISPOSABLE": "1"}
+            environment["KUBECONFIG"] = environment["E2E_KUBECONFIG"] = str(kubectl.kubeconfig)
             return subprocess.run(command, env=environment, check=False).returncode
     finally:
         shutil.rmtree(folder, ignore_errors=True)
