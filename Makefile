@@ -1,11 +1,12 @@
 # Run `make help` for the list of targets. It is generated from the `##` comments below.
-# Building requires Python 3.11 or later, cargo, a C compiler, the OpenSSL 3 headers and pkg-config.
 SHELL := /bin/bash
 # Prefer the distribution's interpreter. The image uses it, and it is built with profile-guided optimization. An interpreter
 # without that runs the event loop about a third slower. Only an interpreter with ensurepip can create a virtual environment.
-PYTHON ?= $(firstword $(patsubst /usr/lib/%/ensurepip,/usr/bin/%,$(wildcard $(foreach minor,13 12 11,/usr/lib/python3.$(minor)/ensurepip))) python3)
+PYTHON ?= $(firstword $(foreach minor,13 12 11,$(if $(wildcard /usr/lib*/python3.$(minor)/ensurepip),$(wildcard /usr/bin/python3.$(minor)))) python3)
 VENV := .venv
 BIN := $(VENV)/bin
+PIP_INSTALL := $(BIN)/python -m pip install --disable-pip-version-check
+export PATH := $(CURDIR)/build/bin:$(PATH)
 DOCS_VENV := build/docs/venv
 NATIVE := $(shell find node/native -name '*.rs' -not -path '*/target/*' 2>/dev/null) node/native/Cargo.toml node/native/Cargo.lock
 CRASH_SECONDS ?= 240
@@ -24,7 +25,10 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # tools/suites.py lists the suites of each level, runs them, and prints a summary table.
 RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES)) $(if $(PARALLEL),--parallel $(PARALLEL))
-PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
+# `make test` runs the quick part of a suite, and `make test-ci` runs the slow part.
+MARKS_quick := -m 'not slow'
+MARKS_slow := -m slow
+PYTEST := $(BIN)/python -m pytest --durations 25 $(MARKS_$(PART)) $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
 UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/docs tests/test_documentation.py
@@ -36,6 +40,9 @@ ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
 # Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh.
 PACKAGES := busybox-static chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
+# Builds the package with the pip arguments $(3). Prints the output that matches $(2), and writes all of it to build/$(1).log.
+WITH_PROGRESS = set -o pipefail; mkdir -p build; $(PIP_INSTALL) --verbose --no-deps --no-build-isolation $(3) 2>&1 | tee build/$(1).log \
+  | sed --unbuffered --quiet --regexp-extended 's/.*($(2)).*/  \1/p' || { tail -n 60 build/$(1).log; exit 1; }
 
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))
@@ -48,30 +55,45 @@ help:
 	  /^## / { text = text (text ? sprintf("\n%24s", "") : "") substr($$0, 4) } \
 	  /^[a-z0-9-]+:/ && text { printf "  %-20s%s\n", substr($$1, 1, length($$1) - 1), text; text = "" }' $(MAKEFILE_LIST)
 
-## Create .venv, build the Rust engine, and install the package in editable mode.
-venv: $(VENV)/.built
+## Check the prerequisites, and download Rust, kubectl and etcdctl into build/ if they are missing.
+binaries: $(VENV)/.runtime
+	@$(BIN)/python -m tools.binaries
 
-$(VENV)/.deps: requirements.lock
-	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --requirement requirements.lock
-	touch $@
+prerequisites:
+	@tools/prerequisites.sh $(if $(wildcard $(VENV)/.runtime),$(BIN)/python,$(PYTHON))
 
-$(VENV)/.built: $(VENV)/.deps pyproject.toml $(NATIVE)
-	$(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --editable .
+## Create .venv with the development packages, build the Rust engine, and install the package in editable mode.
+venv: $(VENV)/.built $(VENV)/.deps
+
+$(VENV)/.runtime: requirements-runtime.lock | prerequisites
+	@echo "Installing the Python packages into $(VENV)"
+	@$(PYTHON) -m venv $(VENV)
+	@$(PIP_INSTALL) --quiet --requirement requirements-runtime.lock --constraint requirements.lock py-rattler setuptools setuptools-rust
+	@touch $@
+
+$(VENV)/.deps: requirements.lock | $(VENV)/.built
+	@echo "Installing the development packages into $(VENV)"
+	@$(PIP_INSTALL) --quiet --requirement requirements.lock
+	@touch $@
+
+$(VENV)/.built: $(VENV)/.runtime pyproject.toml $(NATIVE) | binaries
+	@echo "Building the Rust engine"
+	@$(call WITH_PROGRESS,engine,Compiling [^ ]+,--editable .)
 	@# Tests start other interpreters that import tests.support, tools and benchmarks, whatever their directory.
-	echo "$(CURDIR)" > "$$($(BIN)/python -c 'import site; print(site.getsitepackages()[0])')/raftkv-checkout.pth"
-	touch $@
+	@echo "$(CURDIR)" > "$$($(BIN)/python -c 'import site; print(site.getsitepackages()[0])')/raftkv-checkout.pth"
+	@touch $@
 
-## Install the Debian packages that the tests require. Run it as root.
+## Install the Debian packages that CI and the long suites require. Run it as root.
 packages:
-	command -v apt-get >/dev/null || { echo "apt-get was not found. Install these packages manually: $(PACKAGES) kubectl"; exit 1; }
+	command -v apt-get >/dev/null || { echo "apt-get was not found. Install these packages manually: $(PACKAGES)"; exit 1; }
 	apt-get -qq update
-	DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends $(PACKAGES) \
-	  $$(command -v kubectl >/dev/null || echo kubernetes-client) >/dev/null
+	DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends $(PACKAGES) >/dev/null
 
 ## Run the playground with a sample cluster until Ctrl-C.
-up: venv
-	$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml
+up: $(VENV)/.built
+	@printf 'export KUBECONFIG=%q PATH=%q:"$$PATH"\n' "$(CURDIR)/build/kubeconfig" "$(CURDIR)/$(BIN):$(CURDIR)/build/bin" >build/env
+	@echo "To use kubectl and etcdctl in another terminal, first run: source build/env"
+	@$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml --kubeconfig build/kubeconfig
 
 ## Run the end-to-end demo unattended.
 demo: compiled
@@ -131,22 +153,23 @@ protocol: venv
 compiled: $(COMPILED)/.built
 
 # The editable installation has only sources, so edits take effect at once. The operator and the playground are never compiled.
-$(COMPILED)/.built: $(VENV)/.built setup.py $(shell find node operator playground -name '*.py' -o -name '*.pyi')
+$(COMPILED)/.built: $(VENV)/.built $(VENV)/.deps setup.py $(shell find node operator playground -name '*.py' -o -name '*.pyi')
 	rm -rf $(COMPILED) $(COMPILED_CORE) build/lib* build/bdist*
-	MYPY_CACHE_DIR=$(CURDIR)/build/mypy $(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --target $(COMPILED) .
+	@echo "Compiling the member with mypyc. This takes a few minutes."
+	@export MYPY_CACHE_DIR=$(CURDIR)/build/mypy; $(call WITH_PROGRESS,compiled,__native_[a-z_]+\.c,--target $(COMPILED) .)
 	rm -rf $(COMPILED)/raftkv_operator $(COMPILED)/raftkv_playground
 	cp -r $(COMPILED) $(COMPILED_CORE)
 	find $(COMPILED_CORE)/raftkv_node/{api,server,store} -name '*.so' -delete
 	$(WITH_COMPILED) $(BIN)/raftkv --version | grep compiled
 	touch $@
 
-## Build a portable wheel into dist/, and test it in a fresh environment.
+## Build a wheel for the Python of .venv into dist/, and test it in a fresh environment.
 wheel: venv
 	rm -rf build/wheel && mkdir -p build/wheel dist
 	@echo "Compiling the engine and the mypyc modules. This takes several minutes."
 	$(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir build/wheel .
 	$(PYTHON) -m venv build/wheel/tools && build/wheel/tools/bin/pip install --quiet auditwheel patchelf
-	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
+	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --exclude libssl.so.3 --exclude libcrypto.so.3 --wheel-dir dist build/wheel/*.whl
 	$(BIN)/python -m tools.check_package --wheel "$$(ls -t dist/*.whl | head -1)"
 
 ## Build the images raftkv, raftkv-node and raftkv-operator.
@@ -157,7 +180,7 @@ image:
 ## Build the released versions from the git history into build/releases.
 ## SHORT=1 builds only the previous release.
 releases: venv
-	$(BIN)/python -m tools.releases $(if $(SHORT),--previous)
+	$(BIN)/python -m tools.releases $(if $(SHORT),--previous) $(OR_SKIP)
 
 ## Record this release's data and public interface for later compatibility tests.
 freeze-release: venv
@@ -169,15 +192,20 @@ freeze-release: venv
 check: venv
 	@$(RUN_LEVEL)
 
-## Run the short form of most suites, as CI does.
+## Run the quick tests and the demo. This requires neither root nor Docker.
 ## SUITES=NAME,...
 test: venv
 	@$(RUN_LEVEL)
 
-## Run every suite in its long form. This takes several hours.
-## SUITES=NAME,... PARALLEL=N runs N suites at once, with their output in build/suites.
-test-all: venv
+## Run the suites that CI runs after `make test`.
+## SUITES=NAME,...
+test-ci: venv
 	@$(RUN_LEVEL)
+
+## Run the long form of each suite that has not yet passed on this commit. All of them take several hours.
+## STATUS=1 only prints the recorded results. SUITES=NAME,... PARALLEL=N
+test-all: venv
+	@$(RUN_LEVEL) $(if $(STATUS),--status)
 
 ##@ Test suites
 
@@ -186,7 +214,7 @@ test-unit: venv
 	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
 
 ## Run pytest on the interpreted sources.
-## LONG=1 adds the long tests. ONCE=1 omits the tests that test-compiled runs.
+## PART=quick|slow. LONG=1 adds the long tests. ONCE=1 omits the tests that test-compiled runs.
 test-sources: venv
 	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
 
@@ -201,20 +229,24 @@ test-compiled-core: compiled
 	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
 
 ## Run the Rust unit tests.
-test-rust:
+test-rust: binaries
 	cargo test --quiet --locked --no-default-features --manifest-path node/native/Cargo.toml
 	cargo test --quiet --locked --release --manifest-path tests/support/slowfs/Cargo.toml
 
 ## Install the package from an sdist and from git, and run a cluster from it.
 ## SHORT=1
 package-test: venv
-	$(BIN)/python -m tools.check_package
+	$(BIN)/python -m tools.check_package $(OR_SKIP)
+
+## Follow the README as an ordinary user in a minimal Debian, from a tarball of HEAD.
+test-fresh-machine: venv
+	$(BIN)/python -m tests.image.fresh_machine $(OR_SKIP)
 
 ## Render and install the Helm chart, and test the alert rules.
 charts: venv
 	$(BIN)/python -m pytest -q tests/chart tests/e2e/test_chart.py
 
-## Run all end-to-end scenarios on the playground, or on the cluster in KUBECONFIG.
+## Run all end-to-end scenarios on the playground, or on the cluster in E2E_KUBECONFIG.
 ## ONLY=EXPRESSION JOBS=N. REAL=1 uses a real Kubernetes control plane.
 e2e: venv
 	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python -m tests.kubernetes.whole_cluster --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)

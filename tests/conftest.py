@@ -1,7 +1,7 @@
 """Settings for all tests: the Hypothesis profile, the test order, and the choice of compiled or interpreted modules.
 
 Compiled classes cannot be patched, subclassed or replaced by fakes. A test that needs any of these is marked
-`interpreted`, and `make test-compiled` skips it.
+`interpreted`, and `make test-sources` runs it.
 """
 
 from __future__ import annotations
@@ -40,16 +40,13 @@ def pytest_configure() -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselects tests that another command runs, skips tests that cannot run, and starts the longest tests first."""
-    elsewhere = [item for item in items if item.nodeid.startswith(TESTED_COMPILED) and not needs_sources(item)]
+    """Deselects tests that another command runs, and starts the longest tests first."""
+    elsewhere = [item for item in items if runs_elsewhere(item)]
     if elsewhere:
         config.hook.pytest_deselected(items=elsewhere)
         left_out = set(elsewhere)
         items[:] = [item for item in items if item not in left_out]
     items.sort(key=start_order)
-    for item in items if CORE else ():
-        if mark := needs_sources(item):
-            item.add_marker(pytest.mark.skip(reason=f"needs interpreted modules: {mark.args[0]}"))
 
 
 def start_order(item: pytest.Item) -> int:
@@ -57,5 +54,5 @@ def start_order(item: pytest.Item) -> int:
     return next((index for index, name in enumerate(LONGEST) if item.nodeid.startswith(name)), len(LONGEST))
 
 
-def needs_sources(item: pytest.Item) -> pytest.Mark | None:
-    return item.get_closest_marker("interpreted")
+def runs_elsewhere(item: pytest.Item) -> bool:
+    return CORE if item.get_closest_marker("interpreted") else item.nodeid.startswith(TESTED_COMPILED)

@@ -11,7 +11,7 @@ from tools.conda import PackageUnavailable, installed
 ROOT = Path(__file__).parents[1]
 WORKFLOWS = sorted((ROOT / ".github" / "workflows").glob("*.yaml"))
 TARGETS = re.findall(r"^([a-z][\w-]*):", (ROOT / "Makefile").read_text(), flags=re.MULTILINE)
-INTERNAL_TARGETS = {"test-compiled-node", "test-compiled-core"}
+INTERNAL_TARGETS = {"prerequisites", "test-compiled-node", "test-compiled-core"}
 
 
 def make(*arguments: str) -> str:
@@ -27,7 +27,7 @@ def test_make_without_arguments_describes_every_target() -> None:
 
 def test_every_test_path_and_module_in_the_makefile_exists() -> None:
     # The test levels only call other targets. A dry run can execute such recursive calls, so leave them out.
-    targets = [target for target in TARGETS if target not in ("check", "test", "test-all")]
+    targets = [target for target in TARGETS if target not in ("check", "test", "test-ci", "test-all")]
     commands = make("--dry-run", "RECORDING=unused", *targets)
     paths = set(re.findall(r"(?<![\w/.-])tests/[\w/.-]+", commands))
     modules = set(re.findall(r"-m ((?:tests|tools|benchmarks)\.[\w.]+)", commands))

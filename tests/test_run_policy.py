@@ -12,6 +12,7 @@ import pytest
 from tests.cluster import suite as cluster_suite
 from tests.support import fixed_seeds, run_policy
 from tools import suites
+from tools.suite_record import SuiteRecord, source_version
 
 ROOT = Path(__file__).parents[1]
 TIMING_FILE = "tests/node/server/runtime/test_heap.py"
@@ -46,6 +47,7 @@ def run(directory, source, name="tests/test_sample.py", options=(), **variables)
     [
         ("def test_it(): pytest.skip('there is no etcd')", "1 failed"),
         ("@pytest.mark.skipif(True, reason='no Helm')\ndef test_it(): ...", "1 error"),
+        ("import tools\ndef test_it(): raise tools.PackageUnavailable('no Debian mirror')", "1 failed"),
         ("pytest.importorskip('not_installed')", "1 error"),
         ("def test_it(): pytest.skip('no IPv6 here')", "1 skipped"),
     ],
@@ -164,3 +166,36 @@ def test_the_failures_of_every_suite_are_printed_just_before_the_table(capfd):
     suites.run({"many": ["sh", "-c", script.format(100)], "one": ["sh", "-c", script.format(1)]})
     lines = capfd.readouterr().out.splitlines()
     assert lines[-7:-4] == ["many: FAILED 9", "many: and 91 more", "one: FAILED 1"]
+
+
+def test_the_summary_counts_skipped_tests_by_reason(tmp_path, capfd):
+    source = "@pytest.mark.parametrize('case', [1, 2])\ndef test_it(case): pytest.skip('no Docker')"
+    run(tmp_path, source, SKIP_LIST=str(tmp_path / "skips"))
+    suites.run({"sources": ["sh", "-c", f'cat {tmp_path}/skips >>"$SKIP_LIST"']})
+    reason, _, row, _ = capfd.readouterr().out.splitlines()[-4:]
+    assert (reason.strip(), row.split()[-1]) == ("2 skipped: no Docker", "2")
+
+
+def test_a_resumed_level_runs_only_the_suites_that_have_not_passed_on_this_commit(tmp_path, capfd):
+    ran = tmp_path / "ran"
+    commands = {name: ["sh", "-c", f"echo {name} >>{ran}; [ {name} != bad ]"] for name in ("good", "bad", "last")}
+
+    def resume(commit, only=None):
+        ran.write_text("")
+        suites.resume(commands, SuiteRecord(tmp_path / "results.json", commit), only)
+        return ran.read_text().split(), [line[15:] for line in capfd.readouterr().out.splitlines()[-3:]]
+
+    assert resume("a", ["good", "bad"]) == (["good", "bad"], ["passed on a", "FAILED on a", "missing"])
+    assert resume("a") == (["bad", "last"], ["passed on a", "FAILED on a", "passed on a"])
+    assert resume("b", [])[1][0] == "passed on a, out of date"
+    assert resume("b")[0] == list(commands)
+
+
+def test_the_version_of_a_tarball_changes_with_its_sources_and_not_with_build_output(tmp_path):
+    (tmp_path / "source.py").write_text("1")
+    before = source_version(tmp_path)
+    (tmp_path / "build").mkdir()
+    (tmp_path / "build" / "results.json").touch()
+    assert source_version(tmp_path) == before
+    (tmp_path / "source.py").write_text("2")
+    assert source_version(tmp_path) != before

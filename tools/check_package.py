@@ -18,9 +18,12 @@ import sys
 import tarfile
 import tempfile
 import time
+import zipfile
 from pathlib import Path
 
-ROOT = Path(__file__).parents[1]
+from tools import EXIT_UNAVAILABLE, ROOT
+from tools.isolation import isolate
+
 INSTALL_SECONDS = 1800
 START_SECONDS = 180
 PACKAGED = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "node", "operator", "playground")
@@ -66,6 +69,14 @@ def check_complete(archive: Path, clone: Path) -> None:
         raise SystemExit(f"the sdist lacks {', '.join(missing) or 'sources'}")
 
 
+def check_no_bundled_libraries(wheel: str) -> None:
+    """Checks that the wheel uses the system's OpenSSL, which the distribution updates (decision 9)."""
+    with zipfile.ZipFile(wheel) as file:
+        bundled = [name for name in file.namelist() if Path(name).name.startswith(("libssl", "libcrypto"))]
+    if bundled:
+        raise SystemExit(f"{wheel} bundles {', '.join(bundled)}. Exclude OpenSSL when auditwheel repairs it.")
+
+
 def main_job(environment: Path, directory: Path) -> float:
     """Starts a playground with a cluster. Returns the seconds until the cluster has stored a key."""
     begin, ready = time.monotonic(), directory / "ready"
@@ -87,6 +98,12 @@ def main_job(environment: Path, directory: Path) -> float:
 
 def main(wheel: str = "") -> int:
     """Installs the wheel, or builds from an archive and from git."""
+    isolate()
+    if wheel:
+        check_no_bundled_libraries(wheel)
+    elif not (ROOT / ".git").exists():
+        print("the package test requires a git clone", file=sys.stderr)
+        return EXIT_UNAVAILABLE
     with tempfile.TemporaryDirectory(prefix="raftkv-package-") as scratch:
         directory = Path(scratch)
         interpreted = os.environ.get("RAFTKV_INTERPRETED", "1")

@@ -1,21 +1,17 @@
-"""Installs binaries from conda-forge with micromamba.
-
-The tests use this for servers that Debian does not package. Nothing is installed outside the cache directory.
-"""
+"""Installs binaries from conda-forge into `build/downloads`. This works on every distribution and requires no root."""
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
-import shutil
 import subprocess
+import sys
 from pathlib import Path
 
-CACHE = Path(__file__).parents[1] / ".cache" / "conda"
-_SECONDS = 300
+from tools import DOWNLOADS, ROOT, PackageUnavailable
 
-
-class PackageUnavailable(Exception):
-    """A package could not be installed from conda-forge."""
+CACHE = DOWNLOADS / "conda"
+_INSTALL_SECONDS = 900
 
 
 def installed(package: str, cache: Path = CACHE) -> Path:
@@ -25,26 +21,30 @@ def installed(package: str, cache: Path = CACHE) -> Path:
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / f"{package}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # Tests run in parallel.
-        if done.exists():
-            return target / "bin"
-        micromamba = shutil.which("micromamba")
-        if micromamba is None:
-            raise PackageUnavailable(f"cannot install {package}: micromamba is not on the PATH")
-        command = [
-            micromamba,
-            "create",
-            "--yes",
-            "--quiet",
-            "--prefix",
-            str(target),
-            "--channel",
-            "conda-forge",
-            package,
-        ]
-        try:
-            subprocess.run(command, check=True, timeout=_SECONDS, capture_output=True, text=True)
-        except (OSError, subprocess.SubprocessError) as error:
-            lines = (getattr(error, "stderr", "") or str(error)).strip().splitlines() or ["no error output"]
-            raise PackageUnavailable(f"micromamba could not install {package}: {lines[-1]}") from error
-        done.touch()
-        return target / "bin"
+        if not done.exists():
+            # A separate process keeps the installer's threads and package index out of the calling test.
+            command = [sys.executable, "-m", "tools.conda", package, str(target)]
+            try:
+                subprocess.run(command, cwd=ROOT, check=True, timeout=_INSTALL_SECONDS, capture_output=True, text=True)
+            except subprocess.CalledProcessError as error:
+                reason = " ".join(error.stderr.split())[-200:]
+                raise PackageUnavailable(f"cannot install {package} from conda-forge: {reason}") from error
+            except subprocess.TimeoutExpired as error:
+                raise PackageUnavailable(f"cannot install {package} within {_INSTALL_SECONDS} s") from error
+            done.touch()
+    return target / "bin"
+
+
+async def _install(package: str, target: Path) -> None:
+    from rattler import Gateway, VirtualPackage, install, solve
+
+    index = Gateway(cache_dir=target.parent / ".index")
+    records = await solve(["conda-forge"], [package], gateway=index, virtual_packages=VirtualPackage.detect())
+    await install(records, target, cache_dir=target.parent / ".packages", show_progress=False)
+
+
+if __name__ == "__main__":
+    try:
+        asyncio.run(_install(sys.argv[1], Path(sys.argv[2])))
+    except Exception as failure:  # rattler's exceptions have no common base class.
+        sys.exit(str(failure))

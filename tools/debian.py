@@ -13,16 +13,14 @@ import subprocess
 import time
 from pathlib import Path
 
+from tools import DOWNLOADS, PackageUnavailable
+
 _SUITES = ("sid", "trixie")
-CACHE = Path(__file__).parents[1] / ".cache" / "debian"
+CACHE = DOWNLOADS / "debian"
 _KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 _APT_SECONDS = 300
 _LISTS_SECONDS = 3600
 """How long package lists are reused. Updating them takes longer than most downloads."""
-
-
-class PackageUnavailable(Exception):
-    """A package could not be downloaded from Debian's newer suites. The message gives the reason."""
 
 
 def debian_mirror() -> str:

@@ -18,7 +18,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).parents[1]
+from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable
+
 BUILD_SECONDS = 1800
 _QUICK_PROFILE = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false"}
 RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3", "0.3.0": "11a0865"}
@@ -61,10 +62,7 @@ class Release:
     def _unpack(self) -> None:
         self.sources.mkdir(parents=True)
         archive = self.directory / "sources.tar"
-        try:
-            _run("git", "archive", "--output", archive, self.commit)
-        except subprocess.CalledProcessError:
-            sys.exit(f"release {self.version} is not in this clone's history. Run `git fetch --unshallow`.")
+        _run("git", "archive", "--output", archive, commit_of(self.version))
         _run("tar", "--extract", "--file", archive, "--directory", self.sources)
         archive.unlink()
 
@@ -94,9 +92,18 @@ def release(version: str) -> Release:
 
 
 def is_known(version: str) -> bool:
-    """Whether this clone's history contains the release."""
-    found = subprocess.run(["git", "cat-file", "-e", f"{RELEASES[version]}^{{commit}}"], cwd=ROOT, check=False)
-    return found.returncode == 0
+    """Whether the git history contains the release. A tarball or a shallow clone does not."""
+    command = ["git", "cat-file", "-e", f"{RELEASES[version]}^{{commit}}"]
+    return (
+        bool(shutil.which("git")) and not subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode
+    )
+
+
+def commit_of(version: str) -> str:
+    """Returns the commit of a release. Raises `PackageUnavailable` if the git history lacks it."""
+    if not is_known(version):
+        raise PackageUnavailable("earlier releases require a full git clone (git fetch --unshallow)")
+    return RELEASES[version]
 
 
 def program(version: str) -> list[str]:
@@ -112,7 +119,11 @@ def program(version: str) -> list[str]:
 def main() -> int:
     for version in [PREVIOUS] if sys.argv[1:] == ["--previous"] else sys.argv[1:] or RELEASES:
         begin = time.monotonic()
-        print(f"{version}: {release(version).raftkv}, after {time.monotonic() - begin:.0f} s")
+        try:
+            print(f"{version}: {release(version).raftkv}, after {time.monotonic() - begin:.0f} s")
+        except PackageUnavailable as error:
+            print(error, file=sys.stderr)
+            return EXIT_UNAVAILABLE
     return 0
 
 

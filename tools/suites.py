@@ -1,4 +1,4 @@
-"""Runs the suites of one test level and prints a summary table: `make check`, `make test` or `make test-all`.
+"""Runs the suites of one test level and prints a summary table (docs/internals/testing.md).
 
 Each suite is a call of make. Only a failed build stops the run, so one run reports every failed suite. The failed
 tests are listed just before the table, because CI systems often keep only the end of the output.
@@ -15,14 +15,18 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).parents[1]
+from tools import ROOT
+from tools.suite_record import SuiteRecord, source_version
+
 LOG_DIRECTORY = ROOT / "build" / "suites"
 BUILD = "build"
+ARTIFACTS = "artifacts"
 START_FIRST = ("cluster", "sources", "compiled", "kubernetes")
 """The longest suites. A parallel run starts them first, so that none of them is left running alone at the end."""
 MAX_FAILURE_LINES = 18
@@ -37,28 +41,42 @@ class Suite:
     name: str
     check: str = ""
     test: str = ""
+    test_ci: str = ""
+    """The part that CI runs after `make test`."""
     test_all: str = ""
     note: str = ""
-    """Where `make test` covers the suite if it has no arguments of its own there."""
+    """Where CI covers the suite if it has no arguments of its own there."""
 
 
 SUITES = (
-    Suite("lint", check="lint", test_all="lint", note="part of `build`"),
     Suite("unit", check="test-unit", note="part of `sources` and `compiled`"),
     # Builds finish before any test with a timeout starts, so that they do not compete for the CPUs.
+    Suite(BUILD, test="compiled", test_ci="compiled", test_all="compiled"),
+    Suite("lint", check="lint", test_all="lint", note="part of `artifacts`"),
     Suite(
-        BUILD,
-        test="--jobs=2 --output-sync --keep-going SHORT=1 cluster-images compiled lint releases test-rust",
-        test_all="--jobs=2 --output-sync --keep-going cluster-images compiled releases test-rust",
+        ARTIFACTS,
+        test_ci="--jobs=2 --output-sync --keep-going SHORT=1 cluster-images lint releases test-rust",
+        test_all="--jobs=2 --output-sync --keep-going cluster-images releases test-rust",
     ),
-    Suite("sources", test="test-sources ONCE=1", test_all="test-sources ONCE=1 LONG=1"),
-    Suite("compiled", test="--keep-going test-compiled", test_all="--keep-going test-compiled LONG=1"),
-    Suite("upgrade", test="test-upgrade SHORT=1", test_all="test-upgrade"),
-    Suite("package", test="package-test SHORT=1", test_all="package-test"),
+    Suite(
+        "sources",
+        test="test-sources ONCE=1 PART=quick",
+        test_ci="test-sources ONCE=1 PART=slow",
+        test_all="test-sources ONCE=1 LONG=1",
+    ),
+    Suite(
+        "compiled",
+        test="--keep-going test-compiled PART=quick",
+        test_ci="--keep-going test-compiled PART=slow",
+        test_all="--keep-going test-compiled LONG=1",
+    ),
     Suite("demo", test="demo", test_all="demo"),
-    Suite("dax", test="test-dax CUTS=2 SEED=1", test_all="test-dax"),
+    Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
+    Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
+    Suite("dax", test_ci="test-dax CUTS=2 SEED=1", test_all="test-dax"),
     Suite("dax-local-disk", test_all="test-dax MEDIUM=local-disk", note="simulated power cuts in `tests/simulation`"),
-    Suite("cluster", test="e2e-cluster SHORT=1", test_all="e2e-cluster"),
+    Suite("cluster", test_ci="e2e-cluster SHORT=1", test_all="e2e-cluster"),
+    Suite("fresh-machine", test_all="test-fresh-machine"),
     Suite("etcd-e2e", test_all="etcd-e2e"),
     Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `compiled`"),
     Suite("chaos", test_all="chaos", note="short rounds in `compiled`"),
@@ -74,25 +92,26 @@ SUITES = (
 
 @dataclass(frozen=True)
 class Outcome:
-    """A suite's row in the summary table, and one line for each of its failed tests."""
+    """A suite's row in the summary table, and one line for each of its failed and skipped tests."""
 
     result: str
     seconds: float = 0.0
     failures: tuple[str, ...] = ()
+    skip_reasons: tuple[str, ...] = ()
 
 
 def markdown() -> str:
     """The table of suites in docs/internals/testing.md."""
-    rows = ["| suite | `make test` and CI | `make test-all` |", "| --- | --- | --- |"]
+    rows = ["| suite | `make test` | `make test-ci` | `make test-all` |", "| --- | --- | --- | --- |"]
     for suite in SUITES:
         if suite.test_all:
-            short = _command(suite.test) if suite.test else suite.note or "not run"
-            rows.append(f"| {suite.name} | {short} | {_command(suite.test_all)} |")
+            cells = (suite.name, _command(suite.test), _command(suite.test_ci) or suite.note, _command(suite.test_all))
+            rows.append(f"| {' | '.join(cells)} |")
     return "\n".join(rows)
 
 
 def _command(arguments: str) -> str:
-    return f"`make {' '.join(word for word in arguments.split() if not word.startswith('--'))}`"
+    return arguments and f"`make {' '.join(word for word in arguments.split() if not word.startswith('--'))}`"
 
 
 def _clock(seconds: float) -> str:
@@ -103,20 +122,20 @@ def _run_suite(command: list[str], log: Path | None) -> Outcome:
     """Runs a suite. Its output goes to `log`, or to this process's output if `log` is None.
 
     make cannot pass on a script's exit code, so a rule that lacks a prerequisite writes to the file `SKIP_NOTE`.
-    `tests/support/run_policy.py` writes the failed tests to the file `FAILURE_LIST`.
+    `tests/support/run_policy.py` writes the failed tests to `FAILURE_LIST` and the reasons for skips to `SKIP_LIST`.
     """
     started = time.monotonic()
     with (
         tempfile.NamedTemporaryFile("r") as note,
         tempfile.NamedTemporaryFile("r") as failures,
+        tempfile.NamedTemporaryFile("r") as skips,
         log.open("w") if log else nullcontext() as output,
     ):
-        environment = os.environ | {"SKIP_NOTE": note.name, "FAILURE_LIST": failures.name}
+        environment = os.environ | {"SKIP_NOTE": note.name, "FAILURE_LIST": failures.name, "SKIP_LIST": skips.name}
         done = subprocess.run(command, cwd=ROOT, env=environment, stdout=output, stderr=output, check=False)
         seconds = time.monotonic() - started
-        if done.returncode:
-            return Outcome("FAILED", seconds, tuple(failures.read().splitlines()))
-        return Outcome("skipped" if note.read() else "passed", seconds)
+        result = "FAILED" if done.returncode else "skipped" if note.read() else "passed"
+        return Outcome(result, seconds, tuple(failures.read().splitlines()), tuple(skips.read().splitlines()))
 
 
 def _print_failures(failures: dict[str, tuple[str, ...]]) -> None:
@@ -128,57 +147,78 @@ def _print_failures(failures: dict[str, tuple[str, ...]]) -> None:
             print(f"{name}: and {len(lines) - share} more")
 
 
-def run(commands: dict[str, list[str]], parallel: int = 1, log_directory: Path = LOG_DIRECTORY) -> int:
+def run(
+    commands: dict[str, list[str]],
+    parallel: int = 1,
+    log_directory: Path = LOG_DIRECTORY,
+    record: SuiteRecord | None = None,
+) -> int:
     """Runs each command, prints the failed tests and the table, and returns 1 if any command failed.
 
-    The build and the commands before it run one at a time. Up to `parallel` of the later commands run at once.
+    The builds and the commands before them run one at a time. Up to `parallel` of the later commands run at once.
     """
     started = time.monotonic()
 
     def report(text: str) -> None:
         print(f"\n[{_clock(time.monotonic() - started)}] {text}\n", end="", flush=True)
 
-    def run_in_foreground(name: str) -> Outcome:
-        report(f"{name}: {shlex.join(commands[name])}")
-        return _run_suite(commands[name], None)
+    outcomes: dict[str, Outcome] = {}
 
-    def run_in_background(name: str) -> Outcome:
-        log = log_directory / f"{name}.log"
-        report(f"{name}: {shlex.join(commands[name])} > {log}")
-        outcome = _run_suite(commands[name], log)
+    def run_one(name: str, log: Path | None = None) -> None:
+        if BUILD in outcomes and outcomes[BUILD].result == "FAILED":
+            outcomes[name] = Outcome("not run")
+            return
+        report(f"{name}: {shlex.join(commands[name])}" + (f" > {log}" if log else ""))
+        outcome = outcomes[name] = _run_suite(commands[name], log)
         report(f"{name}: {outcome.result}")
-        return outcome
+        if record:
+            record.add(name, outcome.result, outcome.seconds)
 
     names = list(commands)
-    first = names[: names.index(BUILD) + 1] if BUILD in names else []
-    later = names[len(first) :]
-    outcomes = {name: run_in_foreground(name) for name in first}
-    if first and outcomes[BUILD].result == "FAILED":
-        outcomes |= dict.fromkeys(later, Outcome("not run"))
-    elif parallel == 1:
-        outcomes |= {name: run_in_foreground(name) for name in later}
-    else:
+    builds = max((names.index(name) + 1 for name in (BUILD, ARTIFACTS) if name in names), default=0)
+    serial = len(names) if parallel == 1 else builds
+    for name in names[:serial]:
+        run_one(name)
+    if later := names[serial:]:
         log_directory.mkdir(parents=True, exist_ok=True)
         later.sort(key=lambda name: START_FIRST.index(name) if name in START_FIRST else len(START_FIRST))
         with ThreadPoolExecutor(parallel) as pool:
-            outcomes |= zip(later, pool.map(run_in_background, later), strict=True)
+            list(pool.map(lambda name: run_one(name, log_directory / f"{name}.log"), later))
     return _summarize({name: outcomes[name] for name in names}, time.monotonic() - started)
 
 
 def _summarize(outcomes: dict[str, Outcome], seconds: float) -> int:
-    """Prints the failed tests and the table. Returns 1 if any suite failed."""
+    """Prints the reasons for skips, the failed tests and the table. Returns 1 if any suite failed."""
     failed = any(outcome.result == "FAILED" for outcome in outcomes.values())
+    skips = tuple(reason for outcome in outcomes.values() for reason in outcome.skip_reasons)
     print()
+    for reason, count in Counter(skips).most_common():
+        print(f"{count:>5} skipped: {reason}")
     _print_failures({name: outcome.failures for name, outcome in outcomes.items() if outcome.failures})
-    print(f"{'suite':<15}{'result':<8}{'time':>7}")
-    for name, outcome in (outcomes | {"total": Outcome("FAILED" if failed else "passed", seconds)}).items():
-        print(f"{name:<15}{outcome.result:<8}{_clock(outcome.seconds):>7}")
+    print(f"{'suite':<15}{'result':<8}{'time':>7}{'skipped tests':>15}")
+    total = Outcome("FAILED" if failed else "passed", seconds, skip_reasons=skips)
+    for name, outcome in (outcomes | {"total": total}).items():
+        print(f"{name:<15}{outcome.result:<8}{_clock(outcome.seconds):>7}{len(outcome.skip_reasons):>15}")
     return int(failed)
+
+
+def resume(
+    commands: dict[str, list[str]], record: SuiteRecord, only: list[str] | None = None, parallel: int = 1
+) -> int:
+    """Runs the suites in `only`, or else those that have not passed on these sources. Then prints the record."""
+    names = [name for name in commands if not record.is_current(name)] if only is None else only
+    try:
+        return run({name: commands[name] for name in names}, parallel, record=record) if names else 0
+    finally:
+        print("\nRecorded results:")
+        for name in commands:
+            print(f"{name:<15}{record.describe(name)}")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("level", choices=("check", "test", "test-all"))
+    parser.add_argument("level", choices=("check", "test", "test-ci", "test-all"))
+    parser.add_argument("--status", action="store_true", help="print the recorded results of test-all and run nothing")
     parser.add_argument("--only", metavar="NAME,...", help="run only these suites")
     parser.add_argument("--parallel", metavar="N", type=int, default=1, help="run up to N suites at once")
     options = parser.parse_args()
@@ -190,7 +230,11 @@ def main() -> int:
     if unknown := [name for name in names if name not in available]:
         parser.error(f"make {options.level} has no suite {unknown[0]}; choose from {', '.join(available)}")
     make = [os.environ.get("MAKE", "make"), "--no-print-directory"]
-    return run({name: [*make, *arguments[name].split()] for name in names}, options.parallel)
+    commands = {name: [*make, *arguments[name].split()] for name in available}
+    if options.level != "test-all":
+        return run({name: commands[name] for name in names}, options.parallel)
+    record = SuiteRecord(LOG_DIRECTORY / "results.json", source_version(ROOT))
+    return resume(commands, record, [] if options.status else names if options.only else None, options.parallel)
 
 
 if __name__ == "__main__":

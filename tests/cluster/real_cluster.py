@@ -16,12 +16,10 @@ from tests.cluster.hosts import KUBECONFIG, ClusterError
 from tests.cluster.setup import WORKERS
 from tests.e2e.kube import ScenarioError
 from tests.image.build import BuildError, missing_prerequisite
-from tools.conda import PackageUnavailable
+from tools import BINARIES, EXIT_UNAVAILABLE, PackageUnavailable
 
-_EXIT_UNAVAILABLE = 77
-"""The exit code of every test script for a missing prerequisite."""
 _USAGE = f"""
-  export KUBECONFIG={KUBECONFIG} PATH={Path(sys.executable).parent}:$PATH
+  export KUBECONFIG={KUBECONFIG} PATH={Path(sys.executable).parent}:{BINARIES}:$PATH
   kubectl apply -f deploy/samples/three-nodes.yaml
   kubectl raftkv status demo
 
@@ -64,7 +62,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     options = parser.parse_args(argv)
     if missing := _missing():
         print(missing, file=sys.stderr)
-        return _EXIT_UNAVAILABLE
+        return EXIT_UNAVAILABLE
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))  # so that `finally` blocks run
     try:
         if options.command == "e2e":
@@ -78,7 +76,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             print(_USAGE)
     except (BuildError, ClusterError, PackageUnavailable, RenderError, ScenarioError) as error:
         print(error, file=sys.stderr)
-        return 1
+        return EXIT_UNAVAILABLE if isinstance(error, PackageUnavailable) else 1
     return 0
 
 

@@ -10,9 +10,7 @@ import posixpath
 import subprocess
 
 from tests.support.manual import ROOT, anchors
-from tools.releases import PREVIOUS, RELEASES
-
-_COMMIT = RELEASES[PREVIOUS]
+from tools.releases import PREVIOUS, commit_of
 
 
 def _git(*arguments: str) -> list[str]:
@@ -21,7 +19,9 @@ def _git(*arguments: str) -> list[str]:
 
 def _released(pattern: str, *paths: str) -> list[list[str]]:
     """Returns the file and the text of each match in the previous release."""
-    lines = _git("grep", "--no-line-number", "--only-matching", "--extended-regexp", pattern, _COMMIT, "--", *paths)
+    lines = _git(
+        "grep", "--no-line-number", "--only-matching", "--extended-regexp", pattern, commit_of(PREVIOUS), "--", *paths
+    )
     return [line.split(":", 2)[1:] for line in lines]
 
 
@@ -34,7 +34,7 @@ def _broken(links: set[str]) -> list[str]:
 
 
 def test_every_released_page_exists() -> None:
-    pages = {file for file in _git("ls-tree", "-r", "--name-only", _COMMIT, "docs") if file.endswith(".md")}
+    pages = {file for file in _git("ls-tree", "-r", "--name-only", commit_of(PREVIOUS), "docs") if file.endswith(".md")}
     assert "docs/alerts.md" in pages
     assert _broken(pages) == []
 

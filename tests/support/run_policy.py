@@ -4,7 +4,8 @@
 - With `CI=true`, a skipped test fails unless `ALLOWED_SKIPS` lists the reason. A missing program therefore fails the
   run instead of shrinking it.
 - With `CI=true`, the tests in `TIMING_TESTS` are retried once. No other test is ever retried.
-- If `FAILURE_LIST` names a file, one line for each failure is appended to it. `tools/suites.py` prints these lines.
+- A test or fixture that raises `PackageUnavailable` is skipped.
+- Each failure adds a line to the file `FAILURE_LIST`, and each skip to `SKIP_LIST`. `tools/suites.py` prints them.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ from pathlib import Path
 
 import pytest
 
+from tools import PackageUnavailable
+
 ALLOWED_SKIPS = (
     # Another command runs the test.
-    "needs interpreted modules",
     "FRESH=1 tries new seeds",
     "make test-moves runs it",
     # The test has no cases, as when every RPC is implemented.
@@ -104,11 +106,26 @@ class FailureList:
     pytest_collectreport = pytest_runtest_logreport
 
 
+@dataclass(frozen=True)
+class SkipList:
+    """A plugin that appends the reason of each skipped test to a file."""
+
+    path: Path
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport | pytest.CollectReport) -> None:
+        if reason := _skip_reason(report):
+            with self.path.open("a", errors="backslashreplace") as file:
+                print(*reason.removeprefix("Skipped: ").split(), file=file)
+
+    pytest_collectreport = pytest_runtest_logreport
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    # Child processes must not inherit the variable. xdist's workers already report to this process, and some tests
+    # Child processes must not inherit the variables. xdist's workers already report to this process, and some tests
     # run pytest on samples that are meant to fail.
-    if path := os.environ.pop("FAILURE_LIST", ""):
-        config.pluginmanager.register(FailureList(Path(path)))
+    for variable, plugin in (("FAILURE_LIST", FailureList), ("SKIP_LIST", SkipList)):
+        if path := os.environ.pop(variable, ""):
+            config.pluginmanager.register(plugin(Path(path)))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -123,8 +140,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
+    if call.excinfo and call.excinfo.errisinstance(PackageUnavailable):
+        report.outcome = "skipped"
+        report.longrepr = (report.location[0], report.location[1] or 0, f"Skipped: {call.excinfo.value}")
     _fail_unexpected_skip(report)
     return report
 
@@ -136,11 +156,13 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     return report
 
 
-def _fail_unexpected_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
+def _skip_reason(report: pytest.TestReport | pytest.CollectReport) -> str:
     # An expected failure is also reported as skipped, but its `longrepr` is not a (file, line, reason) tuple.
-    if not (in_ci() and report.skipped and isinstance(report.longrepr, tuple)):
-        return
-    reason = report.longrepr[2]
-    if not any(re.search(pattern, reason) for pattern in ALLOWED_SKIPS):
+    return report.longrepr[2] if report.skipped and isinstance(report.longrepr, tuple) else ""
+
+
+def _fail_unexpected_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
+    reason = _skip_reason(report)
+    if in_ci() and reason and not any(re.search(pattern, reason) for pattern in ALLOWED_SKIPS):
         report.outcome = "failed"
         report.longrepr = f"{reason}\nCI does not skip this test. Install the missing prerequisite (make packages)."

@@ -22,7 +22,7 @@ from raftkv_node.backup.storage import open_storage
 
 from tests.support.backup.archive_world import Endpoints, World, settle
 from tests.support.fixed_seeds import choose_seed
-from tools.releases import RELEASES
+from tools.releases import commit_of
 
 RENAMED_SINCE_0_2_0 = {
     "raftkv_node.store.backend import": "raftkv_node.store.backend.database import",
@@ -43,10 +43,8 @@ def released(tmp_path_factory):
     """The archiver and replay modules of 0.2.0, from the repository's history."""
     package = tmp_path_factory.mktemp("released") / "archive_0_2_0"
     package.mkdir()
-    tree = f"{RELEASES['0.2.0']}:node/raftkv_node/backup/archive"
-    tar = subprocess.run(["git", "archive", tree], cwd=Path(__file__).parents[3], capture_output=True, check=False)
-    if tar.returncode:
-        pytest.skip("0.2.0 is not in this clone's history: run git fetch --unshallow")
+    tree = f"{commit_of('0.2.0')}:node/raftkv_node/backup/archive"
+    tar = subprocess.run(["git", "archive", tree], cwd=Path(__file__).parents[3], capture_output=True, check=True)
     subprocess.run(["tar", "-x", "-C", package], input=tar.stdout, check=True)
     replay = package / "replay.py"
     for old, new in RENAMED_SINCE_0_2_0.items():

@@ -18,24 +18,21 @@ from types import ModuleType
 from typing import Any
 
 import prometheus_client
-import pytest
 from raftkv_operator.observe import admin_types, interfaces
 
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import NAME, NAMESPACE, World
+from tools.releases import commit_of
 
 ROOT = Path(__file__).parents[3]
-COMMIT = "0aa3c5b"
 PACKAGE = "raftkv_operator"
 
 
 @cache
 def first_release() -> dict[str, ModuleType]:
     """Imports the operator of release 0.1.0, and returns its modules by their names in that release."""
-    command = ["git", "archive", COMMIT, f"operator/{PACKAGE}"]
-    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"{COMMIT} is not in this clone's history: git fetch --unshallow brings it")
+    command = ["git", "archive", commit_of("0.1.0"), f"operator/{PACKAGE}"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True)
     folder = tempfile.mkdtemp(prefix="raftkv-first-")
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     today = {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] == PACKAGE}

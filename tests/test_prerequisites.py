@@ -1,0 +1,64 @@
+"""A machine that cannot build RaftKV is reported before anything is installed (`tools/prerequisites.sh`)."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tools import ROOT, binaries
+
+
+@pytest.fixture
+def replace_binary(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+
+    def replace(name, script):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+
+    return replace
+
+
+def check(*arguments):
+    done = subprocess.run([ROOT / "tools/prerequisites.sh", *arguments], capture_output=True, text=True, check=False)
+    return done.returncode, done.stderr
+
+
+def test_a_prepared_machine_passes_without_output():
+    assert check(sys.executable) == (0, "")
+
+
+def test_macos_is_refused(replace_binary):
+    replace_binary("uname", "echo Darwin")
+    code, message = check(sys.executable)
+    assert code == 1 and "requires Linux, and this is Darwin" in message
+
+
+@pytest.mark.parametrize(
+    ("os_release", "remedy"),
+    [
+        ("ID=debian", "libssl-dev pkg-config python3-dev"),
+        ('ID=ubuntu\nVERSION_ID="22.04"\nID_LIKE=debian', "python3.11-venv"),
+        ("ID=fedora", "pkgconf-pkg-config python3-devel"),
+        ('ID=rocky\nID_LIKE="rhel centos fedora"', "python3.12-devel"),
+        ("ID=opensuse-tumbleweed", "sudo zypper install"),
+        ("ID=manjaro\nID_LIKE=arch", "sudo pacman -S"),
+        ("ID=other", "with your package manager"),
+    ],
+)
+def test_all_missing_packages_are_named_with_the_distributions_command(tmp_path, replace_binary, os_release, remedy):
+    replace_binary("pkg-config", "exit 1")
+    (tmp_path / "os-release").write_text(os_release)
+    code, message = check("no-such-python", tmp_path / "os-release")
+    assert code == 1 and remedy in message
+    assert "Python 3.11" in message and "OpenSSL 3" in message and "C compiler" not in message
+
+
+@pytest.mark.parametrize(
+    ("script", "recent"),
+    [("echo cargo 1.75.0", False), ("echo cargo 1.85.0", True), ("echo cargo 1.100.1", True), ("exit 1", False)],
+)
+def test_an_old_or_broken_cargo_is_not_used(replace_binary, script, recent):
+    replace_binary("cargo", script)
+    assert binaries.has_recent_cargo() is recent
