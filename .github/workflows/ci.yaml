@@ -1,4 +1,4 @@
-# Runs `.ci/run`, which holds all of the CI logic.
+# Runs the part of `.ci/run` that fits a hosted runner. The rest requires root, a Debian mirror and kernel, and more disk.
 name: CI
 
 on:
@@ -10,17 +10,22 @@ on:
 permissions:
   contents: read
 
+env:
+  PINNED_RUST: "1" # Use the version in tools/binaries.py instead of the runner's, whose clippy changes every six weeks.
+
 jobs:
-  test:
+  make:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        targets: [test, lint test-rust, test-upgrade SHORT=1]
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # The upgrade tests build earlier releases from the history.
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      # Installing packages and mounting file systems require root.
-      - run: |
-          sudo git config --system --add safe.directory "$PWD"
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - run: sudo apt-get update && sudo apt-get install --yes libssl-dev pkg-config python3-dev python3-venv
+      # CI=false lets the tests that require Debian's packages skip. The summary lists them.
+      - run: make ${{ matrix.targets }} CI=false

@@ -45,12 +45,30 @@ jobs:
   wheels:
     needs: ci
     runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"] # mypyc's modules fit only the version that compiled them.
+    container: python:${{ matrix.python }}-bookworm # The wheels run on this glibc and OpenSSL, and on later ones.
+    steps:
+      - uses: actions/checkout@v4
+      - run: make wheel PYTHON=/usr/local/bin/python3
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-${{ matrix.python }}
+          path: dist/*.whl
+
+  release:
+    needs: [images-and-chart, wheels]
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/checkout@v4
-      - run: make wheel
-      - run: .venv/bin/python -m pip wheel --no-deps --wheel-dir dist ./client
+      - uses: actions/download-artifact@v4
+        with:
+          path: dist
+          merge-multiple: true
+      - run: python3 -m pip wheel --no-deps --wheel-dir dist ./client
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}
