@@ -65,6 +65,8 @@ QUOTAS_VERSION = 3
 """The format version of a backend that has ever held quotas, which release 0.2.0 would silently ignore."""
 FORMAT_VERSION = QUOTAS_VERSION
 """The newest format version that this release can read."""
+LMDB_LIB_VERSION = 0
+"""Selects LMDB 0.9 for a new file. `LMDB_DEFAULT_LIB_VERSION` could otherwise select the incompatible format of 1.0."""
 DEFAULT_QUOTA_BYTES = 2 << 30
 UNLIMITED_QUOTA_BYTES = 1 << 40
 """The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
@@ -157,8 +159,10 @@ class Database:
 
     def __init__(self, path: Path, map_bytes: int, tables: Sequence[bytes] = TABLES, subdir: bool = True) -> None:
         """Opens or creates the environment and `tables`. `path` is a directory, or without `subdir` the data file."""
+        file = path / "data.mdb" if subdir else path
         self.env = lmdb.open(
             str(path),
+            lib_version=None if file.exists() and file.stat().st_size else LMDB_LIB_VERSION,  # None detects the format.
             subdir=subdir,
             map_size=map_bytes,
             max_dbs=MAX_TABLES,

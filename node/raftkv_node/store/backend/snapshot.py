@@ -31,6 +31,7 @@ from raftkv_node.store.backend.database import (
     APPLIED_KEY,
     CONFIGURATION_KEY,
     FIRST_VERSION,
+    LMDB_LIB_VERSION,
     REVISION_KEY,
     REVISIONS,
     SNAPSHOT_KEY,
@@ -211,7 +212,7 @@ class SnapshotSink:
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700)
         self._env: lmdb.Environment | None = lmdb.open(
-            str(directory), map_size=map_bytes, max_dbs=8, mode=0o600, readahead=False
+            str(directory), map_size=map_bytes, max_dbs=8, mode=0o600, readahead=False, lib_version=LMDB_LIB_VERSION
         )
         self._databases = {number: self._env.open_db(name) for number, name in DATABASES}
 
