@@ -13,6 +13,11 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
+from raftkv_node.pb.kv_pb2 import KeyValue
+from raftkv_node.store.errors import StoreCorrupt
+
 MASK64: Final = (1 << 64) - 1
 _LAST: Final = [bytes((n,)) if n < 128 else bytes((n & 127 | 128, n >> 7)) for n in range(1 << 14)]
 _MORE: Final = [bytes((n & 127 | 128, n >> 7 | 128)) for n in range(1 << 14)]
@@ -101,6 +106,17 @@ def read_varint(data: bytes, offset: int) -> tuple[int, int]:
         shift += 7
 
 
+def parse_record(data: bytes) -> KeyValue:
+    """Parses a stored record. Raises `StoreCorrupt` if it is damaged.
+
+    A `DecodeError` must not escape. Apply would report it as a malformed request, which the other members execute.
+    """
+    try:
+        return KeyValue.FromString(data)
+    except DecodeError as error:
+        raise StoreCorrupt(f"a record in the backend is damaged ({error}); replace this member") from error
+
+
 def record_key(data: bytes) -> bytes:
     """Returns the key of a stored record, which is its first field."""
     length = data[1]
@@ -150,13 +166,21 @@ def record_lease(data: bytes) -> int:
     return signed(lease)
 
 
-def record_value_bytes(data: bytes) -> int:
-    """Returns the length of the value in a stored record that is not a tombstone."""
+def record_value_bytes(data: bytes, verify: bool = False) -> int:
+    """Returns the length of the value in a stored record that is not a tombstone.
+
+    With `verify`, raises `StoreCorrupt` if the value or the fields after it cannot be parsed.
+    """
     length, offset = read_varint(data, 1)
     offset += length
     for _ in range(3):
         _, offset = read_varint(data, offset + 1)
-    return read_varint(data, offset + 1)[0] if offset < len(data) and data[offset] == 0x2A else 0
+    length = 0
+    if offset < len(data) and data[offset] == 0x2A:
+        length, offset = read_varint(data, offset + 1)
+    if verify and offset + length != len(data):
+        parse_record(data)
+    return length
 
 
 def signed(number: int) -> int:

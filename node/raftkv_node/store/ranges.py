@@ -15,8 +15,7 @@ from itertools import chain, islice
 from operator import attrgetter, itemgetter
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store.encoding import read_varint, varint
+from raftkv_node.store.encoding import parse_record, read_varint, varint
 from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION
 
 RangeRequest = rpc_pb2.RangeRequest
@@ -91,7 +90,7 @@ def without_value(record: bytes) -> bytes:
 def _filter(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:
     kept = []
     for record in records:
-        kv = KeyValue.FromString(record)
+        kv = parse_record(record)
         if (
             (request.min_mod_revision and kv.mod_revision < request.min_mod_revision)
             or (request.max_mod_revision and kv.mod_revision > request.max_mod_revision)
@@ -115,7 +114,7 @@ def _sort(records: Sequence[bytes], request: RangeRequest, limit: int) -> list[b
     sort_key = attrgetter(_SORT_FIELDS.get(target, "value"))
     runs = []
     for start in range(0, len(records), SLICE_RECORDS):
-        run = [(sort_key(KeyValue.FromString(record)), record) for record in records[start : start + SLICE_RECORDS]]
+        run = [(sort_key(parse_record(record)), record) for record in records[start : start + SLICE_RECORDS]]
         run.sort(key=_first, reverse=descend)
         runs.append(run[:limit] if limit else run)
     return [record for _, record in islice(merge(*runs, key=_first, reverse=descend), limit or None)]

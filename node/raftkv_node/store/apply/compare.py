@@ -11,6 +11,7 @@ from collections.abc import Generator
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.budget import BYTES_PER_KEY, Budget
+from raftkv_node.store.encoding import parse_record
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.mvcc.view import View
@@ -36,7 +37,7 @@ def compare_holds(compare: Compare, view: View) -> bool:
     records, _ = view.rows(compare.key, end, view.read_revision, 0)
     if not records:
         return _holds_without_keys(compare)
-    return all(_compare_kv(compare, KeyValue.FromString(record)) for record in records)
+    return all(_compare_kv(compare, parse_record(record)) for record in records)
 
 
 def range_compare_holds(compare: Compare, mvcc: Mvcc, budget: Budget) -> Generator[None, None, bool]:
@@ -50,7 +51,7 @@ def range_compare_holds(compare: Compare, mvcc: Mvcc, budget: Budget) -> Generat
         if target == Compare.VALUE:
             for key in keys:
                 record = mvcc.record_of(entries[key])
-                holds = _holds(result, KeyValue.FromString(record).value, value)
+                holds = _holds(result, parse_record(record).value, value)
                 if budget.spend(1 + len(record) // BYTES_PER_KEY):
                     yield
                 if not holds:

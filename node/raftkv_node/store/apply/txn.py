@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Container, Generator, Sequence
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.apply.compare import compare_holds, range_compare_holds
 from raftkv_node.store.apply.deferred import (
     MAX_INLINE_BYTES,
@@ -27,7 +26,7 @@ from raftkv_node.store.apply.deferred import (
     must_defer,
 )
 from raftkv_node.store.budget import Budget
-from raftkv_node.store.encoding import field, inner_header, varint
+from raftkv_node.store.encoding import field, inner_header, parse_record, varint
 from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, StoreError
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.mvcc.view import View
@@ -113,7 +112,7 @@ def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest) -> None:
         current = mvcc.newest(put.key)
         if current is None:
             raise StoreError("internal error: the key of an ignore_value or ignore_lease put vanished after validation")
-        kv = KeyValue.FromString(current)
+        kv = parse_record(current)
         if put.ignore_value:
             value = kv.value
         if put.ignore_lease:

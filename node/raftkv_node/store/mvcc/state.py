@@ -392,7 +392,10 @@ class Mvcc:
                 key_set.merge()
 
     def restore(self, rid: bytes, data: bytes) -> Entry:
-        """Loads the next stored record during recovery. Raises `ValueError` or `IndexError` if it is malformed."""
+        """Loads the next stored record during recovery.
+
+        Raises `ValueError`, `IndexError` or `StoreCorrupt` if it is malformed.
+        """
         if is_tombstone(rid):
             entry = self.index.restore(record_key(data), rid, 0, 0)
             self.cache.forget(entry)
@@ -401,7 +404,7 @@ class Mvcc:
         entry = self.index.restore(key, rid, create, version)
         if mod != entry.main or not version:
             raise ValueError("its mod revision or version does not match its record id")
-        self.index.set_value_bytes(entry, record_value_bytes(data))
+        self.index.set_value_bytes(entry, record_value_bytes(data, verify=True))
         self.cache.keep(entry, data)
         self.cache.evict()
         return entry

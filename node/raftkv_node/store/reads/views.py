@@ -17,10 +17,9 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.apply.compare import compare_holds
 from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_body, range_in_path, txn_response
-from raftkv_node.store.encoding import field
+from raftkv_node.store.encoding import field, parse_record
 from raftkv_node.store.errors import REPLICA_LOADING
 from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES
 from raftkv_node.store.mvcc.pins import Pins
@@ -203,7 +202,7 @@ class PinnedView:
         records, _ = self.rows(key, key + b"\0", self._revision, 1)
         if not records:
             return None
-        kv = KeyValue.FromString(records[0])
+        kv = parse_record(records[0])
         return kv.create_revision, kv.mod_revision, kv.version
 
 
