@@ -407,7 +407,7 @@ class Backend:
     def scan(self, start: bytes, end: bytes, limit: int, limit_bytes: int = sys.maxsize) -> list[tuple[bytes, bytes]]:
         """Returns up to `limit` (id, record) pairs with ids in [start, end), in id order.
 
-        Reading from the file stops after the record that reaches `limit_bytes`.
+        The scan also stops after the record that reaches `limit_bytes`.
         """
         chunks = self._chunks[:]
         found: list[tuple[bytes, bytes]] = []
@@ -425,14 +425,16 @@ class Backend:
         if len(found) < limit:
             last = found[-1][0] if found else b""
             for chunk in chunks[max(bisect_left(chunks, main_of(start), key=_first) - 1, 0) :]:
-                if len(found) >= limit or record_id(chunk.first) >= end:
+                if record_id(chunk.first) >= end:
                     break
                 if next(reversed(chunk.records), b"") < start:
                     continue
                 for rid, value in chunk.records.items():
                     if start <= rid < end and rid > last:
                         found.append((rid, value))
-            del found[limit:]
+                        limit_bytes -= len(value)
+                        if limit_bytes <= 0 or len(found) >= limit:
+                            return found
         return found
 
     # The backend thread.

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
 
 SLICE_RECORDS = 500
+SLICE_BYTES = 1 << 20
+"""A slice ends after `SLICE_RECORDS` records, or after the record that reaches this size."""
 
 
 def no_pause(_seconds: float) -> None:
@@ -32,14 +34,13 @@ def hash_records(
 ) -> bytes:
     """Returns an encoded HashKVResponse for the records up to `revision` that a compaction at `compacted` keeps.
 
-    Runs on a worker while `compacted` is pinned. After each slice of `SLICE_RECORDS` records, `pause` is called with
-    the slice's duration in seconds.
+    Runs on a worker while `compacted` is pinned. After each slice, `pause` is called with its duration in seconds.
     """
     crc = 0
     start, end = record_id(0), record_id(revision + 1)
     while True:
         began = time.monotonic()
-        records = mvcc.backend.scan(start, end, SLICE_RECORDS)
+        records = mvcc.backend.scan(start, end, SLICE_RECORDS, SLICE_BYTES)
         if not records:
             break
         start = records[-1][0] + b"\0"

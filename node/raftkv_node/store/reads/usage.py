@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from raftkv_node.store.encoding import main_of, record_id, record_key
-from raftkv_node.store.reads.hash_kv import SLICE_RECORDS
+from raftkv_node.store.reads.hash_kv import SLICE_BYTES, SLICE_RECORDS
 
 if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
@@ -76,7 +76,7 @@ def usage_by_prefix(
     start, end = record_id(0), record_id(revision + 1)
     while True:
         began = time.monotonic()
-        records = mvcc.backend.scan(start, end, SLICE_RECORDS)
+        records = mvcc.backend.scan(start, end, SLICE_RECORDS, SLICE_BYTES)
         if not records:
             return found
         start = records[-1][0] + b"\0"
