@@ -379,7 +379,8 @@ class Store(StateMachine):
     def open_range(self, request: rpc_pb2.RangeRequest, answer: bool = False) -> RangeCursor:
         """Returns a cursor that reads a range of the applied state in pieces. Raises `EtcdError` for a bad revision.
 
-        The pieces are stream messages, or with `answer` the parts of one RangeResponse.
+        The pieces are stream messages, or with `answer` the parts of one RangeResponse. The revision of such a
+        response is pinned until `RangeCursor.unpin` is called.
         """
         self.ranges_total += 1
         return self._reader.open_range(request, self.header(), answer)
@@ -387,7 +388,7 @@ class Store(StateMachine):
     def start_piece(self, cursor: RangeCursor, piece_bytes: int) -> ColdRead:
         """Returns a worker job that reads the cursor's next piece of about `piece_bytes`.
 
-        Raises `EtcdError` if the cursor's revision has been compacted.
+        Raises `EtcdError` if the cursor's revision is not pinned and has been compacted.
         """
         return self._reader.start_piece(cursor, piece_bytes)
 

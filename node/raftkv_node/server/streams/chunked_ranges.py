@@ -4,6 +4,9 @@ A response is normally built in full and stays in the engine until its client ha
 unread responses is used up, each further response is sent as one message in several parts. Its length is computed
 first, and each part is read once the client has consumed the previous one. Any number of clients can thus request any
 amount of data, at the cost of reading it twice. Above the concurrency limit, clients take turns in a queue.
+
+A response pins its revision, so a compaction does not interrupt it. The pin delays the purge of the history, and is
+therefore released if the client stalls or is very slow. The response then fails if its revision is compacted.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from raftkv_node.server.runtime.client_streams import StreamTransport
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET, MemoryBudget
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.streams.range_streams import RangeStreams, Stream
+from raftkv_node.server.streams.range_streams import STALL_SECONDS, RangeStreams, Stream
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES
 from raftkv_node.store.auth.checks import authorize_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
@@ -38,6 +41,8 @@ MAX_CHUNKED_RESPONSES = 64
 take one of the `RESERVED_STREAMS`."""
 MAX_WAITING = 10_000
 """Maximum number of responses that wait to be sent in parts. Above it, clients with many of them are rejected."""
+MAX_PIN_SECONDS = 300.0
+"""Maximum time for which a response pins its revision, even if its client keeps reading."""
 TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the response exceeds the maximum gRPC message size; set a limit")
 
 
@@ -103,7 +108,12 @@ class ChunkedRanges(RangeStreams):
             self.advance()
 
     def advance(self) -> None:
-        """Starts queued calls while slots are available."""
+        """Starts queued calls while slots are available, and releases the pins of slow responses."""
+        now = self._clock()
+        for stream in self._served.values():
+            is_stalled = not stream.reading and now - stream.progressed_at >= STALL_SECONDS
+            if stream.cursor is not None and (is_stalled or now - stream.opened_at >= MAX_PIN_SECONDS):
+                stream.cursor.unpin()
         while (call_id := self._next_to_start(self._queue, MAX_CHUNKED_RESPONSES)) is not None:
             self._measure(call_id, *self._queue.pop(call_id))
         self._prune_order(self._queue)
@@ -117,6 +127,12 @@ class ChunkedRanges(RangeStreams):
         while self._queue:
             self._reject(self._queue.popitem()[0], error)
         super().abandon(error)
+
+    def _unregister(self, call_id: int) -> Stream | None:
+        stream = super()._unregister(call_id)
+        if stream is not None and stream.cursor is not None:
+            stream.cursor.unpin()
+        return stream
 
     def _reject(self, call_id: int, error: EtcdError) -> None:
         self._transport.stream_close(call_id, error.grpc_code, error.message)
@@ -132,10 +148,10 @@ class ChunkedRanges(RangeStreams):
             self._reject(call_id, failure)
             return
         stream = Stream(self._clock())
-        stream.client = self._client_of(call_id, user)
+        stream.client, stream.cursor = self._client_of(call_id, user), cursor
         self._register(call_id, stream, needs_leader=False)
         self._served[call_id] = stream
-        mvcc, release = store.mvcc, store.pin(cursor.revision)
+        mvcc, release = store.mvcc, store.pin(cursor.revision)  # The job may outlast the call and its pin.
 
         def job() -> None:
             try:
@@ -156,7 +172,7 @@ class ChunkedRanges(RangeStreams):
     def _start_response(self, call_id: int, stream: Stream, cursor: RangeCursor, size: int) -> None:
         if self._streams.get(call_id) is not stream:
             return
-        stream.reading, stream.cursor = False, cursor
+        stream.reading = False
         if size > MAX_MESSAGE_BYTES:
             self.end(call_id, TOO_LARGE)
             return

@@ -56,7 +56,17 @@ CALL_ENDED = -1
 class Stream:
     """The state of one streaming range call."""
 
-    __slots__ = ("announced_bytes", "client", "cursor", "drained", "has_request", "progressed_at", "reading", "token")
+    __slots__ = (
+        "announced_bytes",
+        "client",
+        "cursor",
+        "drained",
+        "has_request",
+        "opened_at",
+        "progressed_at",
+        "reading",
+        "token",
+    )
 
     def __init__(self, now: float, token: bytes = b"") -> None:
         self.token = token
@@ -64,6 +74,7 @@ class Stream:
         self.client: Client = 0
         self.announced_bytes = 0
         """If all chunks form one message, its length. It is reset to 0 when the first chunk is sent."""
+        self.opened_at = now
         self.progressed_at = now
         """Time at which the stream was opened, or at which the client had last read enough to get another chunk."""
         self.has_request = False

@@ -50,6 +50,9 @@ class Compactor:
         """The index entries that the running sweep has yet to visit."""
         self._sweep_again = False
         """Whether another compaction was applied after the current sweep started."""
+        self._sweep_revision = 0
+        """The compact revision at the start of the current sweep. Only reads below it delay the sweep and its purge.
+        Overlapping reads and frequent compactions could otherwise delay them forever."""
         self._purge = Purge()
         self._held: list[Chunk] = []
         """The chunks whose commit is delayed, because running reads may need the records that they delete."""
@@ -86,6 +89,7 @@ class Compactor:
             # Swap the two lists instead of allocating one, because the garbage collector would traverse a new list.
             index = self._mvcc.index
             self.sweep, index.versioned, self._sweep_again = index.versioned, self.sweep, False
+            self._sweep_revision = self._mvcc.compact_revision
 
     def delete_records(self, ids: list[bytes], hold: bool) -> None:
         """Deletes the records of dropped keys in the open chunk. With `hold`, the commit waits for running reads."""
@@ -111,7 +115,9 @@ class Compactor:
         compact, backend = mvcc.compact_revision, mvcc.backend
         lowest = self._pins.lowest()
         if lowest is not None and lowest < compact:
-            return False
+            if lowest < self._sweep_revision:
+                return False
+            compact = lowest  # The later compaction has requested another sweep, which removes the rest.
         if sweep:
             before = self._purge.waiting
             with mvcc.lock:

@@ -2,7 +2,7 @@
 
 A worker reads each piece, like any uncached read. Between pieces no revision is pinned and no transaction is open,
 however slowly the client reads. If the stream's revision is compacted in the meantime, the next piece fails with the
-compaction error, as in etcd.
+compaction error, as in etcd. A Range must not fail that way, so its cursor keeps a pin (`RangeCursor.pins`).
 
 A piece ends once its records reach `piece_bytes`, so it exceeds that size by at most one record. As in etcd, the first
 piece has at most ten keys, so that the client can start early. The merged pieces equal the RangeResponse that Range
@@ -23,6 +23,7 @@ from raftkv_node.store.ranges import interval_end, range_piece, stream_piece, wi
 from raftkv_node.store.reads.views import SLICE_KEYS, PinnedView, look_up, read_uncached
 
 if TYPE_CHECKING:
+    from raftkv_node.store.mvcc.pins import Pins
     from raftkv_node.store.mvcc.state import Mvcc
 
 FIRST_KEYS = 10
@@ -47,6 +48,7 @@ class RangeCursor:
         "_start",
         "_total",
         "finished",
+        "pins",
         "revision",
     )
 
@@ -74,6 +76,14 @@ class RangeCursor:
         """The revision at which all pieces are read."""
         self.finished = False
         """Whether the last piece was read."""
+        self.pins: Pins | None = None
+        """The pins that protect `revision` between pieces, if any. Only the event loop thread uses this."""
+
+    def unpin(self) -> None:
+        """Lets compaction remove the cursor's revision. May be called more than once."""
+        if self.pins is not None:
+            self.pins.release(self.revision)
+            self.pins = None
 
     def measure(self, mvcc: Mvcc, piece_bytes: int) -> int:
         """Reads all pieces to return their total size, then resets the cursor. `revision` must be pinned."""

@@ -83,13 +83,18 @@ class Reader:
                 total = mvcc.index.live.count(request.key, end)
         else:
             total = mvcc.totals.get(request.key, end, revision)
-        return RangeCursor(request, revision, header, total, single_response)
+        cursor = RangeCursor(request, revision, header, total, single_response)
+        if single_response:
+            self._pins.add(revision)
+            cursor.pins = self._pins
+        return cursor
 
     def start_piece(self, cursor: RangeCursor, piece_bytes: int) -> ColdRead:
         """Returns the job that reads the cursor's next piece."""
         mvcc = self._mvcc
-        revision = resolve_revision(cursor.revision, mvcc.revision, mvcc.compact_revision)
-        return ColdRead(self._pins, revision, lambda: cursor.read(mvcc, piece_bytes))
+        if cursor.pins is not self._pins:  # A pin does not carry over to the state of a snapshot.
+            resolve_revision(cursor.revision, mvcc.revision, mvcc.compact_revision)
+        return ColdRead(self._pins, cursor.revision, lambda: cursor.read(mvcc, piece_bytes))
 
     def start_txn(self, request: rpc_pb2.TxnRequest, header: bytes) -> ColdRead:
         """Returns the job for a read-only transaction. It pins the oldest revision that any of its ranges reads."""

@@ -105,6 +105,7 @@ class Server:
 def server(tmp_path: Path) -> Iterator[Server]:
     made = Server(tmp_path / "store")
     yield made
+    made.answers.abandon(STOPPED)
     assert not made.store._pins, "nothing is kept from compaction any more"
     made.store.close(commit=False)
 
@@ -170,16 +171,11 @@ def test_a_slow_client_is_waited_for_and_others_wait_in_line(server: Server) -> 
 def test_answers_that_come_to_nothing(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     server.engine.answers_bytes = UNREAD_RESPONSE_BYTES
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
-    server.ask(1)
     server.ask(2, rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=500))
-    server.work(1)
-    server.work(1)
     server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"k0001"))
     server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=KEYS + 2))
     server.work()
     assert server.engine.ended[2] == (COMPACTED.grpc_code, COMPACTED.message)
-    server.answers.drained(1)
-    assert server.engine.ended[1] == (COMPACTED.grpc_code, COMPACTED.message)
     monkeypatch.setattr(RangeCursor, "measure", lambda *_: 1 << 32)
     server.ask(3)
     server.work()
@@ -218,3 +214,54 @@ def test_the_reserved_slots_are_limited_to_one_per_user_and_in_total(server: Ser
     server.work()
     reserved = sorted(call_id for call_id in server.engine.in_parts if call_id >= 1000)
     assert reserved == list(range(1000, 1000 + 2 * range_streams.RESERVED_STREAMS, 2))
+
+
+def start_and_compact(server: Server, call_id: int) -> None:
+    """Starts a response that waits for its client, and then overwrites and compacts its last key."""
+    server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
+    server.answers.add(call_id, ALL)
+    server.work()
+    server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"k0999", value=b"%d" % call_id))
+    server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=server.store.revision))
+
+
+def purge(server: Server) -> int:
+    """Runs a tick and the purge, and returns the number of records that have been removed so far."""
+    server.answers.advance()
+    while server.store.background():
+        pass
+    server.store.set_durable_index(server.store.applied_index)
+    server.store.backend.commit_now()
+    return server.store.compacted_keys_total
+
+
+def test_overlapping_responses_survive_compactions_and_do_not_starve_the_purge(server: Server) -> None:
+    start_and_compact(server, 0)
+    for call_id, value in enumerate([b"999" * 100, b"0", b"1"]):
+        start_and_compact(server, call_id + 1)
+        purge(server)
+        server.engine.stream_bytes = 0
+        server.answers.drained(call_id)
+        server.work()
+        assert server.answer(call_id).kvs[-1].value == value
+        assert purge(server) == call_id + 1
+
+
+def test_a_cancelled_response_does_not_delay_the_purge(server: Server) -> None:
+    start_and_compact(server, 1)
+    assert purge(server) == 0
+    server.answers.closed(1)
+    assert purge(server) == 1
+
+
+@pytest.mark.parametrize("reads_slowly", [False, True])
+def test_a_client_delays_the_purge_only_for_a_bounded_time(server: Server, reads_slowly: bool) -> None:
+    start_and_compact(server, 1)
+    while not purge(server):
+        if reads_slowly:
+            server.answers.drained(1)
+            server.work()
+        server.now += range_streams.STALL_SECONDS / 2
+    assert server.now == (chunked_ranges.MAX_PIN_SECONDS if reads_slowly else range_streams.STALL_SECONDS)
+    server.answers.drained(1)
+    assert server.engine.ended[1] == (COMPACTED.grpc_code, COMPACTED.message)
