@@ -32,11 +32,13 @@ class PendingCompaction:
     `Store.finished_compactions` returns it then.
     """
 
-    __slots__ = ("response", "revision")
+    __slots__ = ("chunks", "response", "revision")
 
     def __init__(self, revision: int, response: bytes) -> None:
         self.revision = revision
         self.response = response
+        self.chunks: int | None = None
+        """The number of chunks that must be committed, or None until the last deletion is queued."""
 
 
 @final
@@ -50,7 +52,7 @@ class Compactor:
         """The index entries that the running sweep has yet to visit."""
         self._sweep_again = False
         """Whether another compaction was applied after the current sweep started."""
-        self._sweep_revision = 0
+        self._sweep_revision = -1
         """The compact revision at the start of the current sweep. Only reads below it delay the sweep and its purge.
         Overlapping reads and frequent compactions could otherwise delay them forever."""
         self._purge = Purge()
@@ -59,14 +61,16 @@ class Compactor:
         self._pending: list[PendingCompaction] = []
         self.chunks_added = 0
         """The number of chunks added to the backend's commit queue. The state machine counts its chunks here too."""
-        self._purge_done_at: int | None = None
-        """The value of `chunks_added` when the last deletion was queued, or None if that has not happened yet."""
+        self._purged_revision = -1
+        """The `_sweep_revision` of the previous sweep, whose deletions are all queued."""
         self.removed_total = 0
         """The number of records that sweeps have removed from the index."""
 
     def inherit(self, previous: Compactor) -> None:
         """Takes over the waiting requests and the counter from the compactor of a state that a snapshot replaced."""
         self._pending, self.removed_total = previous._pending, previous.removed_total
+        for pending in self._pending:
+            pending.chunks = None
 
     def compact(self, revision: int) -> None:
         """Sets the compact revision in the open chunk. `step` then removes the older history incrementally."""
@@ -77,7 +81,7 @@ class Compactor:
 
     def schedule_sweep(self) -> None:
         """Requests a sweep up to the current compact revision."""
-        self._sweep_again, self._purge_done_at = True, None
+        self._sweep_again = True
         self._next_sweep()
 
     def _next_sweep(self) -> None:
@@ -89,7 +93,7 @@ class Compactor:
             # Swap the two lists instead of allocating one, because the garbage collector would traverse a new list.
             index = self._mvcc.index
             self.sweep, index.versioned, self._sweep_again = index.versioned, self.sweep, False
-            self._sweep_revision = self._mvcc.compact_revision
+            self._purged_revision, self._sweep_revision = self._sweep_revision, self._mvcc.compact_revision
 
     def delete_records(self, ids: list[bytes], hold: bool) -> None:
         """Deletes the records of dropped keys in the open chunk. With `hold`, the commit waits for running reads."""
@@ -109,8 +113,6 @@ class Compactor:
             while self._held:
                 self._held.pop().held = False
         if not sweep and not self._purge.waiting:
-            if self._pending and self._purge_done_at is None:
-                self._purge_done_at = self.chunks_added
             return False
         compact, backend = mvcc.compact_revision, mvcc.backend
         lowest = self._pins.lowest()
@@ -135,10 +137,15 @@ class Compactor:
         else:
             return False
         self._next_sweep()
-        if self.sweep or self._purge.waiting:
-            return True
-        self._purge_done_at = self.chunks_added
-        return False
+        self._mark_purged()
+        return bool(self.sweep or self._purge.waiting)
+
+    def _mark_purged(self) -> None:
+        """Sets `chunks` of the physical compactions whose deletions are queued. They do not wait for later ones."""
+        is_idle = not self.sweep and not self._purge.waiting
+        for pending in self._pending:
+            if pending.chunks is None and (is_idle or pending.revision <= self._purged_revision):
+                pending.chunks = self.chunks_added
 
     @property
     def has_work(self) -> bool:
@@ -153,11 +160,8 @@ class Compactor:
 
     def take_finished(self) -> list[PendingCompaction]:
         """Returns the physical compactions whose purge is committed. Each is returned only once."""
-        if not self._pending or self.sweep or self._purge.waiting:
-            return []
-        if self._purge_done_at is None:
-            self._purge_done_at = self.chunks_added
-        if self._mvcc.backend.chunks_committed < self._purge_done_at:
-            return []
-        done, self._pending = self._pending, []
+        self._mark_purged()
+        committed = self._mvcc.backend.chunks_committed
+        done = [pending for pending in self._pending if pending.chunks is not None and pending.chunks <= committed]
+        del self._pending[: len(done)]  # They finish in order.
         return done

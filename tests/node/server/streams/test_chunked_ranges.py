@@ -222,7 +222,7 @@ def start_and_compact(server: Server, call_id: int) -> None:
     server.answers.add(call_id, ALL)
     server.work()
     server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"k0999", value=b"%d" % call_id))
-    server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=server.store.revision))
+    server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=server.store.revision, physical=True))
 
 
 def purge(server: Server) -> int:
@@ -245,6 +245,7 @@ def test_overlapping_responses_survive_compactions_and_do_not_starve_the_purge(s
         server.work()
         assert server.answer(call_id).kvs[-1].value == value
         assert purge(server) == call_id + 1
+        assert [done.revision for done in server.store.finished_compactions()] == [KEYS + 2 + call_id]
 
 
 def test_a_cancelled_response_does_not_delay_the_purge(server: Server) -> None:
