@@ -78,7 +78,8 @@ LABEL org.opencontainers.image.title="RaftKV" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
 USER 65532:65532
-ENTRYPOINT ["/opt/raftkv/bin/raftkv"]
+# PID 1 discards a SIGTERM that arrives while Python starts, unless the signal is blocked. `raftkv` unblocks it.
+ENTRYPOINT ["/usr/bin/env", "--block-signal=TERM", "/opt/raftkv/bin/raftkv"]
 CMD ["--help"]
 
 FROM run AS run-operator

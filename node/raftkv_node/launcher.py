@@ -1,10 +1,11 @@
-"""The entry point of the ``raftkv`` executable. It imports as little as possible before it blocks SIGTERM.
+"""The entry point of the ``raftkv`` executable. It imports as little as possible before it takes charge of SIGTERM.
 
-Importing a member's modules can take seconds. Without a handler, a SIGTERM in that time would kill the process, or be
-discarded if the process is PID 1 of a container. A member whose log buffer is in memory would then lose that buffer
-with its pod (D9). A blocked signal stays pending. `server.lifecycle` unblocks it once the medium is known.
+Without a handler, SIGTERM kills a process, or is discarded if the process is PID 1 of a container. In both cases a
+member would not drain its log buffer (D9). A blocked signal stays pending instead. The image's entry point therefore
+blocks SIGTERM before Python starts, and `server.lifecycle` unblocks it once the member has a handler.
 """
 
+import os
 import signal
 import sys
 
@@ -13,6 +14,10 @@ def main() -> int:
     """Runs the ``raftkv`` command and returns its exit code."""
     if sys.argv[1:2] == ["node"]:
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+    else:
+        if os.getpid() == 1:  # Exit like any other process, until the command installs its own handler.
+            signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
     from raftkv_node.cli import main as run_command
 
     return run_command()

@@ -21,6 +21,7 @@ FROM raftkv-test-node
 ENV PYTHONPATH=/opt/previous
 COPY packages /opt/previous
 COPY raftkv /opt/raftkv/bin/raftkv
+ENTRYPOINT ["/opt/raftkv/bin/raftkv"]
 """
 
 

@@ -153,7 +153,7 @@ def _main(arguments: Sequence[str]) -> int:
         config = replace(config, memory_limit=cgroup_memory_limit())
     keep_free_blocks(MemoryBudget.for_limit(config.memory_limit).kept_free_bytes)
     raise_limit()
-    deferred = _DeferredSigterm(logger) if config.adr_medium == "memory" else None
+    deferred = _DeferredSigterm(logger)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})  # `launcher` has blocked it during the imports
     try:
         node = _start(config, logger, deferred)
@@ -179,13 +179,13 @@ def _main(arguments: Sequence[str]) -> int:
         return 0
     # Logged only after a successful start, so that a failed start prints a single sentence.
     logger.info("started", version=__version__, compiled=compiled(), **settings.texts())
-    return _run(node, logger, deferred.pending if deferred is not None else ())
+    return _run(node, logger, deferred.pending)
 
 
 class _DeferredSigterm(MemberEnvironment):
-    """Handles SIGTERM during the start of a member whose log buffer is in memory.
+    """Handles SIGTERM during the start of a member.
 
-    That buffer is deleted with its pod, so a member that is evicted during its start must still shut down cleanly (D9).
+    A log buffer may be deleted with its pod or its host, so a member that is stopped now must still drain it (D9).
     The signal is normally deferred until the event loop runs. Loading a large database takes longer than a pod's grace
     period, so during that step the member closes its log and exits at once. The store has not been written to.
     """
@@ -241,13 +241,17 @@ def _fail_start(message: str, code: int, config: NodeConfig | None = None) -> in
 # -- start -------------------------------------------------------------------------------------------------------------
 
 
-def _start(config: NodeConfig, logger: Logger, environment: MemberEnvironment | None) -> Node | None:
+def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) -> Node | None:
     """Creates the node and starts listening.
 
-    Returns None if this run only had to finish a retirement or carry out `--found-anew`, and has done so.
+    Returns None if this run only had to finish a retirement or carry out `--found-anew`, and has done so. Also
+    returns None if the node is stopped before it has any data.
     """
     if not (config.data_dir / FILE_NAME).exists():
         check_founding(config)  # before any file is created
+        if environment.pending and config.found_anew is None:
+            logger.info("stopped before the data directory was created")
+            return None
     _create_data_dir(config.data_dir)
     read_feature_level(config.data_dir)  # before reading anything that a newer release may have written
     unfinished_restore.abandon(config.data_dir)

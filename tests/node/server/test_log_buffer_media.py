@@ -106,17 +106,6 @@ def test_a_member_that_is_evicted_during_its_start_does_not_need_its_buffer_in_m
     assert manifest.state == State.CLEAN
 
 
-def test_sigterm_during_the_imports_ends_a_member_without_a_buffer_in_memory(tmp_path: Path) -> None:
-    node = EvictedWhileImporting("n1", tmp_path / "n1", *free_ports(2))
-    node.arguments = ["--initial-cluster", f"n1={node.peer_url}"]
-    node.start()
-    try:
-        assert node.wait() == -signal.SIGTERM, node.log_text()
-    finally:
-        node.kill()
-    assert not node.data_dir.exists()
-
-
 @pytest.mark.parametrize("evicted_class", [EvictedWhileImporting, EvictedWhileLoading])
 def test_an_evicted_member_closes_its_buffer_in_memory_without_waiting_for_its_database(
     tmp_path: Path, evicted_class: type[NodeProcess]
