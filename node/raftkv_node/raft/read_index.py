@@ -39,7 +39,8 @@ class ReadIndex(Snapshots):
                     self._send_heartbeats()
                 self._confirm_reads()
         elif self._forwarded_reads.unsent:
-            number = self._forwarded_reads.send(self._tick + self.config.election_ticks)
+            # The response takes two round trips, and a leader tolerates one of up to an election timeout.
+            number = self._forwarded_reads.send(self._tick + 2 * self.config.election_ticks)
             self._send(Message(MessageType.READ_INDEX, self.id, self.leader_id, self.term, sequence=number))
 
     def _may_serve_reads(self) -> bool:

@@ -1,7 +1,8 @@
 """Linearizable reads: one ReadIndex request per turn, then a wait until this member has applied the read index.
 
-All reads of a turn share one ReadIndex request. Each attempt has its own context, so a late response to an earlier
-attempt is ignored. A failed attempt is retried until the request timeout, which is safe because reads change nothing.
+All reads of a turn share one ReadIndex request. A failed or overdue attempt is retried until the request timeout, which
+is safe because reads change nothing. Each attempt has its own context, and no read joins a group after its first
+attempt. The response to an overdue attempt is therefore still valid, however long the round trip is.
 While the maximum number of attempts is in flight, new reads accumulate and share the next attempt.
 
 A waiting read is a callback. It is called with None once the read may be served from the current state, or with an
@@ -31,7 +32,7 @@ SHARED_SECONDS: Final = 0.5
 _CONTEXT: Final = struct.Struct("<Q")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Group:
     """Reads that share one ReadIndex attempt."""
 
@@ -40,6 +41,7 @@ class _Group:
     started: float = 0.0
     wait_until: float = 0.0
     context: bytes = field(default=b"")
+    """The context of the latest attempt."""
 
 
 class Reads:
@@ -52,6 +54,8 @@ class Reads:
         self._gathering_since = 0.0
         self._retry: deque[_Group] = deque()
         self._in_flight: dict[bytes, _Group] = {}
+        self._overdue: dict[bytes, _Group] = {}
+        """Attempts that were retried, but may still be answered."""
         self._confirmed: list[tuple[int, int, _Group]] = []
         self.waiting = 0
         """Number of reads that are not served yet."""
@@ -91,13 +95,22 @@ class Reads:
         return group.context
 
     def confirmed(self, context: bytes, index: int, now: float) -> float | None:
-        """Records the read index for an attempt. Returns the attempt's duration, or None if the context is unknown."""
+        """Records the read index for an attempt. Returns the latest attempt's age, or None for an unknown context."""
         group = self._in_flight.pop(context, None)
         if group is None:
-            return None
+            group = self._overdue.get(context)
+            if group is None:
+                return None
+            if self._in_flight.pop(group.context, None) is None:
+                self._retry.remove(group)
+        self._forget_overdue(group)
         self._number += 1
         heappush(self._confirmed, (index, self._number, group))
         return now - group.started
+
+    def _forget_overdue(self, group: _Group) -> None:
+        if self._overdue:
+            self._overdue = {context: other for context, other in self._overdue.items() if other is not group}
 
     def failed(self, context: bytes, reason: ReadFailureReason, now: float) -> None:
         """Schedules a retry of a failed attempt. After a leader change it is immediate, as the new leader may be
@@ -143,6 +156,7 @@ class Reads:
                 self._fail(group, TIMEOUT)
             elif group.started + RETRY_SECONDS <= now:
                 del self._in_flight[context]
+                self._overdue[context] = group
                 self.slow += 1
                 self._retry.append(group)
         for group in [pending for pending in self._retry if pending.received + self._timeout <= now]:
@@ -170,6 +184,7 @@ class Reads:
             self._fail(group, error)
 
     def _fail(self, group: _Group, error: EtcdError) -> None:
+        self._forget_overdue(group)
         self.waiting -= len(group.resumes)
         for resume in group.resumes:
             resume(error)

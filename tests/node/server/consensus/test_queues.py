@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node.api.errors import (
@@ -257,6 +258,37 @@ def test_reads_are_asked_again_until_their_time_is_up() -> None:
     reads.expire(7.0)
     assert answered.told == [TIMEOUT]
     assert reads.waiting == 0
+
+
+@pytest.mark.parametrize("delay_ticks", [5, 6, 9, 40])
+def test_reads_succeed_once_if_every_response_arrives_after_a_retry(delay_ticks: int) -> None:
+    reads, answered = Reads(15.0), Answered()
+    sent: dict[int, bytes | None] = {}
+    for tick in range(400):
+        now = tick / 10
+        reads.expire(now)
+        if tick < 200:
+            reads.add(answered, now)
+        if context := sent.get(tick - delay_ticks):
+            reads.confirmed(context, 1, now)
+        sent[tick] = reads.next_attempt(now, has_leader=True)
+        reads.serve(1)
+    assert answered.told == [None] * 200
+    assert reads.waiting == 0
+
+
+def test_a_late_response_does_not_confirm_a_read_that_arrived_after_its_request() -> None:
+    reads, early, late = Reads(7.0), Answered(), Answered()
+    reads.add(early, 0.0)
+    first = reads.next_attempt(0.0, has_leader=True)
+    assert first is not None
+    reads.add(late, 0.1)
+    reads.expire(0.6)
+    while reads.next_attempt(0.6, has_leader=True):
+        pass
+    reads.confirmed(first, 1, 0.7)
+    reads.serve(1)
+    assert (early.told, late.told) == ([None], [])
 
 
 def test_few_questions_are_under_way_at_once() -> None:
