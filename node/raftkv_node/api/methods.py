@@ -116,6 +116,8 @@ class Method(IntEnum):
     )  # fmt: skip
     FOLLOW = 70, ADMIN, "Follow", admin_pb2.FollowStep, WRITES, UNARY, SINCE_0_2
     FOLLOWED_KEYS = 71, ADMIN, "FollowedKeys", admin_pb2.FollowedKeysRequest, READS
+    FOLLOWED_RECORDS = 72, ADMIN, "FollowedRecords", admin_pb2.FollowedRecordsRequest, READS
+    FOLLOWED_LEASES = 73, ADMIN, "FollowedLeases", admin_pb2.FollowedLeasesRequest, READS
     READ_LOG = 80, ADMIN, "ReadLog", admin_pb2.ReadLogRequest, READS, UNARY, SINCE_0_2
     READ_SNAPSHOT = 81, ADMIN, "ReadSnapshot", admin_pb2.ReadSnapshotRequest, READS
     CONTENTS = 82, ADMIN, "Contents", admin_pb2.ContentsRequest, READS

@@ -347,7 +347,7 @@ class RetireResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class FollowStep(_message.Message):
-    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim")
+    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim", "confirms_ttls")
     SOURCE_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -362,6 +362,7 @@ class FollowStep(_message.Message):
     SOURCE_REVISION_FIELD_NUMBER: _ClassVar[int]
     CLAIMS_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMS_TTLS_FIELD_NUMBER: _ClassVar[int]
     source_cluster_id: int
     phase: FollowPhase
     after: bytes
@@ -376,7 +377,8 @@ class FollowStep(_message.Message):
     source_revision: int
     claims: bool
     claim: int
-    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ...) -> None: ...
+    confirms_ttls: bool
+    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ..., confirms_ttls: _Optional[bool] = ...) -> None: ...
 
 class FollowedLease(_message.Message):
     __slots__ = ("id", "granted_seconds")
@@ -435,6 +437,42 @@ class FollowedKeysResponse(_message.Message):
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     ids: bytes
     def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., ids: _Optional[bytes] = ...) -> None: ...
+
+class FollowedRecordsRequest(_message.Message):
+    __slots__ = ("start",)
+    START_FIELD_NUMBER: _ClassVar[int]
+    start: bytes
+    def __init__(self, start: _Optional[bytes] = ...) -> None: ...
+
+class FollowedRecordsResponse(_message.Message):
+    __slots__ = ("records",)
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedCompositeFieldContainer[FollowedRecord]
+    def __init__(self, records: _Optional[_Iterable[_Union[FollowedRecord, _Mapping]]] = ...) -> None: ...
+
+class FollowedRecord(_message.Message):
+    __slots__ = ("id", "key_digest", "digest")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    KEY_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    id: bytes
+    key_digest: bytes
+    digest: bytes
+    def __init__(self, id: _Optional[bytes] = ..., key_digest: _Optional[bytes] = ..., digest: _Optional[bytes] = ...) -> None: ...
+
+class FollowedLeasesRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class FollowedLeasesResponse(_message.Message):
+    __slots__ = ("ids", "granted_seconds", "unconfirmed")
+    IDS_FIELD_NUMBER: _ClassVar[int]
+    GRANTED_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    ids: _containers.RepeatedScalarFieldContainer[int]
+    granted_seconds: _containers.RepeatedScalarFieldContainer[int]
+    unconfirmed: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, ids: _Optional[_Iterable[int]] = ..., granted_seconds: _Optional[_Iterable[int]] = ..., unconfirmed: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReadLogRequest(_message.Message):
     __slots__ = ("after_index", "after_term")

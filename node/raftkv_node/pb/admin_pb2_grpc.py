@@ -89,6 +89,16 @@ class AdminStub:
                 request_serializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedKeysRequest.SerializeToString,
                 response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedKeysResponse.FromString,
                 _registered_method=True)
+        self.FollowedRecords = channel.unary_unary(
+                '/raftkv.admin.v1.Admin/FollowedRecords',
+                request_serializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedRecordsRequest.SerializeToString,
+                response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedRecordsResponse.FromString,
+                _registered_method=True)
+        self.FollowedLeases = channel.unary_unary(
+                '/raftkv.admin.v1.Admin/FollowedLeases',
+                request_serializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedLeasesRequest.SerializeToString,
+                response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedLeasesResponse.FromString,
+                _registered_method=True)
         self.ReadLog = channel.unary_unary(
                 '/raftkv.admin.v1.Admin/ReadLog',
                 request_serializer=raftkv__node_dot_pb_dot_admin__pb2.ReadLogRequest.SerializeToString,
@@ -205,6 +215,20 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FollowedRecords(self, request, context):
+        """Lists digests of the stored records page by page, including records that clients cannot read yet.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FollowedLeases(self, request, context):
+        """Lists all leases of a replica cluster with their granted TTLs.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReadLog(self, request, context):
         """Entries of the log behind an index, for an archive. Any member answers, when it has applied all that was committed when
         it was asked.
@@ -306,6 +330,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.FollowedKeys,
                     request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedKeysRequest.FromString,
                     response_serializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedKeysResponse.SerializeToString,
+            ),
+            'FollowedRecords': grpc.unary_unary_rpc_method_handler(
+                    servicer.FollowedRecords,
+                    request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedRecordsRequest.FromString,
+                    response_serializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedRecordsResponse.SerializeToString,
+            ),
+            'FollowedLeases': grpc.unary_unary_rpc_method_handler(
+                    servicer.FollowedLeases,
+                    request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedLeasesRequest.FromString,
+                    response_serializer=raftkv__node_dot_pb_dot_admin__pb2.FollowedLeasesResponse.SerializeToString,
             ),
             'ReadLog': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadLog,
@@ -635,6 +669,60 @@ class Admin:
             '/raftkv.admin.v1.Admin/FollowedKeys',
             raftkv__node_dot_pb_dot_admin__pb2.FollowedKeysRequest.SerializeToString,
             raftkv__node_dot_pb_dot_admin__pb2.FollowedKeysResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FollowedRecords(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftkv.admin.v1.Admin/FollowedRecords',
+            raftkv__node_dot_pb_dot_admin__pb2.FollowedRecordsRequest.SerializeToString,
+            raftkv__node_dot_pb_dot_admin__pb2.FollowedRecordsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FollowedLeases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftkv.admin.v1.Admin/FollowedLeases',
+            raftkv__node_dot_pb_dot_admin__pb2.FollowedLeasesRequest.SerializeToString,
+            raftkv__node_dot_pb_dot_admin__pb2.FollowedLeasesResponse.FromString,
             options,
             channel_credentials,
             insecure,

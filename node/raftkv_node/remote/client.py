@@ -48,6 +48,10 @@ class Unreachable(RemoteError):
     """No endpoint responded in time. A retry may succeed."""
 
 
+class Unsupported(RemoteError):
+    """The member's release does not have the RPC."""
+
+
 class Interrupted(BaseException):
     """SIGINT or SIGTERM has arrived. It is raised in the main thread, so that it also cancels a call in progress."""
 
@@ -175,6 +179,8 @@ class Remote:
             self._token = ""
         elif error.code() in _RETRY_ON_NEXT_ENDPOINT:
             self.use_next_endpoint()
+        elif error.code() == grpc.StatusCode.UNIMPLEMENTED:
+            raise Unsupported(text) from error
         else:
             raise RemoteError(text) from error
         if time.monotonic() + PAUSE_SECONDS >= deadline:

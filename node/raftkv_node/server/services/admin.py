@@ -361,6 +361,18 @@ class AdminService(UnaryService):
         else:
             follow.list_keys(self._host.member, call, request, now)
 
+    def _followed_records(self, call: Call, request: admin_pb2.FollowedRecordsRequest, now: float) -> None:
+        if self._host.member is None:
+            call.error(NOT_LEADER)
+        else:
+            follow.list_records(self._host.member, call, request, now)
+
+    def _followed_leases(self, call: Call, request: admin_pb2.FollowedLeasesRequest, now: float) -> None:
+        if self._host.member is None:
+            call.error(NOT_LEADER)
+        else:
+            follow.list_leases(self._host.member, call, now)
+
     # -- quotas --------------------------------------------------------------------------------------------------------
 
     def _set_quota(self, call: Call, request: admin_pb2.Quota, now: float) -> None:

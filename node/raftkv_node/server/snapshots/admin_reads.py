@@ -100,6 +100,10 @@ class AdminReads:
         self._reads += 1
         return True
 
+    def respond(self, call: Call, build: Callable[[], bytes]) -> None:
+        """Responds with the result of `build`, which runs on a worker thread."""
+        self._submit(call, lambda: partial(call.ok, build()))
+
     # -- the log ------------------------------------------------------------------------------------------------------
 
     def entries(self, call: Call, request: admin_pb2.ReadLogRequest, store: Store, milliseconds: int) -> None:

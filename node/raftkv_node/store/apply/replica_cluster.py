@@ -15,6 +15,7 @@ Never compiled (`docs/internals/map.md`): only replica clusters run this code.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from hashlib import blake2b
 from struct import Struct
 from struct import error as StructError
 from time import monotonic
@@ -40,7 +41,12 @@ _STORED: Final = Struct(">BQ12sqQ")
 """The stored state: the phase, the source's cluster id, the id of the last imported record, the source's newest known
 revision, and the number of claims made."""
 UNKNOWN_LEASE_SECONDS: Final = 60
-"""The TTL assumed for a lease that a key refers to before the lease's real TTL has been received."""
+"""The TTL assumed for a lease that a key refers to before the lease's real TTL has been received.
+
+A lease whose real TTL has this value is *confirmed* by a checkpoint of its full TTL, which does not affect its expiry.
+"""
+CONFIRMED_TTLS_LEVEL: Final = 3
+"""The feature level from which leases are confirmed."""
 NONE, LOADING, FOLLOWING, OPENED, TAKING_OVER = (
     admin_pb2.FOLLOW_PHASE_NONE,
     admin_pb2.FOLLOW_PHASE_LOADING,
@@ -61,6 +67,18 @@ _ALLOWED: Final = frozenset(
 """The commands that a replica cluster accepts: steps, and commands that affect only its own state."""
 
 Record = tuple[bytes, bytes]
+RecordDigests = tuple[bytes, bytes, bytes]
+
+
+def record_digests(record: Record) -> RecordDigests:
+    """Returns a record's id, the digest of its key, and the digest of its whole content."""
+    rid, data = record
+    return rid, blake2b(record_key(data), digest_size=16).digest(), blake2b(data, digest_size=16).digest()
+
+
+def unconfirmed_leases(ttls: dict[int, int], checkpoints: dict[int, int]) -> list[int]:
+    """Returns the leases of a replica cluster whose TTL may be assumed instead of copied from the source."""
+    return [lease for lease, ttl in ttls.items() if ttl == UNKNOWN_LEASE_SECONDS and lease not in checkpoints]
 
 
 def _precondition_failed(text: str) -> EtcdError:
@@ -232,6 +250,10 @@ class ReplicaState:
                 yield
         for lease in step.leases:
             mvcc.leases.replicate(lease.id, lease.granted_seconds, mvcc.chunk)  # A pause may replace the chunk.
+            if step.confirms_ttls and lease.granted_seconds == UNKNOWN_LEASE_SECONDS:
+                mvcc.leases.checkpoint(lease.id, UNKNOWN_LEASE_SECONDS, mvcc.chunk)
+            elif lease.id in mvcc.leases.remaining:
+                mvcc.leases.checkpoint(lease.id, 0, mvcc.chunk)
         self.staged += records
         if records:
             self.position = records[-1][0]

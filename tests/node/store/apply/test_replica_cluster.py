@@ -11,7 +11,7 @@ import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import initial_configuration
 from raftkv_node.store import EtcdError
-from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS
+from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS, unconfirmed_leases
 from raftkv_node.store.backend.database import SECOND_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.encoding import main_of, record_id
@@ -416,3 +416,12 @@ def test_replication_counts_toward_a_quota_but_is_never_rejected(tmp_path: Path)
     assert replica.set_quota(b"t", max_keys=1).used_keys == 4
     source.close()
     replica.close()
+
+
+@pytest.mark.parametrize(("confirms", "unconfirmed"), [(True, []), (False, [1])])
+def test_a_real_ttl_that_equals_the_assumed_ttl_is_confirmed(driver: Driver, confirms: bool, unconfirmed: Any) -> None:
+    leases = driver.store.leases
+    step(driver, LOADING, leases=[{"id": 1, "granted_seconds": UNKNOWN_LEASE_SECONDS}], confirms_ttls=confirms)
+    assert unconfirmed_leases(leases.ttls, leases.remaining) == unconfirmed
+    step(driver, LOADING, leases=[{"id": 1, "granted_seconds": 3600}])
+    assert (leases.ttls, leases.remaining) == ({1: 3600}, {}), "a stale checkpoint would expire the lease early"
