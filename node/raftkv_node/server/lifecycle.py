@@ -518,6 +518,8 @@ def _crash(code: int) -> int:
 def _shut_down(node: Node, logger: Logger) -> int:
     """Shuts down gracefully: transfers leadership, finishes calls, and closes the store and the log cleanly."""
     member = node.member
+    node.calls.tick()  # rejects the calls that wait for the member's start
+    node.answers.flush()
     if member is not None and node.retiring is None:
         target = member.transfer_target()
         if target and member.raft.transfer_leader(target):

@@ -99,7 +99,7 @@ class EventDispatcher:
                 member.multi_step_calls.drained(number)
         elif kind == _engine.EV_CANCELLED:
             self._health.streams.pop(number, None)
-            if member is not None and not member.stream_closed(number):
+            if member is None or not member.stream_closed(number):
                 self.cancelled.add(number)
         elif kind == _engine.EV_CALL_ENDED:
             self._node.request_logs.call_ended(event)

@@ -278,8 +278,7 @@ class Node:
             self._handle_batch(batch, started)
             cancelled = self.events.cancelled
             if cancelled:
-                if self.member is not None:
-                    self.calls.cancel(self.member, cancelled)
+                self.calls.cancel(self.member, cancelled)
                 cancelled.clear()
         if (large_txns := self.calls.large_txns) is not None and large_txns.due_at is not None:
             large_txns.serve()
@@ -441,9 +440,19 @@ class Node:
             return INITIAL_CHECK_PENDING
         return None if self.member.opened else NOT_OPEN
 
+    def is_about_to_serve(self) -> bool:
+        """Whether the refusal ends with the member's start, so that unary calls wait instead of failing.
+
+        etcd's client does not retry a rejected write. The operator may keep a cluster closed for any time (M2).
+        """
+        refusal = self.refusal()
+        if refusal is NOT_STARTED or refusal is NOT_OPEN:
+            return not self.config.operated
+        return refusal is INITIAL_CHECK_PENDING
+
     @property
     def checks_for_corruption(self) -> bool:
-        """Whether clients are rejected because the member's initial corruption check is running."""
+        """Whether clients are not served because the member's initial corruption check is running."""
         return self.member is not None and not self.corruption.may_serve
 
     def is_starting(self, now: float) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
@@ -23,6 +23,7 @@ from raftkv_node.server.metrics.counters import OTHER_STAGES
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS
+from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.services.auth_gate import (
     API_VERSION,
     AUTHORIZATION,
@@ -31,6 +32,7 @@ from raftkv_node.server.services.auth_gate import (
     HAS_LEADER,
     CallBatch,
 )
+from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.apply.compare_and_put import match_compare_and_put
 from raftkv_node.store.errors import (
@@ -42,8 +44,21 @@ from raftkv_node.store.errors import (
 if TYPE_CHECKING:
     from raftkv_node.server.node.node import Node
 
-_MAX_WAITING_FOR_LEVEL: Final = 1000
-"""Maximum number of call batches that wait for the cluster's feature level to rise. Further ones are rejected."""
+_MAX_WAITING_BATCHES: Final = 5000
+"""Maximum number of call batches that wait for the member's start or for a feature level. Further ones are rejected."""
+_WAITING_CALL_BYTES: Final = 1024
+"""Estimated memory of a waiting call, without its message."""
+
+
+class _WaitingCalls(NamedTuple):
+    """A batch of calls that is dispatched again at each tick."""
+
+    method: int
+    call_ids: list[int]
+    messages: list[bytes]
+    metadata: list[_engine.Metadata] | None
+    received_at: float
+    awaits_start: bool
 
 
 class UnaryDispatcher:
@@ -58,8 +73,9 @@ class UnaryDispatcher:
         self._cancelled_while_waiting: set[int] = set()
         """Calls that were cancelled while some calls were waiting to be retried. They may be among the waiting
         calls."""
-        self._waiting_for_level: list[tuple[int, list[int], list[bytes], list[_engine.Metadata] | None, float]] = []
-        """Calls that wait for the cluster's feature level to rise, with their arrival times."""
+        self._waiting: list[_WaitingCalls] = []
+        """Calls that wait for the member to start, or for the cluster's feature level to rise."""
+        self._waiting_bytes = 0
         self.rate_limits: RateLimits[tuple[int, int, bytes, _engine.Metadata]] = RateLimits(
             node.config.user_rate_limits
         )
@@ -70,18 +86,22 @@ class UnaryDispatcher:
         """None until the first large transactions arrive."""
 
     def tick(self) -> None:
-        """Retries the calls that wait for a feature level or a rate limit, and forgets obsolete cancellations."""
+        """Retries the waiting calls, and forgets obsolete cancellations."""
         if self.large_txns is not None:
             self.large_txns.tick()
         if self.rate_limits.waiting:
             self._retry_rate_limited()
-        if self._waiting_for_level:
-            self._retry_waiting_for_level()
-        elif self._cancelled_while_waiting and self._node.member is not None and not self._node.auth_gate.waiting:
+        if self._waiting:
+            self._retry_waiting()
+        elif self._cancelled_while_waiting and (self._node.member is None or not self._node.auth_gate.waiting):
             self._cancelled_while_waiting.clear()
 
-    def cancel(self, member: Member, call_ids: set[int]) -> None:
+    def cancel(self, member: Member | None, call_ids: set[int]) -> None:
         """Drops the queued writes and the waiting calls that their clients have cancelled."""
+        if self._waiting or (member is not None and self._node.auth_gate.waiting):
+            self._cancelled_while_waiting |= call_ids
+        if member is None:
+            return
         member.writes.cancel(call_ids)
         self._node.passwords.cancel(call_ids)
         member.scheduler.writes.cancel(call_ids)
@@ -90,8 +110,6 @@ class UnaryDispatcher:
             self.large_txns.cancel(call_ids)
         if self.rate_limits.waiting:
             self.rate_limits.discard(lambda call: call[1] in call_ids)
-        if self._waiting_for_level or self._node.auth_gate.waiting:
-            self._cancelled_while_waiting |= call_ids
 
     def dispatch_txns(
         self, call_ids: list[int], messages: list[bytes], metadata: list[_engine.Metadata] | None, now: float
@@ -160,7 +178,9 @@ class UnaryDispatcher:
         if method not in ALWAYS_SERVED:
             refusal = self._node.refusal()
             if refusal is not None and not (refusal is REPLICA_LOADING and method == Method.AUTHENTICATE):
-                self.reject(method, call_ids, refusal)
+                calls = _WaitingCalls(method, call_ids, messages, metadata, now, awaits_start=True)
+                if not (self._node.is_about_to_serve() and self._wait(calls)):
+                    self.reject(method, call_ids, refusal)
                 return
             member = self._node.member
             assert member is not None
@@ -183,7 +203,8 @@ class UnaryDispatcher:
             and member.feature_level < HIGHEST_LEVEL
             and member.feature_level < BY_NUMBER[method].level
         ):
-            if self._wait_for_level(member, method, call_ids, messages, metadata, now):
+            calls = _WaitingCalls(method, call_ids, messages, metadata, now, awaits_start=False)
+            if member.level_may_rise and self._wait(calls):  # L5
                 return
             if method not in ADMIN_METHODS:  # The admin service rejects a call after it has authorized the caller.
                 self.reject(
@@ -270,30 +291,27 @@ class UnaryDispatcher:
         finally:
             self._applies_rate_limits = True
 
-    def _wait_for_level(
-        self,
-        member: Member,
-        method: int,
-        call_ids: list[int],
-        messages: list[bytes],
-        metadata: list[_engine.Metadata] | None,
-        received_at: float,
-    ) -> bool:
-        """Queues calls that require a higher feature level than the cluster has (L5). Returns False if it cannot.
+    def _wait(self, calls: _WaitingCalls) -> bool:
+        """Queues calls until the next tick. Returns False if they have waited too long, or if the queue is full."""
+        config = self._node.config
+        timeout_seconds = config.request_timeout_seconds + (STARTUP_WAIT_SECONDS if calls.awaits_start else 0.0)
+        if monotonic() >= calls.received_at + timeout_seconds or len(self._waiting) >= _MAX_WAITING_BATCHES:
+            return False
+        total_bytes = self._waiting_bytes + bytes_of(calls.messages) + _WAITING_CALL_BYTES * len(calls.call_ids)
+        if self._waiting and total_bytes > MemoryBudget.for_limit(config.memory_limit).inbox_bytes:
+            return False
+        self._waiting.append(calls)
+        self._waiting_bytes = total_bytes
+        return True
 
-        The calls wait if the level may rise at any moment, for at most the request timeout.
-        """
-        in_time = monotonic() < received_at + self._node.config.request_timeout_seconds
-        if in_time and member.level_may_rise and len(self._waiting_for_level) < _MAX_WAITING_FOR_LEVEL:
-            self._waiting_for_level.append((method, call_ids, messages, metadata, received_at))
-            return True
-        return False
-
-    def _retry_waiting_for_level(self) -> None:
-        """Retries the calls that wait for a higher feature level. Some of them may be queued again."""
-        waiting, self._waiting_for_level = self._waiting_for_level, []
-        for method, call_ids, messages, metadata, received_at in waiting:
-            self._retry(method, call_ids, messages, metadata, received_at)
+    def _retry_waiting(self) -> None:
+        """Dispatches the waiting calls. Some of them may be queued again."""
+        waiting, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        has_started = not self._node.is_about_to_serve()
+        for calls in waiting:
+            # The start may take longer than the request timeout, which therefore begins afterwards.
+            received_at = monotonic() if calls.awaits_start and has_started else calls.received_at
+            self._retry(calls.method, calls.call_ids, calls.messages, calls.metadata, received_at)
 
     def retry_identified(self, calls: CallBatch, received_at: float) -> None:
         """Retries calls that had to wait until their caller was identified."""

@@ -58,7 +58,7 @@ class Early:
         )
         self.node = cast(Any, object.__new__(Node))
         self.node.metrics, self.node.member, self.node.stopping = Metrics(), self.member, False
-        self.node.config = SimpleNamespace(request_timeout_seconds=7.0, user_rate_limits={})
+        self.node.config = SimpleNamespace(request_timeout_seconds=7.0, user_rate_limits={}, memory_limit=0)
         self.calls = unary_calls.UnaryDispatcher(self.node)
         self.node.auth_gate = SimpleNamespace(waiting=0)
         self.node.corruption = SimpleNamespace(may_serve=True)
@@ -116,9 +116,9 @@ def test_l5_an_admin_call_waits_for_an_imminent_level(early: Early, method: Meth
 
 @pytest.mark.interpreted("a stand-in for the member")
 def test_l5_so_many_wait_and_no_more(early: Early) -> None:
-    for call_id in range(1, unary_calls._MAX_WAITING_FOR_LEVEL + 2):
+    for call_id in range(1, unary_calls._MAX_WAITING_BATCHES + 2):
         early.call(call_id, 99.0)
-    assert early.refused == [(unary_calls._MAX_WAITING_FOR_LEVEL + 1, REFUSAL)]
+    assert early.refused == [(unary_calls._MAX_WAITING_BATCHES + 1, REFUSAL)]
 
 
 @pytest.mark.interpreted("a stand-in for the member")
