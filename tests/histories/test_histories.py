@@ -8,12 +8,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store import EtcdError
+from raftkv_node.store.validate import check_txn
 
+from tests.support.combined.requests import STATE_ERRORS, Requests
 from tests.support.histories.anomalies import PLANTS, Plant
 from tests.support.histories.brute_force import explains
 from tests.support.histories.checker import COMPACTED, Contradiction, check
 from tests.support.histories.generator import Generator
 from tests.support.histories.records import History, Operation, Outcome, Watch
+from tests.support.store.model import Model
 
 SEEDS = st.integers(0, 1 << 40)
 
@@ -201,3 +205,133 @@ def test_a_watch_that_was_cancelled_as_compacted_had_not_been_told_further() -> 
         else:
             with pytest.raises(Contradiction, match="WATCH_COMPACTED"):
                 check(History([*writes, compaction], [watch]))
+
+
+# -- progress, event order and leases ----------------------------------------------------------------------------------
+
+
+class Recorder:
+    """Records the history of a correct store, with one call per second and a watch on all keys."""
+
+    def __init__(self) -> None:
+        self.model, self.now = Model(), 0.0
+        self.watch = Watch("w", rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0"))
+        self.history = History([], [self.watch])
+        self.deliver(1, created=True)
+
+    def deliver(self, revision: int, **fields: object) -> None:
+        self.watch.responses.append((self.now + 0.5, rpc_pb2.WatchResponse(header={"revision": revision}, **fields)))
+
+    def apply(self, request: object) -> object:
+        """Applies a request that no client sent."""
+        before, response = self.model.revision, self.model.apply(request)
+        if self.model.revision > before:
+            events = [{"type": kind.upper(), "kv": kv} for kind, kv, _ in self.model.changes[-1]]
+            self.deliver(self.model.revision, events=events)
+        return response
+
+    def call(self, request: object, response: object = None) -> Operation:
+        self.now += 1
+        response = response or self.apply(request)
+        operation = Operation("c", request, self.now, self.now + 0.5, Outcome.OK, response)
+        if isinstance(response, EtcdError):
+            operation.outcome, operation.response, operation.error = Outcome.FAILED, None, response.message
+        self.history.operations.append(operation)
+        return operation
+
+    def violated_rule(self) -> str | None:
+        try:
+            check(self.history)
+        except Contradiction as contradiction:
+            return contradiction.rule
+        return None
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_generated_requests_are_valid_and_their_history_is_accepted(seed: int) -> None:
+    rng, recorder = random.Random(seed), Recorder()
+    requests = Requests(rng, "c", [b"k%d" % number for number in range(12)])
+    for lease in range(1, 8):
+        recorder.call(rpc_pb2.LeaseGrantRequest(ID=lease, TTL=20))
+        requests.leases = [lease]
+        for _ in range(30):
+            requests.revision = recorder.model.revision
+            operation = recorder.call(request := requests.any())
+            assert not isinstance(request, rpc_pb2.TxnRequest) or check_txn(request) is None
+            assert operation.outcome is Outcome.OK or operation.error in STATE_ERRORS
+            if rng.random() < 0.2:
+                operation.outcome, operation.response, operation.error = Outcome.UNKNOWN, None, ""
+        rng.choice((recorder.call, recorder.apply))(rpc_pb2.LeaseRevokeRequest(ID=lease))
+    assert check(recorder.history).timeline.newest == recorder.model.history[-1]
+
+
+@pytest.mark.parametrize(
+    ("progress", "rule"), [((2, 3, 3), None), ((3, 2), "WATCH_PROGRESS"), ((1,), "WATCH_PROGRESS")]
+)
+def test_progress_never_falls_below_an_event_or_earlier_progress(progress: tuple[int, ...], rule: str | None) -> None:
+    recorder = Recorder()
+    recorder.watch.request.range_end = b"b"
+    recorder.call(rpc_pb2.PutRequest(key=b"a"))
+    recorder.call(rpc_pb2.PutRequest(key=b"unwatched"))
+    recorder.watch.responses.pop()
+    for revision in progress:
+        recorder.deliver(revision)
+    assert recorder.violated_rule() == rule
+
+
+def test_events_of_a_transaction_keep_its_order() -> None:
+    recorder = Recorder()
+    recorder.call(rpc_pb2.TxnRequest(success=[{"request_put": {"key": key}} for key in (b"b", b"a")]))
+    assert recorder.violated_rule() is None
+    recorder.watch.responses[-1][1].events.reverse()
+    assert recorder.violated_rule() == "WATCH_ORDERED"
+
+
+REVOKE, KEEP_ALIVE = rpc_pb2.LeaseRevokeRequest(ID=7), rpc_pb2.LeaseKeepAliveRequest(ID=7)
+
+
+@pytest.fixture
+def leased() -> Recorder:
+    """A lease with two keys, which a keep-alive has renewed until time 14."""
+    recorder = Recorder()
+    recorder.call(rpc_pb2.LeaseGrantRequest(ID=7, TTL=10))
+    for key in (b"a", b"b"):
+        recorder.call(rpc_pb2.PutRequest(key=key, lease=7))
+    recorder.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveResponse(ID=7, TTL=10))
+    return recorder
+
+
+@pytest.mark.parametrize(("now", "rule"), [(13, "LEASE_LIVES_ITS_TTL"), (14, None)])
+def test_keys_expire_only_a_ttl_after_the_last_keep_alive(leased: Recorder, now: int, rule: str | None) -> None:
+    leased.now = now
+    leased.apply(REVOKE)
+    assert leased.violated_rule() == rule
+
+
+@pytest.mark.parametrize(("now", "rule"), [(5, "LEASE_LIVES_ITS_TTL"), (20, "LEASE_DELETES_ITS_KEYS")])
+def test_a_lease_with_keys_is_not_reported_as_expired(leased: Recorder, now: int, rule: str) -> None:
+    leased.now = now
+    leased.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveResponse(ID=7))
+    leased.call(rpc_pb2.RangeRequest(key=b"a"))
+    assert leased.violated_rule() == rule
+
+
+def test_an_expiry_deletes_all_keys_in_one_revision(leased: Recorder) -> None:
+    leased.now = 20
+    leased.apply(rpc_pb2.DeleteRangeRequest(key=b"a"))
+    assert leased.violated_rule() == "VALUE_WAS_WRITTEN"
+
+
+def test_a_revoked_lease_cannot_be_renewed(leased: Recorder) -> None:
+    leased.call(REVOKE)
+    assert leased.violated_rule() is None
+    leased.call(KEEP_ALIVE, rpc_pb2.LeaseKeepAliveResponse(ID=7, TTL=10))
+    assert leased.violated_rule() == "LEASE_STAYS_DELETED"
+
+
+def test_an_expired_lease_gets_no_keys(leased: Recorder) -> None:
+    leased.now = 20
+    leased.apply(REVOKE)
+    leased.apply(rpc_pb2.LeaseGrantRequest(ID=7, TTL=10))
+    leased.call(rpc_pb2.PutRequest(key=b"c", lease=7))
+    assert leased.violated_rule() == "LEASE_STAYS_DELETED"

@@ -19,6 +19,7 @@ it. This check, together with comparing every response with the model at its rev
   never decrease. The state that it saw is committed, so linearizable operations invoked later must see it too.
 - Compactions create no revision. Earlier responses determine what must be compacted at a given time, and earlier
   invocations determine what may be. A response outside these bounds is a contradiction.
+- The expiry or revocation of a lease fills a gap like a write of unknown outcome, within the bounds from `leases.py`.
 
 `check` raises `Contradiction`, which names the conflicting operations. It never does so for a valid history. If gaps
 can be filled in too many ways, it raises `Undecided`, which is not a verdict. A watch on all keys prevents that.
@@ -29,7 +30,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import accumulate
 
 from google.protobuf.message import Message
@@ -37,6 +38,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store import EtcdError
 
+from tests.support.histories.leases import LEASE_REQUESTS, Lifetime, lifetimes
 from tests.support.histories.records import History, Operation, Outcome, Watch
 from tests.support.histories.timeline import Timeline
 from tests.support.histories.watches import check_watches
@@ -76,6 +78,8 @@ class Checked:
     """The number of progress notifications that watches received."""
     revision: int
     """The highest revision that any client observed."""
+    timeline: Timeline = field(repr=False, compare=False)
+    """The key space at every revision up to `revision`."""
 
 
 def check(history: History, max_attempts: int = MAX_ATTEMPTS) -> Checked:
@@ -122,13 +126,17 @@ def _serializable(request: Message) -> bool:
     return isinstance(request, rpc_pb2.RangeRequest) and request.serializable
 
 
+def _metadata(kv: KeyValue) -> tuple[int, int, int]:
+    return kv.version, kv.create_revision, kv.lease
+
+
 class _Evidence:
     """What clients observed of each revision: puts, deleted keys, and ranges in which nothing else changed."""
 
     def __init__(self) -> None:
         self.puts: dict[int, dict[bytes, KeyValue]] = defaultdict(dict)
         self.deletes: dict[int, set[bytes]] = defaultdict(set)
-        self.told: dict[int, set[tuple[bytes, bytes, frozenset[bytes]]]] = defaultdict(set)
+        self.told: dict[int, set[tuple[bytes, bytes, tuple[bytes, ...]]]] = defaultdict(set)
         """By revision: (key, range end, changed keys) from each watch that reported all changes in that range."""
         self.before: dict[int, dict[bytes, KeyValue]] = defaultdict(dict)
         """By revision: the key-values that later watch events reported as previous values."""
@@ -152,11 +160,11 @@ class _Evidence:
     def _gather_whole(self, watch: Watch) -> None:
         """Records the events of an unfiltered, unfragmented watch as the complete changes in its range."""
         for _, response in watch.responses:
-            keys: dict[int, set[bytes]] = defaultdict(set)
+            keys: dict[int, list[bytes]] = defaultdict(list)
             for event in response.events:
-                keys[event.kv.mod_revision].add(event.kv.key)
+                keys[event.kv.mod_revision].append(event.kv.key)
             for revision, changed in keys.items():
-                self.told[revision].add((watch.request.key or b"\0", watch.request.range_end, frozenset(changed)))
+                self.told[revision].add((watch.request.key or b"\0", watch.request.range_end, tuple(changed)))
 
     def _look(self, response: Message) -> None:
         if isinstance(response, rpc_pb2.RangeResponse):
@@ -180,7 +188,7 @@ class _Evidence:
         for key, seen in self.puts.get(revision, {}).items():
             kind, kv = made.get(key, ("", KeyValue()))
             # A keys-only read returns no value.
-            if kind != "put" or (seen.version, seen.create_revision) != (kv.version, kv.create_revision):
+            if kind != "put" or _metadata(seen) != _metadata(kv):
                 return f"{key!r} was seen with that revision: {' '.join(str(seen).split())}"
             if seen.value and seen.value != kv.value:
                 return f"{key!r} was seen with value {seen.value!r} of that revision, not {kv.value!r}"
@@ -196,10 +204,10 @@ class _Evidence:
         mismatch there is blamed on the watch.
         """
         for key, end, told in self.told.get(revision, ()):
-            for _, kv, _ in changes:
-                inside = kv.key == key if not end else key <= kv.key and (end == b"\0" or kv.key < end)
-                if inside and kv.key not in told:
-                    return f"only {sorted(told)} were told at that revision"
+            keys = (kv.key for _, kv, _ in changes)
+            inside = (one for one in keys if (key <= one and (end == b"\0" or one < end) if end else one == key))
+            if tuple(inside) != told:
+                return f"a watch received {list(told)} at that revision"
         made = {kv.key: kv for kind, kv, _ in changes if kind == "put"}
         for key, seen in self.before.get(revision, {}).items():
             if made.get(key) != seen:
@@ -228,13 +236,14 @@ class _Check:
         self.timeline = Timeline()
         self.evidence = _Evidence()
         self.evidence.gather(history)
-        self.answered = [one for one in history.operations if one.outcome is Outcome.OK]
+        key_value_calls = [one for one in history.operations if not isinstance(one.request, LEASE_REQUESTS)]
+        self.answered = [one for one in key_value_calls if one.outcome is Outcome.OK]
         self.by_revision: dict[int, Operation] = {}
         self.observers: dict[int, list[Operation]] = defaultdict(list)
         self.unknown = sorted(
             (
                 one
-                for one in history.operations
+                for one in key_value_calls
                 if one.outcome is Outcome.UNKNOWN
                 and not _only_reads(one.request)
                 and not isinstance(one.request, rpc_pb2.CompactionRequest)
@@ -247,6 +256,8 @@ class _Check:
             for put in set(_puts(one.request)):
                 self.putting[put].append(one)
         self.used: dict[Operation, None] = {}
+        self.leases: dict[int, Lifetime] = {}
+        self.leases_gone_by: dict[float, list[int]] = defaultdict(list)
         self.attempts = 0
         self.deepest = 0
         self.failure: Contradiction | None = None
@@ -257,6 +268,7 @@ class _Check:
         self._real_time()
         self._sessions()
         self._compactions()
+        self._leases()
         self._rebuild()
         events = check_watches(self.history, self.timeline, Contradiction)
         reads = [one for one in self.answered if _only_reads(one.request)]
@@ -267,10 +279,11 @@ class _Check:
             linearizable_reads=len(reads) - serializable,
             serializable_reads=serializable,
             unknown=len(self.unknown),
-            unknown_took_effect=len(self.used),
+            unknown_took_effect=sum(one in self.used for one in self.unknown),
             watch_events=events,
             bookmarks=sum(_bookmarks(watch) for watch in self.history.watches),
             revision=self.top,
+            timeline=self.timeline,
         )
 
     # -- revisions -----------------------------------------------------------------------------------------------------
@@ -331,6 +344,17 @@ class _Check:
                 if one.response is not None and _revision(one.response) < best and witness is not None:
                     raise Contradiction("A_SESSION_NEVER_GOES_BACK", f"from {best}", witness, one)
 
+    def _leases(self) -> None:
+        linearizable = [
+            (one.invoked, _revision(one.response) - _writes(one))
+            for one in self.answered
+            if one.response is not None and not _serializable(one.request)
+        ]
+        self.leases = lifetimes(self.history.operations, linearizable, Contradiction)
+        for lease, lifetime in self.leases.items():
+            self.timeline.leases[lease] = 0
+            self.leases_gone_by[lifetime.gone_by_revision].append(lease)
+
     # -- the search ----------------------------------------------------------------------------------------------------
 
     def _rebuild(self) -> None:
@@ -359,10 +383,17 @@ class _Check:
         if revision in self.by_revision:
             yield self.by_revision[revision]
             return
+        if revision not in self.evidence.puts:
+            state = self.timeline.newest
+            keys = self.evidence.deletes.get(revision, state)
+            for lease in sorted({state[key].lease for key in keys if key in state} - {0}):
+                yield self.leases[lease].deletion
         pool = self.unknown
         for key, kv in self.evidence.puts.get(revision, {}).items():
             if kv.value:
-                found = self.putting.get((key, kv.value), [])
+                # A put with ignore_value has an empty value.
+                both = {*self.putting.get((key, kv.value), ()), *self.putting.get((key, b""), ())}
+                found = [one for one in self.unknown if one in both]
                 pool = found if len(found) < len(pool) else pool
         tried = set()
         for operation in pool:
@@ -401,7 +432,24 @@ class _Check:
         if denied:
             self._fail(revision, "VALUE_WAS_WRITTEN", f"it made revision {revision}, but {denied}", operation)
             return self._take_back(revision)
-        return self._observe(revision) or self._take_back(revision)
+        return (self._leases_allow(revision, operation) and self._observe(revision)) or self._take_back(revision)
+
+    def _leases_allow(self, revision: int, operation: Operation) -> bool:
+        """Checks the revision that `operation` has just created against the lifetimes of the leases."""
+        if isinstance(operation.request, LEASE_REQUESTS) and self.floor.before(operation.invoked)[0] >= revision:
+            text = f"revision {revision} deleted the keys of a lease before {operation.invoked:.6f}"
+            self._fail(revision, "LEASE_LIVES_ITS_TTL", text, operation)
+            return False
+        for _, kv, _ in self.timeline.changes[revision]:
+            lifetime = self.leases.get(kv.lease)
+            if lifetime and (lifetime.deletion in self.used or lifetime.gone_by_revision < revision):
+                self._fail(revision, "LEASE_STAYS_DELETED", f"{kv.key!r} got the deleted lease {kv.lease}", operation)
+                return False
+        for lease in self.leases_gone_by.get(revision, ()):
+            if keys := self.timeline.keys_of(lease):
+                self._fail(revision, "LEASE_DELETES_ITS_KEYS", f"{keys} outlive lease {lease} at revision {revision}")
+                return False
+        return True
 
     def _take_back(self, revision: int) -> bool:
         self.timeline.undo()

@@ -1,7 +1,7 @@
 """The history that clients observed: operations with their times and responses, and all watch responses.
 
 Requests and responses are etcd's own messages, so a recorder neither copies nor loses anything. Times are in seconds on
-one monotonic clock that all clients share. Only their order matters.
+one monotonic clock that all clients share. Only their order matters, except for the TTLs of leases.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Operation:
 
     client: str
     request: Message
-    """Put, DeleteRange, Txn, Range or Compaction request."""
+    """A request of the KV service, or a LeaseGrant, LeaseRevoke, LeaseKeepAlive or LeaseTimeToLive request."""
     invoked: float
     returned: float = NEVER
     outcome: Outcome = Outcome.UNKNOWN

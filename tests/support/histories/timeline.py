@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 
+from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 
 from tests.support.store.model import Model, State
@@ -66,6 +67,12 @@ class Timeline(Model):
         if self.open_changes:
             self._past.record(self.open, self.open_changes)
             self.changes.append(self.open_changes)
+
+    def revoke(self, request: rpc_pb2.LeaseRevokeRequest) -> rpc_pb2.LeaseRevokeResponse:
+        """Deletes only the keys of a lease. The checker decides when the lease itself exists."""
+        response = super().revoke(request)
+        self.leases[request.ID] = 0
+        return response
 
     def undo(self) -> None:
         """Undoes the latest revision."""

@@ -1,10 +1,11 @@
 """Checks the guarantees of watches against the key space at every revision.
 
-- Ordered and unique: events arrive in revision order, each once.
+- Ordered and unique: events arrive in revision order, each once. A transaction's events keep its order.
 - Reliable: no event in the watched range is missing below a delivered revision.
 - Atomic: the events of one revision arrive in one response, or in responses marked as fragments.
 - Resumable: a watch with a start revision receives every event from that revision on.
-- Bookmarkable: a progress notification arrives only after all events up to its revision.
+- Bookmarkable: a progress notification arrives only after all events up to its revision. It is never below an earlier
+  notification, a delivered event, or the revision after which the watch started.
 
 Together these mean that a watch receives exactly the filtered changes of its range, from its start up to the highest
 revision reported to it. The module also checks previous values, filters, and that a watch is cancelled as compacted
@@ -97,7 +98,7 @@ class _Told:
         request = self.watch.request
         key, end = request.key or b"\0", request.range_end
         for revision in range(max(start, 2), self.timeline.revision + 1):
-            for kind, kv, old in sorted(self.timeline.changes[revision], key=lambda one: one[1].key):
+            for kind, kv, old in self.timeline.changes[revision]:
                 inside = kv.key == key if not end else key <= kv.key and (end == b"\0" or kv.key < end)
                 hidden = rpc_pb2.WatchCreateRequest.NOPUT if kind == "put" else rpc_pb2.WatchCreateRequest.NODELETE
                 if inside and hidden not in request.filters:
@@ -114,7 +115,6 @@ class _Told:
         whole, self.parts = self.parts, []
         for event in whole:
             by_revision.setdefault(event.kv.mod_revision, []).append(event)
-        # Within a revision, events are in transaction order, so they are compared as a set.
         revisions = [one.kv.mod_revision for one in whole]
         if revisions != sorted(revisions):
             raise self.fail("WATCH_ORDERED", f"revisions {revisions} in one response")
@@ -131,7 +131,9 @@ class _Told:
         told = {event.kv.key: event for event in events}
         if len(told) != len(events):
             raise self.fail("WATCH_UNIQUE", f"a key twice at revision {revision}")
+        written = []
         while self.next is not None and self.next[0] == revision:
+            written.append(self.next[2].key)
             event = told.pop(self.next[2].key, None)
             if event is None:
                 raise self.fail("WATCH_ATOMIC", f"{_text(self.next)} was not told with the rest of its revision")
@@ -140,6 +142,8 @@ class _Told:
             self._advance()
         if told:
             raise self.fail("WATCH_TRUE", f"at revision {revision} {sorted(told)} did not change, or is filtered out")
+        if (delivered := [event.kv.key for event in events]) != written:
+            raise self.fail("WATCH_ORDERED", f"revision {revision} wrote {written}, but was delivered as {delivered}")
         self.reached = revision
 
     def _one_event(self, moment: float, event: Event, expected: _Expected) -> None:
@@ -160,7 +164,9 @@ class _Told:
         if self.parts:
             raise self.fail("WATCH_ATOMIC", f"progress to {revision} between two fragments")
         self._told_up_to(revision, "WATCH_BOOKMARKABLE", f"before progress to {revision}")
-        self.reached = max(self.reached, revision)
+        if revision < self.reached:
+            raise self.fail("WATCH_PROGRESS", f"progress to {revision} after the watch had reached {self.reached}")
+        self.reached = revision
 
     def _told_up_to(self, revision: int, rule: str, when: str) -> None:
         if self.next is not None and self.next[0] <= revision:
