@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar, final
 from google.protobuf.message import DecodeError
 from mypy_extensions import mypyc_attr
 
-from raftkv_node.api.checked_txn import CheckedTxn
+from raftkv_node.api.checked_txn import CheckedWrite, with_result
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.compare_and_put import match_compare_and_put
@@ -38,12 +38,14 @@ T = TypeVar("T")
 class Admitted:
     """The result of validating writes: the calls that may be proposed, and an error for each rejected call."""
 
-    __slots__ = ("call_ids", "errors", "payloads")
+    __slots__ = ("call_ids", "errors", "has_copies", "payloads")
 
     def __init__(self, call_ids: list[int], payloads: list[bytes], errors: Errors) -> None:
         self.call_ids: Final = call_ids
         self.payloads: Final = payloads
         self.errors: Final = errors
+        self.has_copies = False
+        """Whether a payload is a `CheckedWrite` with `copied_keys`."""
 
 
 class Ranges(NamedTuple):
@@ -100,13 +102,20 @@ def admit_puts(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> 
     if all(_is_plain(payload, limit_bytes) for payload in payloads):
         return Admitted(call_ids, payloads, [])
 
-    def check(payload: bytes) -> EtcdError | None:
-        if _is_plain(payload, limit_bytes):
-            return None
-        request = _parse(rpc_pb2.PutRequest.FromString, payload, limit_bytes)
-        return request if isinstance(request, EtcdError) else check_put(request)
-
-    return _admit(call_ids, payloads, check)
+    admitted = Admitted([], [], [])
+    for call_id, payload in zip(call_ids, payloads, strict=True):
+        copying: bytes | None = None
+        if not _is_plain(payload, limit_bytes):
+            request = _parse(rpc_pb2.PutRequest.FromString, payload, limit_bytes)
+            error = request if isinstance(request, EtcdError) else check_put(request)
+            if error is not None or isinstance(request, EtcdError):
+                admitted.errors.append((call_id, error or MALFORMED_REQUEST))
+                continue
+            if request.ignore_value:
+                copying, admitted.has_copies = with_result(payload, None, {request.key}), True
+        admitted.call_ids.append(call_id)
+        admitted.payloads.append(copying or payload)
+    return admitted
 
 
 def admit_deletes(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Admitted:
@@ -156,13 +165,16 @@ def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max
             txns.writes.payloads.append(payload)
             continue
         request = _parse(rpc_pb2.TxnRequest.FromString, payload, limit_bytes)
-        error = request if isinstance(request, EtcdError) else _check_txn(payload, request, max_txn_ops)
+        copied_keys: set[bytes] = set()
+        error = request if isinstance(request, EtcdError) else _check_txn(payload, request, max_txn_ops, copied_keys)
         if error is not None or isinstance(request, EtcdError):
             txns.writes.errors.append((call_id, error or MALFORMED_REQUEST))
         elif not is_read_only(request):
             txns.parsed_writes.append((call_id, request))
             txns.writes.call_ids.append(call_id)
-            txns.writes.payloads.append(payload)
+            txns.writes.payloads.append(with_result(payload, None, copied_keys) if copied_keys else payload)
+            if copied_keys:
+                txns.writes.has_copies = True
         elif is_serializable(request):
             txns.serializable.append((call_id, request))
         else:
@@ -170,8 +182,13 @@ def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max
     return txns
 
 
-def _check_txn(payload: bytes, request: rpc_pb2.TxnRequest, max_txn_ops: int) -> EtcdError | None:
-    return payload.error if isinstance(payload, CheckedTxn) else check_txn(request, max_txn_ops)
+def _check_txn(
+    payload: bytes, request: rpc_pb2.TxnRequest, max_txn_ops: int, copied_keys: set[bytes]
+) -> EtcdError | None:
+    if isinstance(payload, CheckedWrite):
+        copied_keys.update(payload.copied_keys)
+        return payload.error
+    return check_txn(request, max_txn_ops, copied_keys)
 
 
 def admit_ranges(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Ranges:

@@ -90,9 +90,13 @@ QUOTA_SET: Final = 96
 QUOTA_DELETE: Final = 97
 """Payload: an `admin.DeleteQuotaRequest`."""
 QUOTA_KINDS: Final = frozenset((QUOTA_SET, QUOTA_DELETE))
+COPY_LIMIT: Final = 98
+"""Limits the values that the following requests of an entry copy with `ignore_value`. Payload: `COPY_LIMIT_PAYLOAD`."""
+COPY_LIMIT_PAYLOAD: Final = struct.Struct(">Q?")
+"""The limit in bytes, and whether it is the remaining database quota of the member that proposed the entry."""
 
 INTERNAL_KINDS: Final = frozenset(
-    (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME, *QUOTA_KINDS)
+    (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME, COPY_LIMIT, *QUOTA_KINDS)
 )
 """Kinds that need no permission check when applied. Members either issue them on their own, or check the permission
 before proposing."""
@@ -106,6 +110,7 @@ LEVELS: Final[Mapping[int, int]] = {
     **dict.fromkeys((PUT, DELETE_RANGE, TXN, COMPACT, MEMBER_ATTRIBUTES), 0),
     **dict.fromkeys(LEASE_KINDS | AUTH_KINDS | ALARM_KINDS | {CALLER, FOLLOW, TIME}, 1),
     **dict.fromkeys(QUOTA_KINDS, 2),
+    COPY_LIMIT: 3,
 }
 """The minimum feature level at which each kind may be proposed (L5). A member stops at a kind that it does not know."""
 HIGHEST_LEVEL: Final = max(LEVELS.values())

@@ -72,11 +72,16 @@ def check_delete(request: rpc_pb2.DeleteRangeRequest) -> EtcdError | None:
     return None if request.key else EMPTY_KEY
 
 
-def check_txn(request: rpc_pb2.TxnRequest, max_txn_ops: int = DEFAULT_MAX_TXN_OPS) -> EtcdError | None:
-    """Returns the error for a statically invalid TxnRequest, including its nested transactions, or None."""
+def check_txn(
+    request: rpc_pb2.TxnRequest, max_txn_ops: int = DEFAULT_MAX_TXN_OPS, copied_keys: set[bytes] | None = None
+) -> EtcdError | None:
+    """Returns the error for a statically invalid TxnRequest, including its nested transactions, or None.
+
+    Adds the keys that any branch puts with `ignore_value` to `copied_keys`.
+    """
     puts: list[bytes] = []
     deletes: list[Interval] = []
-    error = _check_operations(request, max_txn_ops, puts, deletes)
+    error = _check_operations(request, max_txn_ops, puts, deletes, copied_keys)
     if error is not None:
         return error
     contested = _contested_keys(puts, deletes)
@@ -84,7 +89,11 @@ def check_txn(request: rpc_pb2.TxnRequest, max_txn_ops: int = DEFAULT_MAX_TXN_OP
 
 
 def _check_operations(
-    request: rpc_pb2.TxnRequest, max_ops: int, puts: list[bytes], deletes: list[Interval]
+    request: rpc_pb2.TxnRequest,
+    max_ops: int,
+    puts: list[bytes],
+    deletes: list[Interval],
+    copied_keys: set[bytes] | None,
 ) -> EtcdError | None:
     """Checks each operation by itself, and appends the writes of all branches to `puts` and `deletes`."""
     yield_gil()
@@ -102,6 +111,8 @@ def _check_operations(
                 put = op.request_put
                 error = check_put(put)
                 puts.append(put.key)
+                if copied_keys is not None and put.ignore_value:
+                    copied_keys.add(put.key)
             elif kind == "request_range":
                 error = check_range(op.request_range)
             elif kind == "request_delete_range":
@@ -109,7 +120,7 @@ def _check_operations(
                 error = check_delete(delete)
                 deletes.append(_interval_of(delete))
             elif kind == "request_txn":
-                error = _check_operations(op.request_txn, max_ops - operations, puts, deletes)
+                error = _check_operations(op.request_txn, max_ops - operations, puts, deletes, copied_keys)
             else:
                 error = KEY_NOT_FOUND
             if error is not None:

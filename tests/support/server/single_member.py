@@ -66,12 +66,12 @@ class Lone:
 
     checks_for_corruption = False
 
-    def __init__(self, folder: Path, disk: FaultyDisk, lines: io.StringIO) -> None:
+    def __init__(self, folder: Path, disk: FaultyDisk, lines: io.StringIO, *flags: str) -> None:
         for name in ("data", "pmem"):
             (folder / name).mkdir()
         arguments = ["--data-dir", str(folder / "data"), "--adr-path", str(folder / "pmem"), "--adr-size", "4Mi"]
         self.config = parse_arguments(
-            [*arguments, "--minimum-durability", "process", "--adr-drain-interval", "10ms"], {}
+            [*arguments, "--minimum-durability", "process", "--adr-drain-interval", "10ms", *flags], {}
         )
         identity, founding = identity_of(
             self.config, load_or_format(self.config.data_dir, self.config.number, self.config.name)

@@ -23,7 +23,7 @@ costs nothing when it is idle.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, final
 
@@ -64,6 +64,7 @@ class Proposal:
     __slots__ = (
         "acknowledged",
         "call_ids",
+        "copied_bytes",
         "durable",
         "first_seq",
         "index",
@@ -96,6 +97,8 @@ class Proposal:
         self.index = 0
         self.submitted_term = 0
         """The term in which the proposal was submitted. If it ever becomes an entry, the entry has this term."""
+        self.copied_bytes = 0
+        """The expected size of the values that the entry copies with `ignore_value`."""
 
     def groups(self) -> list[Group]:
         """Returns the proposal's requests, with consecutive requests of the same kind and caller grouped together."""
@@ -104,6 +107,8 @@ class Proposal:
         for kind, call_id, payload in zip(self.kinds, self.call_ids, self.payloads, strict=True):
             if kind == commands.CALLER:
                 caller = payload
+                continue
+            if kind == commands.COPY_LIMIT:  # The next proposal gets its own limit.
                 continue
             if not result or result[-1][0] != kind or result[-1][4] != caller:
                 result.append((kind, [], [], self.received, caller))
@@ -131,7 +136,7 @@ class Writes:
     """The queue of writes that wait to be proposed, and the proposals that wait to be applied."""
 
     def __init__(self, first_seq: int, limits: WriteLimits, timeout_seconds: float) -> None:
-        self._limits = limits
+        self.limits = limits
         self._timeout = timeout_seconds
         self._next_seq = first_seq
         self._queue: deque[Group] = deque()
@@ -148,6 +153,9 @@ class Writes:
         """Number of proposals that have been built."""
         self.fastest_commit_seconds = 0.0
         """The shortest time from proposal to commit under the current leader, or 0 if there is no measurement yet."""
+        self.may_copy = False
+        """Whether an unanswered write may use `ignore_value`. `CopyLimits` must then build the proposals."""
+        self._copies_expire_at = 0.0
 
     @property
     def waiting_bytes(self) -> int:
@@ -166,10 +174,10 @@ class Writes:
 
     def accept(self, kind: int, call_ids: list[int], payloads: list[bytes], now: float, caller: bytes = b"") -> Errors:
         """Queues writes of one kind and caller. Returns errors for those that do not fit in the queue."""
-        capacity = self._limits.max_waiting_requests - self.waiting
+        capacity = self.limits.max_waiting_requests - self.waiting
         refused: Errors = []
-        if len(call_ids) > capacity or self._waiting_bytes > self._limits.max_waiting_bytes:
-            capacity = 0 if self._waiting_bytes > self._limits.max_waiting_bytes else max(0, capacity)
+        if len(call_ids) > capacity or self._waiting_bytes > self.limits.max_waiting_bytes:
+            capacity = 0 if self._waiting_bytes > self.limits.max_waiting_bytes else max(0, capacity)
             refused = [(call_id, TOO_MANY_REQUESTS) for call_id in call_ids[capacity:]]
             call_ids, payloads = call_ids[:capacity], payloads[:capacity]
         if call_ids:
@@ -194,20 +202,50 @@ class Writes:
 
     def may_propose(self) -> bool:
         """Returns True if writes are queued and the in-flight limit allows another entry."""
-        return bool(self._queue) and len(self._in_flight) < self._limits.max_entries_in_flight
+        return bool(self._queue) and len(self._in_flight) < self.limits.max_entries_in_flight
 
-    def take(self, now: float, small: bool = False) -> Proposal:
+    def expect_copies(self, now: float) -> None:
+        """Records the arrival of a write with `ignore_value`."""
+        self.may_copy = True
+        # A write can be queued behind a newer one, and then expires only when that one does.
+        self._copies_expire_at = max(self._copies_expire_at, now + 2 * self._timeout)
+
+    def copied_bytes_in_flight(self) -> int:
+        """Returns the total `Proposal.copied_bytes` of the proposals that are not settled."""
+        return sum([proposal.copied_bytes for proposal in self._in_flight.values()])
+
+    def next_requests(self) -> Iterator[tuple[int, bytes, bytes]]:
+        """Yields (call ID, payload, caller) of the first queued writes, up to the maximum number in an entry."""
+        remaining = self.limits.max_batch_requests
+        for _, call_ids, payloads, _, caller in self._queue:
+            for at in range(min(len(call_ids), remaining)):
+                yield call_ids[at], payloads[at], caller
+            remaining -= len(call_ids)
+            if remaining <= 0:
+                return
+
+    def prepend_copy_limit(self, proposal: Proposal, payload: bytes) -> None:
+        """Inserts a COPY_LIMIT command into the proposal that `take` has just returned."""
+        proposal.kinds = bytes((commands.COPY_LIMIT,)) + proposal.kinds
+        proposal.call_ids.insert(0, NO_CALL)
+        proposal.payloads.insert(0, payload)
+        self.pending += 1
+        self._next_seq += 1
+
+    def take(self, now: float, small: bool = False, max_requests: int = 0) -> Proposal:
         """Builds the next proposal from queued writes. It counts as in flight until it is settled.
 
-        If `small` is set, the batch limits are reduced to an eighth.
+        If `small` is set, the batch limits are reduced to an eighth. `max_requests` is a further limit unless it is 0.
         """
         call_ids: list[int] = []
         kinds: list[bytes] = []
         payloads: list[bytes] = []
         received, current_caller = self._queue[0][3], b""
-        requests, size = self._limits.max_batch_requests, self._limits.max_batch_bytes
+        requests, size = self.limits.max_batch_requests, self.limits.max_batch_bytes
         if small:
             requests, size = requests // 8, size // 8
+        if max_requests:
+            requests = min(requests, max_requests)
         while self._queue and requests > 0 and size > 0:
             kind, ids, group, arrived, caller = self._queue.popleft()
             caller_bytes = len(caller) if caller != current_caller else 0
@@ -320,6 +358,8 @@ class Writes:
             self.waiting -= len(call_ids)
             self._waiting_bytes -= bytes_of(payloads)
             errors += [(call_id, TIMEOUT if has_leader else TIMEOUT_LEADER_FAILURE) for call_id in call_ids]
+        if now > self._copies_expire_at:
+            self.may_copy = False
         late = [item for item in self._in_flight.values() if item.received + self._timeout <= now]
         for item in late:
             errors += self.refused(item.first_seq, TIMEOUT if has_leader else TIMEOUT_CONNECTION_LOST)

@@ -33,6 +33,7 @@ from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.consensus.alarms import ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.compaction import auto_compaction
+from raftkv_node.server.consensus.copy_limits import CopyLimits
 from raftkv_node.server.consensus.history_purge import HistoryPurge
 from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.quota import Quota
@@ -254,8 +255,9 @@ class Member:
         self.memory = MemoryBudget.for_limit(config.memory_limit)
         jobs = self.scheduler.jobs
         self.writes.passed_index = store.applied_index
+        copy_limits = CopyLimits(config, store, self.quota, self.writes)
         self._proposer = Proposer(
-            self.identity.member_id, self.replica, self.writes, self._answers, metrics, self._clock
+            self.identity.member_id, self.replica, self.writes, copy_limits, self._answers, metrics, self._clock
         )
         self._auto_compaction = auto_compaction(config)
         self.alarms = ClusterAlarms(self.identity.member_id, store, self.quota, self.writes, self._logger)

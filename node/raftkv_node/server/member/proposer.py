@@ -14,6 +14,7 @@ from raftkv_node.raft import (
     ProposalReason,
 )
 from raftkv_node.server.consensus.compression import Compressor
+from raftkv_node.server.consensus.copy_limits import CopyLimits
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.member.failure import Failure
@@ -34,6 +35,7 @@ class Proposer:
         own_id: int,
         replica: Replica,
         writes: Writes,
+        copy_limits: CopyLimits,
         answers: Responses,
         metrics: Metrics,
         clock: Callable[[], float],
@@ -43,6 +45,7 @@ class Proposer:
         self._raft = replica.raft
         self._log = replica.log
         self._writes = writes
+        self._copy_limits = copy_limits
         self._answers = answers
         self._metrics = metrics
         self._clock = clock
@@ -69,7 +72,13 @@ class Proposer:
         pressure = self._log.pressure()
         if pressure >= PRESSURE_FULL:
             return
-        proposal = writes.take(now, small=pressure >= PRESSURE_SHRINK)
+        small = pressure >= PRESSURE_SHRINK
+        if writes.may_copy:
+            proposal = self._copy_limits.take(now, small, feature_level, self.fail)
+            if proposal is None:
+                return
+        else:
+            proposal = writes.take(now, small)
         if feature_level < commands.HIGHEST_LEVEL:
             check_level(proposal.kinds, feature_level)
         if feature_level >= commands.COMPRESSION_LEVEL:

@@ -137,6 +137,8 @@ class KVService:
         if self._member.overloaded:
             self._reject(method, [(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
             return
+        if admitted.has_copies:
+            self._member.writes.expect_copies(now)
         size_bytes = bytes_of(admitted.payloads)
         if kind in _GROWING and admitted.payloads and self._member.store.exceeds_quota(size_bytes):
             largest = max(map(len, admitted.payloads))

@@ -26,6 +26,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.apply.compare_and_put import apply_compare_and_put, match_compare_and_put
+from raftkv_node.store.apply.copy_limit import CopyLimit
 from raftkv_node.store.apply.deferred import MAX_INLINE_BYTES, Part, concatenate
 from raftkv_node.store.apply.replica_cluster import ReplicaState
 from raftkv_node.store.apply.txn import (
@@ -160,6 +161,7 @@ class StateMachine:
         self._view = ApplyView(self.mvcc)
         self._caller: Caller | None = None
         """The caller of the requests that are currently being applied."""
+        self._copy_limit = CopyLimit()
         self._pins = Pins()
         self._compactor = Compactor(self.mvcc, self._pins)
         self.budget: Final = Budget()
@@ -473,6 +475,9 @@ class StateMachine:
             if len(payload) == commands.TIMESTAMP.size:
                 self.newest_time = max(self.newest_time, int.from_bytes(payload, "big"))
             return b""
+        if kind == commands.COPY_LIMIT:
+            self._copy_limit.set(mvcc.chunk.index, payload)
+            return b""
         if request is None and kind in _REQUEST_TYPES:
             request = _REQUEST_TYPES[kind](payload)
         if mvcc.accounts.enabled:
@@ -513,7 +518,9 @@ class StateMachine:
             raise LEASE_NOT_FOUND.fresh()
         if (request.ignore_value or request.ignore_lease) and self._view.key_metadata(request.key) is None:
             raise KEY_NOT_FOUND.fresh()
-        if mvcc.quotas.active and not request.ignore_value:
+        if request.ignore_value:
+            self._copy_limit.spend(mvcc.chunk.index, mvcc.index.value_bytes(request.key))
+        elif mvcc.quotas.active:
             mvcc.quotas.check_put(request.key, len(request.value))
         mvcc.begin()
         prev = previous_field(request, mvcc, self.budget) if want_response and request.prev_kv else None
@@ -540,10 +547,12 @@ class StateMachine:
         mvcc, view = self.mvcc, self._view
         self.txns_total += 1
         path = yield from choose_path(request, mvcc, view, self.budget)
-        check_puts(path, view, mvcc.leases.ttls)
+        copied_bytes = check_puts(path, view, mvcc)
         check_ranges(path, mvcc.revision, mvcc.compact_revision)
         if mvcc.quotas.active:
             yield from check_quotas(path, mvcc, self.budget)
+        if copied_bytes:
+            self._copy_limit.spend(mvcc.chunk.index, copied_bytes)
         mvcc.begin()
         responses = yield from apply_path(path, mvcc, view, want_response, self.budget)
         revision = mvcc.end()

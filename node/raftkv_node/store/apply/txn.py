@@ -12,7 +12,7 @@ Large ones are left to a worker (`deferred`). The generators in this module yiel
 
 from __future__ import annotations
 
-from collections.abc import Container, Generator, Sequence
+from collections.abc import Generator, Sequence
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.apply.compare import compare_holds, range_compare_holds
@@ -64,18 +64,26 @@ def choose_path(request: rpc_pb2.TxnRequest, mvcc: Mvcc, view: View, budget: Bud
     return path
 
 
-def check_puts(path: TxnPath, view: View, leases: Container[int]) -> None:
-    """Raises `EtcdError` if a put on the path refers to a missing lease, or uses `ignore_*` on a missing key."""
+def check_puts(path: TxnPath, view: View, mvcc: Mvcc) -> int:
+    """Raises `EtcdError` if a put on the path refers to a missing lease, or uses `ignore_*` on a missing key.
+
+    Returns the size of the values that the path copies with `ignore_value`.
+    """
+    copied_bytes = 0
     for i, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
         if kind == "request_put":
             put = op.request_put
-            if (put.ignore_value or put.ignore_lease) and view.key_metadata(put.key) is None:
-                raise KEY_NOT_FOUND.fresh()
-            if put.lease and put.lease not in leases:
+            if put.ignore_value or put.ignore_lease:
+                if view.key_metadata(put.key) is None:
+                    raise KEY_NOT_FOUND.fresh()
+                if put.ignore_value:
+                    copied_bytes += mvcc.index.value_bytes(put.key)
+            if put.lease and put.lease not in mvcc.leases.ttls:
                 raise LEASE_NOT_FOUND.fresh()
         elif kind == "request_txn":
-            check_puts(path.nested[i], view, leases)
+            copied_bytes += check_puts(path.nested[i], view, mvcc)
+    return copied_bytes
 
 
 def check_ranges(path: TxnPath, revision: int, compacted: int) -> None:

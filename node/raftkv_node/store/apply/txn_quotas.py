@@ -78,7 +78,7 @@ def _collect(path: TxnPath, index: Index, writes: _Writes, budget: Budget) -> Ge
             if not put.ignore_value:
                 writes.put(key, len(put.value))
             elif key not in writes.written:
-                writes.put(key, index.live_bytes(index.entries[key]) - len(key))
+                writes.put(key, index.value_bytes(key))
         elif kind == "request_delete_range":
             start = op.request_delete_range.key
             writes.delete(start, interval_end(op.request_delete_range.range_end, start))

@@ -45,6 +45,11 @@ class Index:
         value_bytes = int(entry.value_bytes)
         return len(entry.key) + (value_bytes if value_bytes < LARGE_VALUE_BYTES else self._large_values[entry.key])
 
+    def value_bytes(self, key: bytes) -> int:
+        """Returns the length of the current value of `key`, or 0 if the key does not exist."""
+        entry = self.entries.get(key)
+        return self.live_bytes(entry) - len(key) if entry is not None and entry.version else 0
+
     def _remove(self, key: bytes) -> None:
         del self.entries[key]
         if self._large_values:

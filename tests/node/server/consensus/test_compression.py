@@ -130,8 +130,8 @@ def test_l5_nothing_is_compressed_below_feature_level_2(feature_level: int, vers
     raft = SimpleNamespace(leader_id=2, transferee=0, is_leader=False, term=1)
     raft.forward = lambda data, _context: forwarded.append(data)
     replica: Any = SimpleNamespace(raft=raft, log=SimpleNamespace(pressure=lambda: 0.0))
-    answers: Any = None
+    unused: Any = None
     writes = Writes(1, WriteLimits(), 5.0)
     writes.accept(commands.PUT, [1], [put(TEXT)[1]], 0.0)
-    Proposer(1, replica, writes, answers, Metrics(), lambda: 0.0).propose(0.0, feature_level)
+    Proposer(1, replica, writes, unused, unused, Metrics(), lambda: 0.0).propose(0.0, feature_level)
     assert [data[0] for data in forwarded] == [version]
