@@ -102,9 +102,7 @@ class Reporter:
 
     def update_metrics(self, spec: ClusterSpec, observed: Observed, status: Mapping[str, Any]) -> None:
         """Updates the cluster's metrics."""
-        conf = observed.configuration
-        no_leader_margin = math.nan if observed.token_rejected else -1  # NaN matches no alert's comparison.
-        margin = conf.live_voters - conf.quorum if conf is not None else no_leader_margin
+        margin = math.nan if observed.token_rejected else observed.quorum_margin  # NaN matches no alert's comparison.
         metrics.update_cluster(
             *self._key, status, spec_replicas=spec.replicas, generation=observed.generation, margin=margin
         )

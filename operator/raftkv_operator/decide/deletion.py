@@ -119,6 +119,7 @@ def _stop(
         message = f"waiting for {names.member(number)} to stop"
         if late and number in observed.pods:
             message += (
+                ". A forced deletion can lose the writes in its log buffer"
                 f". If its host is permanently powered off, run: kubectl delete pod {names.pod(number)} --namespace "
                 f"{names.namespace} --force"
             )

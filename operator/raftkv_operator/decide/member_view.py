@@ -127,5 +127,4 @@ def is_caught_up(member: MemberView) -> bool:
 
 def may_lead(member: MemberView) -> bool:
     """Returns whether a member could take over leadership now."""
-    state = member.state
-    return state is not None and state.role is Role.VOTER and state.recent_active and state.caught_up
+    return votes(member) and is_caught_up(member) and member.pod is not None and not member.pod.deleting

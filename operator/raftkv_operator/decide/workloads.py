@@ -23,6 +23,7 @@ from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.relocation import is_free_to_spread, must_be_vacated, must_move, stays_pinned
 from raftkv_operator.decide.membership.stop_safety import (
     displaced_members,
+    is_returning,
     stays_stopped,
     stop_objection,
     yielding_hosts,
@@ -200,7 +201,9 @@ def misplaced(view: ClusterView) -> Iterator[Action]:
             continue
         desired_host, elsewhere = workload.pinned_to, workload.pinned_to not in ("", pod.host)
         if pod.host:
-            wrong = elsewhere and (pod.exit_code is not None or not pod.running)
+            # A member checks for itself that it may start without its log buffer. A recovery does not.
+            may_start = is_returning(view, member) and recovery_preparation(view, member) is None
+            wrong = elsewhere and not may_start and (pod.exit_code is not None or not pod.running)
         else:
             wrong = (pod.pinned_to, pod.excluded_hosts) != (desired_host, workload.excluded_hosts)
         if wrong and not stop_objection(view, member, pause=True):

@@ -274,6 +274,8 @@ class PodView:
     ip: str = ""
     ready: bool = False
     running: bool = False
+    has_exited: bool = False
+    """Whether the member's container has ever exited in this pod."""
     created: datetime | None = None
     started: datetime | None = None
     """Start time of the member's container, if it is running."""
@@ -332,6 +334,7 @@ class PodView:
             ip=status.get("podIP") or "",
             ready=ready,
             running="running" in state,
+            has_exited="terminated" in state or bool(container.get("lastState")),
             created=parse_time(meta.get("creationTimestamp")),
             started=parse_time((state.get("running") or {}).get("startedAt")),
             deleting="deletionTimestamp" in meta,

@@ -150,6 +150,23 @@ class Observed:
         """
         return self.configuration is None and any(self.pods[number].ready for number in self.rejecting_token)
 
+    @property
+    def lasting_voters(self) -> frozenset[int]:
+        """The numbers of the voters that are in contact with the leader, and whose pods are not Terminating."""
+        conf = self.configuration
+        if conf is None:
+            return frozenset()
+        live = frozenset(m.number for m in conf.voters if m.recent_active or m.member_id == conf.leader_id)
+        return live - {number for number, pod in self.pods.items() if pod.deleting}
+
+    @property
+    def quorum_margin(self) -> int:
+        """How many more voters may fail, besides those that are Terminating. Negative if there is no quorum now."""
+        conf = self.configuration
+        if conf is None:
+            return -1
+        return min(conf.live_voters - conf.quorum, max(0, len(self.lasting_voters) - conf.quorum))
+
     def buffer_claim(self, number: int, buffer: LogBuffer) -> BufferClaimView | None:
         """Returns a member's claim for ``buffer``. None if it does not exist, or if the buffer is not on a claim."""
         return next((c for c in self.buffer_claims if (c.number, c.suffix) == (number, buffer.claim_suffix)), None)

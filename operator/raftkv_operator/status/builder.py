@@ -138,7 +138,7 @@ def quorum_state(observed: Observed, old: Mapping[str, Any]) -> str:
     """
     conf = observed.configuration
     if conf is not None and conf.voters:
-        spare = conf.live_voters - conf.quorum
+        spare = observed.quorum_margin
         return "Lost" if spare < 0 else "Critical" if spare == 0 else "Safe"
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or observed.token_rejected:
         return "Unknown"
@@ -265,7 +265,7 @@ def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
     if unknown:
         yield (
             f"these claims belong to no member but are retained because they may hold data: {', '.join(unknown)}. "
-            "Delete them if they are not needed"
+            "Delete them if they are not needed, which destroys that data"
         )
     followed = replication.remark(spec, observed)
     if followed:
@@ -294,7 +294,8 @@ def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
         if any(claim is not None and claim.issued_for not in ("", observed.uid) for claim in claims):
             yield (
                 f"{BOOTSTRAP_IGNORED}: this cluster adopted the disks of an earlier cluster with the same name. "
-                "To restore the backup, delete the cluster and re-create it with spec.bootstrap.identity: New"
+                "To restore the backup, delete the cluster and re-create it with spec.bootstrap.identity: New. "
+                "That discards the cluster's current data"
             )
         return
     if spec.restore.title != cluster_identity.origin:
@@ -348,7 +349,7 @@ def _conditions(
         yield _available(observed, quorum)
         yield degraded
     quorum_safe = {"Safe": "True", "Unknown": "Unknown"}.get(quorum, "False")
-    yield Condition("QuorumSafe", quorum_safe, f"Quorum{quorum}", _quorum_text(observed.configuration))
+    yield Condition("QuorumSafe", quorum_safe, f"Quorum{quorum}", _quorum_text(observed))
     yield _log_buffer(spec, observed)
 
 
@@ -388,10 +389,13 @@ def _degraded(observed: Observed, members: list[Object], current_phase: str) -> 
     return Condition("Degraded", "False", "MembersReady", "")
 
 
-def _quorum_text(conf: Configuration | None) -> str:
+def _quorum_text(observed: Observed) -> str:
+    conf = observed.configuration
     if conf is None:
         return ""
-    return f"{conf.live_voters} of {len(conf.voters)} voters are reachable, and a quorum requires {conf.quorum}"
+    text = f"{conf.live_voters} of {len(conf.voters)} voters are reachable, and a quorum requires {conf.quorum}"
+    terminating = conf.live_voters - len(observed.lasting_voters)
+    return f"{text}. Terminating voters: {terminating}" if terminating else text
 
 
 def _log_buffer(spec: ClusterSpec | None, observed: Observed) -> Condition:

@@ -5,6 +5,7 @@ The simulation is as strict as Kubernetes wherever a member's disk is at stake:
 - A terminating claim is deleted when the last pod that uses it stops.
 - A pod on a dead host stays terminating until the host returns or its Node object is deleted.
 - An undrained log buffer stays on its host, and the disk that belongs to it is unusable elsewhere.
+- With ``start_time`` and ``stop_time``, a pod takes time to start, and its member serves while the pod is Terminating.
 """
 
 from __future__ import annotations
@@ -78,6 +79,12 @@ class Machines:
         """Maps a claim's UID to the exit code and message with which its member refuses to start."""
         self.missing_paths: set[str] = set()
         """hostPath directories that no host has."""
+        self.start_time = timedelta(0)
+        """Time from a pod's binding, or from its host's boot, until its member responds."""
+        self.stop_time = timedelta(0)
+        """Time for which a gracefully deleted pod is Terminating."""
+        self.starts_at: dict[str, datetime] = {}
+        self.stops_at: dict[str, datetime] = {}
 
     def of(self, resource: Resource) -> list[Object]:
         """All objects of a kind."""
@@ -111,6 +118,16 @@ class Machines:
         for pod in self.pods_on(host):
             self.end_pod(pod)
 
+    def shut_down(self, host: str) -> None:
+        """Stops a host gracefully. Its members drain their log buffers, and their pods stay bound to it."""
+        for pod in self.pods_on(host):
+            self._drain_buffer(pod)
+        self.dead_hosts.add(host)
+
+    def is_starting(self, pod: Object) -> bool:
+        """Returns whether the kubelet has yet to start a pod's member."""
+        return self.now < self.starts_at.get(pod["metadata"]["uid"], self.now)
+
     def remove_host(self, host: str) -> None:
         """Simulates the permanent loss of a host and the deletion of its Node object."""
         self.dead_hosts.add(host)
@@ -134,21 +151,26 @@ class Machines:
     # --- deletion of pods and claims ---
 
     def end_pod(self, pod: Object, clean: bool = True) -> None:
-        """Deletes a pod, or leaves it terminating if its host is dead. A clean stop drains the log buffer."""
-        host = pod["spec"].get("nodeName")
-        if host in self.dead_hosts and self.get(NODES, host) is not None:
+        """Deletes a pod, or leaves it terminating until it has stopped. A clean stop drains the log buffer."""
+        host, uid = pod["spec"].get("nodeName"), pod["metadata"]["uid"]
+        stuck = host in self.dead_hosts and self.get(NODES, host) is not None
+        if stuck or (clean and host and self.now < self.stops_at.setdefault(uid, self.now + self.stop_time)):
             grace = timedelta(seconds=constants.TERMINATION_GRACE_SECONDS)
             pod["metadata"].setdefault("deletionTimestamp", format_time(self.now + grace))
             return
-        disk = self.disks.get(self.claim_uid(pod))
-        if disk is not None and clean and host and host not in self.dead_hosts and self.can_open(pod, disk):
-            disk.ring = ""
-            if self.claim_uid(pod) not in self.refusals:
-                disk.dirty_on = ""  # a member that has crashed drains nothing
+        if clean:
+            self._drain_buffer(pod)
         self.objects.pop((PODS.plural, pod["metadata"]["name"]), None)
         for claim in (self.claim_of(pod), self.buffer_claim_of(pod)):
             if claim is not None and "deletionTimestamp" in claim["metadata"]:
                 self.objects.pop((CLAIMS.plural, claim["metadata"]["name"]))
+
+    def _drain_buffer(self, pod: Object) -> None:
+        host, disk = pod["spec"].get("nodeName"), self.disks.get(self.claim_uid(pod))
+        if disk is not None and host and host not in self.dead_hosts and self.can_open(pod, disk):
+            disk.ring = ""
+            if self.claim_uid(pod) not in self.refusals:
+                disk.dirty_on = ""  # a member that has crashed drains nothing
 
     def end_claim(self, claim: Object) -> None:
         """Deletes a claim, or leaves it terminating while a scheduled pod uses it."""
@@ -225,7 +247,7 @@ class Machines:
                 if since is not None and self.now - since >= EVICTION:
                     self.end_pod(pod, clean=False)
             elif "deletionTimestamp" in pod["metadata"]:
-                self.end_pod(pod, clean=False)
+                self.end_pod(pod, clean=pod["metadata"]["uid"] in self.stops_at)
         self._collect_stateful_sets()
 
     def _collect_stateful_sets(self) -> None:
@@ -261,6 +283,7 @@ class Machines:
             return
         host = min(fit, key=lambda name: (len(self.pods_on(name)), HOSTS.index(name) if name in HOSTS else 0))
         pod["spec"]["nodeName"] = host
+        self.starts_at[pod["metadata"]["uid"]] = self.now + self.start_time
         status.pop("phase", None)
         status.update(conditions=[], podIP=f"{self.pod_network}{self.next()}")
         self._provide_volume(pod, host)

@@ -165,6 +165,27 @@ class Life:
         if all(self._may_end(pod) for pod in self.world.pods_on(host)):
             self.world.drain(host)
 
+    def _evict(self, which: int) -> None:
+        """Evicts the pods of a host, as far as the disruption budget allows."""
+        for pod in self.world.pods_on(self._host(which)):
+            if self.world.may_evict(pod):
+                self.world.end_pod(pod)
+
+    def _drain_within_budget(self, which: int) -> None:
+        self.world.cordon(self._host(which))
+        self._evict(which)
+
+    def _shut_down(self, which: int) -> None:
+        self.world.shut_down(self._host(which))
+
+    def _boot_all(self, _: int) -> None:
+        for node in self.world.of(NODES):
+            if node["metadata"]["name"] in self.world.dead_hosts:
+                self.world.boot(node["metadata"]["name"])
+
+    def _annotate(self, value: int) -> None:
+        self.world.apply({**self.world.cluster["spec"], "pod": {"annotations": {"edit": str(value)}}})
+
     def _uncordon(self, which: int) -> None:
         self.world.cordon(self._host(which), unschedulable=False)
 

@@ -29,7 +29,7 @@ from raftkv_operator.decide import Rest, Wait
 from raftkv_operator.loop import ClusterLoop, Pass
 from raftkv_operator.observe import reader
 from raftkv_operator.observe.admin_types import NodeIdentity, Role, Settings
-from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS, Resource
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, DISRUPTION_BUDGETS, PODS, STATEFUL_SETS, Resource
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.reader import read_cluster_identity
 from raftkv_operator.observe.replication import FollowPhase
@@ -148,6 +148,27 @@ class World(Machines):
         """``kubectl scale``."""
         self.apply({**self.cluster["spec"], "replicas": replicas})
 
+    def boot(self, host: str) -> None:
+        """Starts a host. Its kubelet reports how each container exited, and restarts it after ``start_time``."""
+        self.dead_hosts.discard(host)
+        for pod in self.pods_on(host):
+            disk = self.disks.get(self.claim_uid(pod))
+            crashed = disk is not None and disk.dirty_on
+            pod["status"]["conditions"] = [{"type": "Ready", "status": "False"}]
+            _report(pod, {"terminated": {"exitCode": 255, "reason": "Unknown"} if crashed else {"exitCode": 0}})
+            self.starts_at[pod["metadata"]["uid"]] = self.now + self.start_time
+            self.touch(pod)
+
+    def may_evict(self, pod: Object) -> bool:
+        """Returns whether the eviction API admits a pod. Like Kubernetes, it ignores members that have no pod."""
+        (budget,) = (found["spec"] for found in self.of(DISRUPTION_BUDGETS))
+        healthy = sum(map(_is_healthy, self.of(PODS)))
+        required = len(self.of(PODS)) - budget["maxUnavailable"]
+        if _is_healthy(pod):
+            return healthy > required
+        pending = not pod["status"].get("containerStatuses")
+        return pending or budget.get("unhealthyPodEvictionPolicy") == "AlwaysAllow" or healthy >= required > 0
+
     def delete_cluster(self) -> None:
         """``kubectl delete``: the finalizer holds the object."""
         self.cluster["metadata"].setdefault("deletionTimestamp", format_time(self.now))
@@ -240,7 +261,9 @@ class World(Machines):
                 raise ViolationError(f"M10: the undrained log buffer of {identity.name} is deleted")
         elif resource is PODS:
             self.rules.pod_ends(number)
-            live = self.live_voters(raft)
+            if self.is_starting(body) and identity.member_id in raft_voters(raft):
+                raise ViolationError(f"J14: the pod of {identity.name} is deleted while the kubelet starts it")
+            live = self.lasting_voters(raft)
             costly = identity.member_id in live and len(raft_voters(raft)) > 1 and len(live) - 1 < quorum(raft)
             if costly and not self.rules.allows_pause(body):
                 raise ViolationError(
@@ -259,7 +282,8 @@ class World(Machines):
     def disk_of(self, pod: Object) -> Disk | None:
         """Returns the disk on which a pod's member runs, or None if the member is not running."""
         host = pod["spec"].get("nodeName")
-        if "deletionTimestamp" in pod["metadata"] or not host or host in self.dead_hosts or not self._pulled(pod):
+        stopped = "deletionTimestamp" in pod["metadata"] and pod["metadata"]["uid"] not in self.stops_at
+        if stopped or not host or host in self.dead_hosts or self.is_starting(pod) or not self._pulled(pod):
             return None
         claim = self.claim_of(pod)
         if claim is None or claim["metadata"]["uid"] in (*self.refusals, *self.out_of_memory):
@@ -309,6 +333,11 @@ class World(Machines):
     def live_voters(self, raft: Raft) -> set[int]:
         """Returns the IDs of a cluster's running voters."""
         return self.live_ids(raft) & raft_voters(raft)
+
+    def lasting_voters(self, raft: Raft) -> set[int]:
+        """Returns the IDs of a cluster's running voters whose pods are not Terminating."""
+        pods = {member: self.pod_of(raft.members[member][0].number) for member in self.live_voters(raft)}
+        return {member for member, pod in pods.items() if "deletionTimestamp" not in pod["metadata"]}
 
     def tick(self, seconds: float = 1.0) -> None:
         """Advances time: controllers create and delete pods, members start, leaders are elected, and roles change."""
@@ -372,7 +401,7 @@ class World(Machines):
                 disk.ring = host
             disk.dirty_on = self.buffer_of(pod) if disk.identity is not None else ""
             return
-        if host in self.dead_hosts or not self._mounted(pod):
+        if host in self.dead_hosts or self.is_starting(pod) or not self._mounted(pod):
             return
         if not self._pulled(pod):
             waiting = {"reason": "ErrImagePull", "message": "manifest unknown"}
@@ -555,6 +584,11 @@ def version_of(pod: Object) -> str:
     """The version that a pod runs."""
     (member,) = (one for one in pod["spec"]["containers"] if one["name"] == "node")
     return str(member["image"].rpartition(":")[2])
+
+
+def _is_healthy(pod: Object) -> bool:
+    ready = {"type": "Ready", "status": "True"} in pod["status"].get("conditions", ())
+    return ready and "deletionTimestamp" not in pod["metadata"]
 
 
 def _member_status(pod: Object) -> Object:

@@ -61,7 +61,8 @@ def conflict(observed: Observed) -> Stall | None:
     return Stall(
         IDENTITY_CONFLICT,
         f"{_describe(foreign)}, but this cluster's ID is {hex_id(cluster_identity.cluster_id)}. "
-        "Delete the objects that are no longer needed, or give this cluster another name",
+        "Give this cluster another name, or delete the objects that are no longer needed. "
+        "Deleting a claim destroys its data",
     )
 
 

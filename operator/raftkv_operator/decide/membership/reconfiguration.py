@@ -68,7 +68,7 @@ def requested_leader(view: ClusterView) -> Action | Wait | None:
     successor = next((m for m in view.staying if m.entry.member_id == request.member_id and votes(m)), None)
     if successor is None or successor.number in view.needs_new_disk:
         return None
-    if conf.changing or not may_lead(successor) or successor.pod is None or successor.pod.deleting:
+    if conf.changing or not may_lead(successor):
         return Wait(
             "MoveLeader",
             f"waiting for {successor.name} to be healthy and caught up before it becomes the leader",

@@ -105,7 +105,10 @@ def _blocked_by_host(view: ClusterView, member: MemberView) -> str:
     if misses_buffer(member, buffer_host):
         if view.configuration is not None:
             claim = view.names.claim(member.number)
-            replace_hint = f". If that log buffer is lost, run kubectl delete pvc {claim} to replace the member"
+            replace_hint = (
+                f". If that log buffer is lost, run kubectl delete pvc {claim} --namespace {observed.namespace} to "
+                "destroy its disk and replace the member"
+            )
         return (
             f"{waits}: the log buffer of {name} on that host holds entries that are not on its disk. "
             f"{return_hint}{replace_hint}"

@@ -130,6 +130,7 @@ def _next_step(view: ClusterView, member: MemberView, why: ReplacementCause) -> 
     buffer_claim = view.observed.next_buffer_claim(member.number)
     if buffer_claim and view.observed.lost_buffer_host(member.number) and recovery_preparation(view, member):
         return (
+            "bring the host back if you can. Otherwise, "
             "to recover from its disk alone and lose the entries that were not drained, run "
             f"kubectl delete pvc {buffer_claim.name} --namespace {view.observed.namespace}"
         )

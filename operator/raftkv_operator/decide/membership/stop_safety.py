@@ -13,9 +13,12 @@ from raftkv_operator.api import constants
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD, disk_being_deleted
+from raftkv_operator.observe.object_views import PodView
 
 RESTART_TIMEOUT: Final = timedelta(minutes=3)
 """A member that has been unready for longer, plus its ``load_allowance``, is no longer assumed to be restarting."""
+_STOPPED_FROM_OUTSIDE: Final = (None, 0, 137, 143, 255)
+"""No exit, and the exit codes after a host's shutdown or crash: a clean exit, SIGKILL, SIGTERM and an unknown cause."""
 _WITHOUT_UNDRAINED_ENTRIES: Final = (None, 0, *range(constants.EXIT_ABSENT, constants.EXIT_DURABILITY + 1))
 """No exit, a clean exit, and the exit codes which show that the member cannot use its log in this pod.
 
@@ -41,8 +44,34 @@ def stop_objection(view: ClusterView, member: MemberView, *, pause: bool = False
 
 
 def restart_is_overdue(view: ClusterView, member: MemberView) -> bool:
-    """Returns whether a member has been unready for longer than a restart takes, including loading its database."""
-    return view.observed.unready_for(member.number) > RESTART_TIMEOUT + view.observed.load_allowance(member.number)
+    """Returns whether a member has been unready for longer than a restart takes, including loading its database.
+
+    A host that has become ready again restarts the timer.
+    """
+    observed, host = view.observed, view.observed.hosts.get(_host(member))
+    elapsed = observed.unready_for(member.number)
+    if host is not None and host.usable and host.since is not None:
+        elapsed = min(elapsed, observed.now - host.since)
+    return elapsed > RESTART_TIMEOUT + observed.load_allowance(member.number)
+
+
+def is_returning(view: ClusterView, member: MemberView) -> bool:
+    """Returns whether a voter is unready, and its kubelet can be expected to bring it back in its current pod (J14).
+
+    A pod on a host that is not ready counts, because its deletion would take effect only when the host returns.
+    """
+    pod, observed = member.pod, view.observed
+    if pod is None or not pod.host or pod.ready or pod.deleting or not view.may_vote(member):
+        return False
+    if pod.host in observed.hosts and not observed.hosts[pod.host].usable:
+        return True
+    failed = pod.oom_killed or pod.exit_code not in _STOPPED_FROM_OUTSIDE
+    # After a reboot, a kubelet briefly reports errors for a pod that has run before, until it has synced its caches.
+    blocked = bool(observed.blocked_reason(member.number)) and not pod.has_exited
+    if member.node is None and (failed or blocked):
+        return False
+    is_new = pod.created is not None and observed.now - pod.created < RESTART_TIMEOUT
+    return is_new or not restart_is_overdue(view, member)
 
 
 def holds_volatile_entries(view: ClusterView, member: MemberView) -> bool:
@@ -56,6 +85,20 @@ def holds_volatile_entries(view: ClusterView, member: MemberView) -> bool:
     return view.cluster_identity.phase == "Opened" and pod.exit_code not in _WITHOUT_UNDRAINED_ENTRIES
 
 
+def crashed_pod_remedy(view: ClusterView, pod: PodView) -> str:
+    """Returns the remedies for the pod of a member that ``holds_volatile_entries``, with the safe remedy first."""
+    target = f"{pod.name} --namespace {view.observed.namespace}"
+    safe = (
+        f"raise the pod's memory limit in place (kubectl edit pod {target} --subresource resize)"
+        if pod.oom_killed
+        else f"fix the cause of the crash (kubectl logs {target} --previous)"
+    )
+    return (
+        f"To keep the buffer, {safe}. Deleting the pod destroys the buffer and can lose acknowledged writes. "
+        f"To accept that, run: kubectl delete pod {target}"
+    )
+
+
 def _quorum_objection(view: ClusterView, member: MemberView) -> str:
     if not view.may_vote(member):
         return ""
@@ -64,8 +107,8 @@ def _quorum_objection(view: ClusterView, member: MemberView) -> str:
         return "it may be a voter, and no leader can confirm that a quorum remains without it"
     if conf.changing:
         return "a membership change is in progress"
-    is_live = member.active or member.entry.member_id == conf.leader_id
-    return "the cluster would lose its quorum" if conf.live_voters - is_live < conf.quorum else ""
+    remaining = view.observed.lasting_voters - {member.number}
+    return "the cluster would lose its quorum" if len(remaining) < conf.quorum else ""
 
 
 def stays_stopped(view: ClusterView, member: MemberView, *, displaced: bool) -> bool:

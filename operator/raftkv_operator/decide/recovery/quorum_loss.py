@@ -48,7 +48,7 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
-from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries
+from raftkv_operator.decide.membership.stop_safety import crashed_pod_remedy, holds_volatile_entries
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.decide.recovery.stuck_pods import is_stuck, is_switched_off, remedy_for
 from raftkv_operator.observe.object_views import ClaimView, PodView
@@ -221,8 +221,7 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
     if chosen is not None and chosen.pod is not None and holds_volatile_entries(view, chosen):
         text = (
             f"waiting for {chosen.name} to restart, because its log buffer in memory may hold entries that are not on "
-            f"its disk. To accept their loss, run: kubectl delete pod {chosen.pod.name} --namespace "
-            f"{view.observed.namespace}"
+            f"its disk. {crashed_pod_remedy(view, chosen.pod)}"
         )
         yield Wait("Recovery", text, chosen.name)
 
@@ -287,7 +286,11 @@ def _stuck_hint(view: ClusterView, pod: PodView, is_chosen: bool) -> str:
     if not is_stuck(view, pod):
         return ""
     if is_chosen:
-        return f": host {pod.host} is not responding. If it is powered off, run: kubectl delete pod {pod.name} --force"
+        return (
+            f": host {pod.host} is not responding. Bring it back if you can, because a forced deletion can lose the "
+            f"writes in its log buffer. If it is powered off, run: kubectl delete pod {pod.name} --force "
+            f"--namespace {view.observed.namespace}"
+        )
     return f": {remedy_for(view, pod)}"
 
 

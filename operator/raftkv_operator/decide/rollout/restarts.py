@@ -13,7 +13,12 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
 from raftkv_operator.decide.membership.relocation import must_move
-from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries, stop_objection
+from raftkv_operator.decide.membership.stop_safety import (
+    crashed_pod_remedy,
+    holds_volatile_entries,
+    is_returning,
+    stop_objection,
+)
 from raftkv_operator.decide.rollout.versions import rejection
 from raftkv_operator.decide.storage.buffer_move import desired_buffer
 from raftkv_operator.observe.object_views import PodView
@@ -22,10 +27,13 @@ ANTI_AFFINITY_MESSAGE: Final = "existing pods anti-affinity"
 """Text in the scheduler's message for a host on which an existing pod's anti-affinity excludes the new pod."""
 
 
-def restart_down_members(view: ClusterView) -> Iterator[Action]:
-    """Restarts outdated members that are down, because the current template may fix them."""
+def restart_down_members(view: ClusterView) -> Iterator[Action | Wait]:
+    """Restarts outdated members that are down and are not returning, because the current template may fix them."""
     for member in _outdated(view):
-        if member.pod is not None and not member.pod.deleting and _is_down(member, view.configuration is not None):
+        if is_returning(view, member):
+            if not member.runs_with_identity:
+                yield Wait("Restart", f"waiting for {member.name} to start before its pod is updated", member.name)
+        elif member.pod is not None and not member.pod.deleting and _is_down(member, view.configuration is not None):
             yield _restart(member, "it is not running, and its pod is outdated", None)
     yield from _reschedule(view)
 
@@ -100,10 +108,7 @@ def postponed(view: ClusterView) -> Iterator[Wait]:
     for member in view.unmarked:
         why = stop_objection(view, member) if holds_volatile_entries(view, member) else ""
         if why and member.pod is not None and _is_reconfigured(view, member):
-            text = (
-                f"{member.name} keeps its outdated pod: {why}. To accept the loss of this "
-                f"member, run: kubectl delete pod {member.pod.name} --namespace {view.observed.namespace}"
-            )
+            text = f"{member.name} keeps its outdated pod: {why}. {crashed_pod_remedy(view, member.pod)}"
             yield Wait("Restart", text, member.name)
 
 
@@ -134,12 +139,13 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
     order = sorted(old, key=lambda m: (m.number == leader.number, votes(m), -m.number))
     member = order[0]
     others = [m for m in view.unmarked if m.number != member.number and not _can_wait(view, m)]
-    if not all(_is_healthy(m) for m in others) or (member.pod is not None and member.pod.deleting):
+    in_transition = member.pod is None or member.pod.deleting or (is_returning(view, member) and not member.active)
+    if in_transition or not all(_is_healthy(m) for m in others):
         return waiting
     if view.observed.evictions == 0:
         return waiting  # the budget would reject the eviction, which would waste the leader's ticket
     if len(conf.voters) > 1:
-        if votes(member) and conf.live_voters - 1 < conf.quorum:
+        if votes(member) and len(view.observed.lasting_voters) - 1 < conf.quorum:
             return waiting
         if member.number == leader.number:
             successors = [m for m in others if may_lead(m)]

@@ -79,7 +79,7 @@ def test_m11_a_member_that_runs_again_is_not_restarted_because_it_did_not() -> N
     """It is deleted without a ticket, so that only the API server can say that the decision has grown old."""
     world = settled(3)
     uid = world.of(CLAIMS)[1]["metadata"]["uid"]
-    world.refusals[uid] = (137, "killed")
+    world.refusals[uid] = (1, "raftkv: failed")
     world.tick()
     executor, action = decided(world)
     assert (action.number, action.ticket_request) == (2, None)
