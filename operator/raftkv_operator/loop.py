@@ -55,7 +55,7 @@ from raftkv_operator.decide.storage.resize import effective_size
 from raftkv_operator.observe.access_modes import AccessModes
 from raftkv_operator.observe.cache import Cache, Key
 from raftkv_operator.observe.certificate_reader import CertificateReader
-from raftkv_operator.observe.destinations import Destinations
+from raftkv_operator.observe.destinations import Destinations, closed_hosts
 from raftkv_operator.observe.hosts import Hosts
 from raftkv_operator.observe.interfaces import (
     CLAIMS,
@@ -352,6 +352,7 @@ class ClusterLoop:
         if spec is None:
             return None, observed
         observed = await self._destinations.observe(spec, observed)
+        spec = replace(spec, closed_hosts=closed_hosts(spec, observed))
         observed = await self._access_modes.observe(spec, observed)
         if fresh and observed.cluster_identity is not None:
             observed = replace(observed, policy_differs=await self._policy.differs(spec, self._owner(observed)))
@@ -445,7 +446,7 @@ class ClusterLoop:
         drift: list[str] = []
         ours: list[str] = []
         conflict = ""
-        allowed: int | None = None
+        allowed = None
         for desired in shared_objects(owner, "", ServiceSettings.parse(cluster["spec"])):
             actual = await self.kube.get(desired.resource, self.key[0], desired.name)
             if actual is not None and controller_uid(actual) != bare.uid:

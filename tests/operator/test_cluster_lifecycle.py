@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from raftkv_operator import loop as loop_module
 from raftkv_operator.api import constants
+from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.decide import Wait
 from raftkv_operator.observe.cache import CHILDREN, Cache
 from raftkv_operator.observe.interfaces import (
@@ -26,7 +27,7 @@ from raftkv_operator.observe.interfaces import (
     MemberError,
     Resource,
 )
-from raftkv_operator.observe.zones import LABEL_ZONE, Zones
+from raftkv_operator.observe.zones import Zones
 
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import NAME, OperatorCrash, ViolationError, World, raft_voters, sample, settled

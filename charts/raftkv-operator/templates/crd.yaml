@@ -1462,6 +1462,17 @@ spec:
                             properties:
                               cidr: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}
                               except: {type: array, maxItems: 32, items: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}}
+                disruptionBudget:
+                  description: Settings of the members' PodDisruptionBudget. Changing them restarts no member.
+                  type: object
+                  properties:
+                    singleVoter:
+                      description: >-
+                        Whether pods may be evicted while the cluster has one voter. Auto blocks evictions that could
+                        lose data, for example from a node-local volume. Allow permits them, even if the data is then
+                        deleted with the node. Block also blocks harmless evictions. If unset, Auto applies.
+                      type: string
+                      enum: [Auto, Allow, Block]
                 scheduling:
                   description: >-
                     Constraints on the Kubernetes nodes that members run on. Changing any field except leaveHosts
@@ -1562,6 +1573,7 @@ spec:
                       description: >-
                         Constraints that spread the members across failure domains such as zones, as in a pod. They
                         count the pods of this cluster's members. Changing them restarts the members one at a time.
+                        Unless one has the key topology.kubernetes.io/zone, pods prefer the zone with the fewest members.
                       type: array
                       maxItems: 8
                       x-kubernetes-list-type: atomic

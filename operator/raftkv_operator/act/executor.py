@@ -45,6 +45,7 @@ from raftkv_operator.decide.actions.objects import (
     WriteCertificate,
 )
 from raftkv_operator.decide.decisions import Action, MemberAction
+from raftkv_operator.decide.membership.node_requests import DeleteNodeRequest, RequestNode
 from raftkv_operator.decide.quotas import DeleteQuota, SetQuota
 from raftkv_operator.decide.storage import buffer_claims, claims
 from raftkv_operator.observe.interfaces import (
@@ -63,6 +64,7 @@ from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, owner_reference
+from raftkv_operator.resources.node_request import node_request
 from raftkv_operator.resources.shared import Shared, in_place, removed_metadata, shared_objects
 
 BufferClaimAction = (
@@ -108,8 +110,11 @@ class Executor:
             await self._set_secret_owners(action)
         elif isinstance(action, AllowEvictions):
             name = Names(self.observed.namespace, self.observed.name).disruption_budget
-            patch = {"spec": {"maxUnavailable": action.number}}
+            policy = "AlwaysAllow" if action.budget.unready_pods else None
+            patch = {"spec": {"maxUnavailable": action.budget.max_unavailable, "unhealthyPodEvictionPolicy": policy}}
             await self.kube.merge(DISRUPTION_BUDGETS, self.observed.namespace, name, patch)
+        elif isinstance(action, (RequestNode, DeleteNodeRequest)):
+            await self._node_request(action)
         elif isinstance(action, MakeLastBackup):
             await self._make_last_backup(action)
         elif isinstance(action, BufferClaimAction):
@@ -279,6 +284,16 @@ class Executor:
             values = {constants.ANNOTATION_CANNOT_GROW: action.size}
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": values}})
 
+    async def _node_request(self, action: RequestNode | DeleteNodeRequest) -> None:
+        namespace, generation = self.observed.namespace, self.observed.generation
+        if isinstance(action, DeleteNodeRequest):
+            await self.kube.delete(PODS, namespace, action.name, action.uid)
+            return
+        pod = node_request(
+            self.spec, self._owner(), action.number, generation, action.volumes, own_host=action.own_host
+        )
+        await self.kube.create(PODS, namespace, pod)
+
     async def _restart(self, action: RestartMember) -> None:
         """Restarts a member by evicting or deleting its pod (M11).
 
@@ -303,6 +318,9 @@ class Executor:
             raise ActionDeniedError(ticket.reason)
         if time.monotonic() - requested_at >= ticket.valid_seconds:
             raise ActionDeniedError("the leader's restart ticket expired before the pod could be evicted")
+        if action.bypasses_budget:
+            await self.kube.delete(PODS, namespace, name, action.pod_uid)
+            return
         try:
             await self.kube.evict(namespace, name, action.pod_uid)
         except KubeError as error:

@@ -10,6 +10,9 @@ from raftkv_operator.api.objects import Object
 
 PULL_SECRETS: Final = "pullSecrets"
 REQUIRED_AFFINITY: Final = "requiredDuringSchedulingIgnoredDuringExecution"
+LABEL_ZONE: Final = "topology.kubernetes.io/zone"
+_ZONE_SPREAD: Final = {"maxSkew": 1, "topologyKey": LABEL_ZONE, "whenUnsatisfiable": "ScheduleAnyway"}
+"""The default constraint for zones. It is a preference, because a cluster may have few zones or no zone labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +83,19 @@ class PodSettings:
             found["serviceAccountName"] = self.service_account
         if self.priority_class:
             found["priorityClassName"] = self.priority_class
-        if self.spread:
-            counted = {"labelSelector": {"matchLabels": dict(selector)}}
-            found["topologySpreadConstraints"] = [{**entry, **counted} for entry in self.spread]
+        default = () if any(entry["topologyKey"] == LABEL_ZONE for entry in self.spread) else (_ZONE_SPREAD,)
+        counted = {"labelSelector": {"matchLabels": dict(selector)}}
+        found["topologySpreadConstraints"] = [{**entry, **counted} for entry in (*self.spread, *default)]
         return found
+
+
+@dataclass(frozen=True, slots=True)
+class EvictionBudget:
+    """The settings of the PodDisruptionBudget that depend on the state of the cluster."""
+
+    max_unavailable: int
+    unready_pods: bool = False
+    """Whether an unready pod may always be evicted."""
 
 
 @dataclass(frozen=True, slots=True)

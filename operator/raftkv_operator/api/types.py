@@ -170,6 +170,9 @@ class ClusterSpec:
     tolerations: tuple[Object, ...] = ()
     leave_hosts: frozenset[str] = frozenset()
     """Kubernetes nodes that all members must move away from."""
+    closed_hosts: frozenset[str] = frozenset()
+    """The hosts in ``leave_hosts`` that are observed to be cordoned or deleted, so that pods need not exclude them."""
+    single_voter_eviction: str = "Auto"
     tls: Tls | None = None
     stage: Stage = field(default_factory=Stage)
     """The TLS modes that the members must have now. A running cluster reaches ``tls`` in several stages."""
@@ -246,6 +249,7 @@ class ClusterSpec:
             node_selector=dict(scheduling.get("nodeSelector", {})),
             tolerations=tuple(scheduling.get("tolerations", ())),
             leave_hosts=frozenset(scheduling.get("leaveHosts", ())),
+            single_voter_eviction=spec.get("disruptionBudget", {}).get("singleVoter", "Auto"),
             tls=(tls := Tls.parse(spec)),
             stage=Stage.of_new(tls),
         )

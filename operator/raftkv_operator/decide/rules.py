@@ -36,7 +36,7 @@ from raftkv_operator.decide.bootstrap import (
 )
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Stall, Wait
-from raftkv_operator.decide.membership import reconfiguration, relocation, replacement
+from raftkv_operator.decide.membership import node_requests, reconfiguration, relocation, replacement
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts
 from raftkv_operator.decide.security import network_policy, secret_owners, tls_modes, users
@@ -77,6 +77,7 @@ RULES: Final[tuple[Rule, ...]] = (
     replacement.mark,
     replacement.missing,
     relocation.blocked_moves,
+    node_requests.maintain,
     reconfiguration.restore_entries,
     new_cluster.bind,
     restore_placement.change_first_member,
@@ -127,7 +128,10 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     view = ClusterView(spec, seen, seen.cluster_identity)
     if spec.hibernates:
         return select_decision(
-            seen, rule_results(view, (secret_owners.adopt, *hibernation.HIBERNATED_RULES, secret_owners.retain))
+            seen,
+            rule_results(
+                view, (secret_owners.adopt, node_requests.maintain, *hibernation.HIBERNATED_RULES, secret_owners.retain)
+            ),
         )
     if quorum_loss.is_requested(view):
         return select_decision(seen, rule_results(view, quorum_loss.RULES))

@@ -26,7 +26,7 @@ def selects(terms: Iterable[Mapping[str, Any]], labels: Mapping[str, str]) -> bo
 
 def reaches(volume: Object, node: Object) -> bool:
     """Whether a PersistentVolume can be used on a Node."""
-    terms = _volume_terms(volume)
+    terms = volume_terms(volume)
     return not terms or selects(terms, node["metadata"].get("labels") or {})
 
 
@@ -37,7 +37,7 @@ def locating_labels(volume: Object) -> tuple[tuple[str, str], ...]:
     so the Nodes of a zone are no evidence about its disks.
     """
     found: list[tuple[str, str]] = []
-    for term in _volume_terms(volume):
+    for term in volume_terms(volume):
         expressions = term.get("matchExpressions") or ()
         narrow = [
             expression
@@ -56,7 +56,8 @@ def is_node_key(key: str) -> bool:
     return _NODE_KEY.fullmatch(key) is not None
 
 
-def _volume_terms(volume: Object) -> list[Mapping[str, Any]]:
+def volume_terms(volume: Object) -> list[Mapping[str, Any]]:
+    """Returns the node selector terms of a PersistentVolume. The result is empty if every Node can use it."""
     required = ((volume.get("spec") or {}).get("nodeAffinity") or {}).get("required") or {}
     return required.get("nodeSelectorTerms") or []
 

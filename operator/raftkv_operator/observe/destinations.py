@@ -11,15 +11,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.hosts import FORBIDDEN, host_view
 from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
-from raftkv_operator.observe.spread import critical_host, voter_hosts
+from raftkv_operator.observe.node_requests import read_node_requests
+from raftkv_operator.observe.spread import critical_host, critical_zone, voter_hosts
 from raftkv_operator.observe.state import Observed
 
 CACHE_TTL: Final = timedelta(seconds=30)
@@ -27,6 +30,8 @@ CACHE_TTL: Final = timedelta(seconds=30)
 SPREAD_CACHE_TTL: Final = timedelta(minutes=2)
 """How long the list is cached when it is needed only to spread voters. Voters may share a host for months, and nothing
 waits for the result. A change of the spec invalidates the list."""
+ZONE_CACHE_TTL: Final = timedelta(minutes=10)
+"""How long the zones that can run members are cached. A cluster with one or two zones needs them permanently."""
 
 
 class Destinations:
@@ -36,6 +41,10 @@ class Destinations:
         self._kube = kube
         self._clock = clock
         self._volumes: dict[str, Object] = {}
+        self._retry_volumes_at: datetime | None = None
+        self._other_zones: dict[tuple[str, int], tuple[frozenset[str], datetime]] = {}
+        self._may_have_requests = True
+        """Whether node requests may exist. An earlier operator process may have left some behind."""
         self._hosts: list[Object] = []
         self._read_for: tuple[datetime, int] | None = None
         self._forbidden: tuple[KubeError, datetime] | None = None
@@ -43,6 +52,45 @@ class Destinations:
         confined to namespaces does not repeat the request at every step."""
 
     async def observe(self, spec: ClusterSpec, observed: Observed) -> Observed:
+        """Returns ``observed`` with the hosts, zones, volumes and node requests that decide where members can run."""
+        in_use = {name for number in observed.claims for name in observed.volumes(number)}
+        self._volumes = {name: volume for name, volume in self._volumes.items() if name in in_use}
+        observed = await self._observe_moves(spec, observed)
+        if spec.desired_voters == 1 or len(voter_hosts(observed)) == 1:
+            await self._read_volumes(observed)
+        if observed.destinations or self._may_have_requests:
+            requests = await read_node_requests(self._kube, observed.namespace, observed.name, observed.uid)
+            self._may_have_requests = bool(observed.destinations or requests)
+            observed = replace(observed, node_requests=requests)
+        zone = critical_zone(observed)
+        other_zones = await self._zones_besides(spec, observed, zone) if zone else frozenset()
+        return replace(observed, persistent_volumes=dict(self._volumes), other_zones=other_zones)
+
+    async def _read_volumes(self, observed: Observed) -> None:
+        """Caches the volumes of an opened cluster's members. A volume that cannot be read stays unknown."""
+        identity, retry_at = observed.cluster_identity, self._retry_volumes_at
+        if identity is None or identity.phase != "Opened" or (retry_at is not None and observed.now < retry_at):
+            return
+        try:
+            for entry in identity.members:
+                for name in observed.volumes(entry.number):
+                    await self._volume(name)
+        except KubeError:
+            self._retry_volumes_at = observed.now + SPREAD_CACHE_TTL
+
+    async def _zones_besides(self, spec: ClusterSpec, observed: Observed, zone: str) -> frozenset[str]:
+        """Returns the zones other than ``zone`` that have a member, or a host that accepts the cluster's pods."""
+        key = zone, observed.generation
+        zones, expires = self._other_zones.get(key, (frozenset[str](), observed.now))
+        if observed.now >= expires:
+            selector = [LABEL_ZONE, f"{LABEL_ZONE}!={zone}", *map("=".join, sorted(spec.node_selector.items()))]
+            with suppress(KubeError):
+                nodes = await self._kube.select(NODES, "", ",".join(selector))
+                zones = frozenset(node["metadata"]["labels"][LABEL_ZONE] for node in nodes if _is_open(spec, node))
+            self._other_zones = {key: (zones, observed.now + ZONE_CACHE_TTL)}
+        return zones.union(observed.zones.values()) - {zone}
+
+    async def _observe_moves(self, spec: ClusterSpec, observed: Observed) -> Observed:
         """Returns ``observed`` with ``destinations`` and ``can_spread`` filled in.
 
         These are the destinations of members that must leave their hosts, and the voters that could leave a crowded
@@ -55,7 +103,6 @@ class Destinations:
             if _leaves(spec, observed, e.number)
         ]
         if not leaving and not crowded:
-            self._volumes.clear()
             self._hosts, self._read_for = [], None
             return observed
         found: dict[int, frozenset[str]] = {}
@@ -88,9 +135,7 @@ class Destinations:
         return frozenset(found)
 
     async def _destinations(self, spec: ClusterSpec, observed: Observed, number: int) -> frozenset[str]:
-        # A local buffer claim stays behind, because the member gets a new one on its next host.
-        names = [observed.claims[number].volume] if number in observed.buffer_hosts else observed.volumes(number)
-        found = [await self._volume(name) for name in names]
+        found = [await self._volume(name) for name in observed.moving_volumes(number)]
         volumes = [volume for volume in found if volume is not None]
         if not volumes or len(volumes) < len(found):
             return frozenset()
@@ -141,6 +186,11 @@ def _leaves(spec: ClusterSpec, observed: Observed, number: int) -> bool:
         return is_unavailable(spec, observed, observed.buffer_hosts[number])
     view = observed.hosts.get(workload.host)
     return view is not None and bool(view.closed(spec))
+
+
+def closed_hosts(spec: ClusterSpec, observed: Observed) -> frozenset[str]:
+    """Returns the hosts in ``leaveHosts`` that the scheduler is known to avoid without a node affinity."""
+    return frozenset(host for host in spec.leave_hosts if host in observed.hosts and observed.hosts[host].repels(spec))
 
 
 def is_unavailable(spec: ClusterSpec, observed: Observed, host: str) -> bool:

@@ -11,6 +11,7 @@ from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.affinity import selects
 
 _BLOCKING_EFFECTS: Final = ("NoSchedule", "NoExecute")
+_CORDON: Final = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,10 @@ class HostView:
     def usable(self) -> bool:
         """Whether the Node exists and is ready, so that pods can run on it."""
         return self.exists and self.ready
+
+    def repels(self, spec: ClusterSpec) -> bool:
+        """Returns whether the Node is deleted, or has a cordon that the cluster's pods do not tolerate."""
+        return not self.exists or (self.cordoned and not _is_tolerated(_CORDON, spec.tolerations))
 
     def closed(self, spec: ClusterSpec) -> str:
         """Returns why the cluster's new pods cannot be scheduled on this Node, or an empty string if they can.

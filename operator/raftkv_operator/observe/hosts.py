@@ -45,7 +45,8 @@ class Hosts:
     async def observe(self, observed: Observed, leave: Collection[str] = ()) -> Observed:
         """Returns ``observed`` with ``hosts``, ``disk_hosts`` and ``buffer_hosts`` filled in.
 
-        They cover the members that have been unready for ``LOOKUP_DELAY``, and those that run on a host in ``leave``.
+        They cover the members that have been unready for ``LOOKUP_DELAY``, those that run on a host in ``leave``, and
+        those whose restart would bypass the disruption budget. While any exist, the hosts in ``leave`` are read too.
         """
         hosts: dict[str, HostView] = {}
         disk_hosts: dict[int, str] = {}
@@ -54,7 +55,9 @@ class Hosts:
         late = [
             e.number
             for e in (observed.cluster_identity.members if observed.cluster_identity else ())
-            if observed.unready_for(e.number) >= LOOKUP_DELAY or e.number in to_leave
+            if observed.unready_for(e.number) >= LOOKUP_DELAY
+            or e.number in to_leave
+            or _awaits_restart_despite_budget(observed, e.number)
         ]
         for number in late:
             pod, workload = observed.pods.get(number), observed.sets.get(number)
@@ -66,7 +69,9 @@ class Hosts:
             place = await self._buffer_host(observed, number)
             if place is not None:
                 buffer_hosts[number], hosts[place[0]] = place
-            for host in {pod.host if pod is not None else "", workload.host if workload is not None else ""} - {""}:
+            for host in {pod.host if pod is not None else "", workload.host if workload is not None else "", *leave} - {
+                ""
+            }:
                 found = await self._cached(("name", host), self._by_name)
                 if found is not None:
                     hosts[host] = found
@@ -150,6 +155,12 @@ class Hosts:
         """Returns whether some Nodes have this label, and each of them has its own name as the value."""
         metas = [node["metadata"] for node in await self._kube.select(NODES, "", key)]
         return bool(metas) and all(meta["labels"][key] == meta["name"] for meta in metas)
+
+
+def _awaits_restart_despite_budget(observed: Observed, number: int) -> bool:
+    pod, workload, budget = observed.pods.get(number), observed.sets.get(number), observed.evictions
+    blocked = budget is not None and not budget.max_unavailable
+    return blocked and pod is not None and workload is not None and workload.template.outdates(pod.template)
 
 
 def host_view(node: Object) -> HostView:

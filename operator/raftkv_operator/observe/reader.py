@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.admin_types import Configuration, NodeView
@@ -40,7 +41,7 @@ class ExtraState:
     drift: tuple[str, ...] = ()
     shared: tuple[str, ...] = ()
     taken_numbers: frozenset[int] = frozenset()
-    evictions: int | None = None
+    evictions: EvictionBudget | None = None
     name_conflict: str = ""
     zones: Mapping[str, str] = field(default_factory=dict)
     """The zone of each host, by host name."""

@@ -1,4 +1,4 @@
-"""Detects voters that share a host, which ``antiAffinity: Preferred`` allows."""
+"""Detects voters that share a host or a zone."""
 
 from __future__ import annotations
 
@@ -18,6 +18,19 @@ def critical_host(observed: Observed) -> str:
 
     Returns an empty string if there is no such host, or if no leader responds.
     """
-    hosts = voter_hosts(observed)
-    counts = Counter(host for host in hosts.values() if host)
-    return next((host for host, count in counts.items() if count > 1 and 2 * count > len(hosts)), "")
+    return _majority(voter_hosts(observed))
+
+
+def voter_zones(observed: Observed) -> dict[int, str]:
+    """Returns each voter's zone by member number. The zone is empty if it is unknown."""
+    return {number: observed.zones.get(host, "") for number, host in voter_hosts(observed).items()}
+
+
+def critical_zone(observed: Observed) -> str:
+    """Returns the zone that has at least two voters and a majority of all voters, or an empty string."""
+    return _majority(voter_zones(observed))
+
+
+def _majority(places: dict[int, str]) -> str:
+    counts = Counter(place for place in places.values() if place)
+    return next((place for place, count in counts.items() if count > 1 and 2 * count > len(places)), "")

@@ -15,13 +15,15 @@ from raftkv_operator.api.auth import Step
 from raftkv_operator.api.cluster_defaults import Defaults
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
+from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.template import Template
-from raftkv_operator.api.types import ClusterIdentity
+from raftkv_operator.api.types import ClusterIdentity, Object
 from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.certificates.plan import Certificates
 from raftkv_operator.observe.admin_types import Configuration, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.host_view import HostView
+from raftkv_operator.observe.node_requests import NodeRequestView
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
 from raftkv_operator.observe.replication import Following
 from raftkv_operator.observe.secrets import SecretView
@@ -75,8 +77,14 @@ class Observed:
     member's disk. A member that is not listed has no known destination."""
     can_spread: frozenset[int] = frozenset()
     """Voters on a host that runs a majority of them, for which a less crowded host is available."""
-    evictions: int | None = None
-    """How many members the disruption budget allows to be evicted at a time. None if it is unknown."""
+    other_zones: frozenset[str] = frozenset()
+    """The other zones that can run members, while one zone has a majority of the voters."""
+    persistent_volumes: Mapping[str, Object] = field(default_factory=dict)
+    """The readable PersistentVolumes of a single voter and of members that must leave their hosts, by name."""
+    node_requests: Mapping[int, NodeRequestView] = field(default_factory=dict)
+    """The pods that request a Kubernetes node for a member, by member number."""
+    evictions: EvictionBudget | None = None
+    """The evictions that the disruption budget allows. None if they are unknown."""
     name_conflict: str = ""
     """A message about an object that has a name that the cluster requires but another owner. Empty if there is none."""
     taken_numbers: frozenset[int] = frozenset()
@@ -195,6 +203,10 @@ class Observed:
         """Returns the names of the PersistentVolumes that are bound to a member's disk and log buffer claims."""
         claims = (self.claims.get(number), self.next_buffer_claim(number))
         return [claim.volume for claim in claims if claim is not None and claim.volume]
+
+    def moving_volumes(self, number: int) -> list[str]:
+        """Returns the ``volumes`` that a member takes to another host, where it gets a new local buffer claim."""
+        return [self.claims[number].volume] if number in self.buffer_hosts else self.volumes(number)
 
     def too_old(self, version: str) -> bool:
         """Returns whether ``version`` can no longer start in this cluster.

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.observe.interfaces import NODES, Kube, KubeError
 
-LABEL_ZONE: Final = "topology.kubernetes.io/zone"
 CACHE_SECONDS: Final = 600.0
 """How long a host's zone is cached. A zone changes only if someone edits the label."""
 FAILURE_CACHE_SECONDS: Final = 60.0

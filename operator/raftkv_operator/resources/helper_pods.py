@@ -19,6 +19,8 @@ RESULT_FILE: Final = "/dev/termination-log"
 SCRATCH_DIR: Final = "/scratch"
 SETTINGS: Final = "helperPods"
 """Key of the user's settings in the result of ``runs_as``."""
+_DISPOSABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+"""The Cluster Autoscaler does not remove the node of a pod with an emptyDir, unless this annotation lists it."""
 
 
 def runs_as(spec: ClusterSpec) -> Object:
@@ -46,6 +48,7 @@ def customize(template: Object, user: Object) -> Object:
     settings = user.get(SETTINGS, {})
     result = deepcopy(template)
     metadata, spec = result["metadata"], result["spec"]
+    metadata["annotations"] = {_DISPOSABLE_VOLUMES: "scratch", **metadata.get("annotations", {})}
     for part in ("labels", "annotations"):
         if settings.get(part):
             metadata[part] = {**settings[part], **metadata.get(part, {})}

@@ -327,16 +327,17 @@ def _affinity(spec: ClusterSpec, names: Names, host: str) -> Object:
         if spec.anti_affinity == "Required"
         else {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]}
     )
-    nodes = _node_affinity(spec, host)
+    nodes = node_affinity(spec, host)
     return {"podAntiAffinity": anti_affinity, **({"nodeAffinity": nodes} if nodes else {})}
 
 
-def _node_affinity(spec: ClusterSpec, host: str) -> Object:
+def node_affinity(spec: ClusterSpec, host: str) -> Object:
     """Returns the user's node affinity, restricted to ``host`` or to the nodes that are not in ``leaveHosts``."""
     found = dict(spec.pod.node_affinity)
     # A pin overrides leaveHosts, because a member must first return to the host that holds its log buffer. A
-    # matchFields expression can name only one host.
-    named = [("In", host)] if host else [("NotIn", name) for name in sorted(spec.leave_hosts)]
+    # matchFields expression can name only one host. Karpenter provisions no node for a pod that has matchFields or
+    # selects by hostname, so a host is named only if the scheduler might use it.
+    named = [("In", host)] if host else [("NotIn", name) for name in sorted(spec.leave_hosts - spec.closed_hosts)]
     if named:
         fields = [{"key": "metadata.name", "operator": operator, "values": [name]} for operator, name in named]
         # Terms are alternatives, so each of them needs the restriction.

@@ -7,7 +7,7 @@ import json
 from dataclasses import dataclass
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.pods import ServiceSettings
+from raftkv_operator.api.pods import EvictionBudget, ServiceSettings
 from raftkv_operator.api.types import Object, hex_id
 from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, SECRETS, SERVICES, Resource
 from raftkv_operator.resources import common
@@ -136,8 +136,8 @@ def in_place(actual: Object | None, desired: Shared) -> bool:
     if desired.resource is SECRETS:
         return bool((actual.get("data") or {}).get(constants.TOKEN_KEY))
     spec = desired.body["spec"]
-    if desired.resource is DISRUPTION_BUDGETS and evictions(actual) is not None:
-        spec = {**spec, "maxUnavailable": evictions(actual)}
+    if desired.resource is DISRUPTION_BUDGETS and (allowed := evictions(actual)) is not None:
+        spec = {**spec, "maxUnavailable": allowed.max_unavailable}
     found, meta = actual["metadata"], desired.body["metadata"]
     if removed_metadata(actual, desired):
         return False
@@ -146,10 +146,12 @@ def in_place(actual: Object | None, desired: Shared) -> bool:
     )
 
 
-def evictions(budget: Object | None) -> int | None:
-    """Returns the budget's ``maxUnavailable`` if it is 0 or 1, or None if the budget must be corrected."""
-    found = (budget or {}).get("spec", {}).get("maxUnavailable")
-    return found if found in (0, 1) else None
+def evictions(budget: Object | None) -> EvictionBudget | None:
+    """Returns the evictions that a budget allows, or None if it must be corrected to a ``maxUnavailable`` of 0 or 1."""
+    spec = (budget or {}).get("spec", {})
+    if spec.get("maxUnavailable") not in (0, 1):
+        return None
+    return EvictionBudget(spec["maxUnavailable"], spec.get("unhealthyPodEvictionPolicy") == "AlwaysAllow")
 
 
 def read_token(secret: Object) -> str:

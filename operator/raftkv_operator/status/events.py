@@ -51,7 +51,7 @@ _CONDITION_EVENTS: Final[dict[tuple[str, str], tuple[str, bool]]] = {
     ("LogBufferReady", "False"): ("LogBufferNotReady", True),
     ("CertificatesReady", "False"): ("CertificatesNotReady", True),
 }
-_BY_REASON: Final = ("Stalled", "LogBufferReady", "Degraded")
+_BY_REASON: Final = ("Stalled", "LogBufferReady", "Degraded", VOTERS_SPREAD)
 """Conditions whose Event has the condition's reason, and is repeated when that reason changes."""
 _FOLLOW_EVENTS: Final[dict[str, tuple[str, bool]]] = {
     "Ignored": ("BootstrapIgnored", True),

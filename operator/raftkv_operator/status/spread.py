@@ -1,16 +1,17 @@
-"""The condition ``VotersSpread``: whether the quorum survives the loss of any one host."""
+"""The condition ``VotersSpread``: whether the quorum survives the loss of any one host or zone."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftkv_operator.observe.spread import critical_host, voter_hosts
+from raftkv_operator.observe.spread import critical_host, critical_zone, voter_hosts, voter_zones
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
 
 VOTERS_SPREAD: Final = "VotersSpread"
 REASON_MAJORITY: Final = "MajorityOnOneHost"
+REASON_ZONE_MAJORITY: Final = "MajorityInOneZone"
 
 
 def voters_spread(observed: Observed, old: Mapping[str, Any]) -> Condition:
@@ -27,6 +28,16 @@ def voters_spread(observed: Observed, old: Mapping[str, Any]) -> Condition:
             "member on a node-local volume moves only if it is replaced (kubectl raftkv replace)"
         )
         return Condition(VOTERS_SPREAD, "False", REASON_MAJORITY, message)
+    zone = critical_zone(observed)
+    # The number of voters is odd, so one of only two zones always has a majority.
+    if zone and len(observed.other_zones) >= 2:
+        names = [f"{observed.name}-{n}" for n, found in sorted(voter_zones(observed).items()) if found == zone]
+        message = (
+            f"Zone {zone} has {len(names)} of {len(hosts)} voters ({', '.join(names)}), so its failure would lose the "
+            f"quorum. Members can also run in {', '.join(sorted(observed.other_zones))}. kubectl raftkv replace adds "
+            "a member, preferably in the zone with the fewest members, and then removes the member that you name"
+        )
+        return Condition(VOTERS_SPREAD, "False", REASON_ZONE_MAJORITY, message)
     if len(hosts) == 1:
         return Condition(VOTERS_SPREAD, "True", "SingleVoter", "The cluster has one voter")
     if hosts and all(hosts.values()):

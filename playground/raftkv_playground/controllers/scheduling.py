@@ -314,7 +314,8 @@ def _spread(pod: Object, node: Object, cluster: ClusterState) -> str | None:
         value = _domain(node, constraint["topologyKey"])
         if value is None or value not in counts:
             return "node(s) didn't match pod topology spread constraints (missing required label)"
-        if counts[value] + 1 - min(counts.values()) > int(constraint.get("maxSkew", 1)):
+        fewest = min(counts.values()) if len(counts) >= (constraint.get("minDomains") or 1) else 0
+        if counts[value] + 1 - fewest > int(constraint.get("maxSkew", 1)):
             return "node(s) didn't match pod topology spread constraints"
     return None
 

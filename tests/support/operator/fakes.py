@@ -38,6 +38,7 @@ from raftkv_operator.observe.replication import FollowState
 from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.accounts import READS
+from tests.support.operator.hosts import NODE_REQUESTS
 from tests.support.operator.recoveries import check_given_up
 from tests.support.operator.world import (
     FIRST_OF_LEVEL,
@@ -74,12 +75,11 @@ class FakeKube:
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:
         self._stays_at_home(resource, namespace)
         self.world.requests += 1
-        wished = dict(part.split("=") for part in selector.split(",") if part)
-        if wished.get(constants.LABEL_NAME) == "raftkv-follow":
+        terms = [term for term in selector.split(",") if term]
+        if f"{constants.LABEL_NAME}=raftkv-follow" in terms:
             return self.world.move.pods()
-        return [
-            copy_of(o) for o in self.world.of(resource) if wished.items() <= (o["metadata"].get("labels") or {}).items()
-        ]
+        found = self.world.of(_stored_as(resource, selector))
+        return [copy_of(o) for o in found if all(_matches(term, o["metadata"].get("labels") or {}) for term in terms)]
 
     async def warnings(self, namespace: str, uid: str) -> list[Object]:
         self.world.requests += 1
@@ -87,7 +87,7 @@ class FakeKube:
 
     async def create(self, resource: Resource, namespace: str, body: Object) -> Object:
         self._stays_at_home(resource, namespace)
-        world = self.world
+        world, resource = self.world, _stored_as(resource, body["metadata"]["name"])
 
         def run() -> Object:
             if resource is EVENTS:
@@ -190,6 +190,7 @@ class FakeKube:
 
     async def delete(self, resource: Resource, namespace: str, name: str, uid: str, version: str = "") -> None:
         self._stays_at_home(resource, namespace)
+        resource = _stored_as(resource, name)
 
         def run() -> None:
             current = self.world.get(resource, name)
@@ -281,6 +282,16 @@ NO_GROWTH = (
 )
 """The message that Kubernetes returns."""
 NO_LESS = "spec.resources.requests.storage: Forbidden: field can not be less than previous value"
+
+
+def _stored_as(resource: Resource, name_or_selector: str) -> Resource:
+    return NODE_REQUESTS if resource is PODS and "-node-request" in name_or_selector else resource
+
+
+def _matches(term: str, labels: Object) -> bool:
+    """Evaluates one term of a label selector: ``KEY``, ``KEY=VALUE`` or ``KEY!=VALUE``."""
+    key, compares, value = term.partition("=")
+    return (labels.get(key.rstrip("!")) == value) != key.endswith("!") if compares else key in labels
 
 
 def _merge(target: Object, patch: Object) -> None:

@@ -11,20 +11,25 @@ The simulation is as strict as Kubernetes wherever a member's disk is at stake:
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import DefragmentationState, NodeIdentity
+from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS, Resource
 from raftkv_operator.observe.timestamps import format_time, parse_time
+from raftkv_playground.controllers.scheduling import ClusterState, choose
 
 HOSTS = tuple(f"n{number}" for number in range(1, 11))
 HOSTNAME = "kubernetes.io/hostname"
 LOCAL_CLASS = "nvme"
 """The storage class whose volumes are always local to a host."""
+NODE_REQUESTS = replace(PODS, plural="node requests")
+"""Node request pods are stored separately, because the model takes every object of ``PODS`` for a member."""
 DISK_MODE = "disk mode"
 EVICTION = timedelta(seconds=300)
 """Time from a host's last heartbeat until its pods are marked for deletion."""
@@ -83,6 +88,8 @@ class Machines:
         """Time from a pod's binding, or from its host's boot, until its member responds."""
         self.stop_time = timedelta(0)
         """Time for which a gracefully deleted pod is Terminating."""
+        self.full_hosts: set[str] = set()
+        """Hosts that have no capacity for another pod."""
         self.starts_at: dict[str, datetime] = {}
         self.stops_at: dict[str, datetime] = {}
 
@@ -249,6 +256,14 @@ class Machines:
             elif "deletionTimestamp" in pod["metadata"]:
                 self.end_pod(pod, clean=pod["metadata"]["uid"] in self.stops_at)
         self._collect_stateful_sets()
+        for request in self.of(NODE_REQUESTS):
+            request["spec"]["nodeName"] = request["spec"].get("nodeName") or self.best_host(request)
+
+    def best_host(self, pod: Object) -> str | None:
+        """Returns the host that the playground's scheduler selects for a pod, regardless of its claims."""
+        nodes = [node for node in self.of(NODES) if node["metadata"]["name"] not in self.full_hosts]
+        bound = [other for other in self.of(PODS) if other["spec"].get("nodeName")]
+        return choose({**pod, "spec": {**pod["spec"], "volumes": []}}, ClusterState(nodes, bound)).node
 
     def _collect_stateful_sets(self) -> None:
         """Foreground deletion: a StatefulSet stays until its pod is gone."""
@@ -315,6 +330,8 @@ class Machines:
         host = node["metadata"]["name"]
         if node["status"]["conditions"][0]["status"] != "True":
             return "node(s) had untolerated taint(s)"
+        if host in self.full_hosts:
+            return "Insufficient memory"
         if node["spec"].get("unschedulable"):
             return "node(s) were unschedulable"
         if not (pod["spec"].get("nodeSelector") or {}).items() <= node["metadata"]["labels"].items():
@@ -327,7 +344,8 @@ class Machines:
         for claim in filter(None, (self.claim_of(pod), self.buffer_claim_of(pod))):
             if claim["spec"].get("storageClassName") in self.unknown_classes:
                 return "pod has unbound immediate PersistentVolumeClaims"
-            if self.local_host(claim) not in ("", host):
+            volume, local = self.get(PERSISTENT_VOLUMES, claim["spec"].get("volumeName", "")), self.local_host(claim)
+            if not (local == host if local else reaches(volume or {}, node)):
                 return "node(s) had volume node affinity conflict"
         others = self.pods_on(host)
         if others and _keeps_apart(pod):
@@ -358,4 +376,4 @@ def _node_terms(required: Any) -> list[str]:
         return []
     (term,) = required["nodeSelectorTerms"]
     (expression,) = term["matchExpressions"]
-    return list(expression["values"])
+    return [] if expression["key"] == LABEL_ZONE else list(expression["values"])

@@ -22,6 +22,7 @@ from typing import Any
 from unittest import mock
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
@@ -34,7 +35,6 @@ from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.reader import read_cluster_identity
 from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.observe.zones import LABEL_ZONE
 
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.accounts import FakeAccounts

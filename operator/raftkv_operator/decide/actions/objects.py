@@ -7,6 +7,7 @@ from typing import ClassVar, Literal
 
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.log_buffer import BufferState, UsedBuffers
+from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide.decisions import Action, MemberAction
@@ -105,14 +106,14 @@ class AskForCertificate(Action):
 class AllowEvictions(Action):
     """Sets how many members the PodDisruptionBudget allows a node drain to evict at a time."""
 
-    number: int
+    budget: EvictionBudget
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
         return (
             "setting the PodDisruptionBudget to allow one eviction at a time"
-            if self.number
-            else "setting the PodDisruptionBudget to block evictions while a member is stopped"
+            if self.budget.max_unavailable
+            else "setting the PodDisruptionBudget to block evictions, which could lose the quorum or data"
         )
 
 
@@ -277,6 +278,8 @@ class RestartMember(MemberAction):
     ticket_request: TicketRequest | None = None
     pauses: bool = False
     """Whether this restart, which a user requested (J10), costs the quorum. If so, an Event announces it first."""
+    bypasses_budget: bool = False
+    """Whether the pod is deleted after the ticket is granted, because the budget of a single voter blocks evictions."""
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

@@ -5,6 +5,9 @@ its own StatefulSet, so a member without a pod appears in neither number, and ``
 evict a second voter. The operator therefore sets the budget to 0 before it stops a voter, and back to 1 when the voter
 has a pod again. The budget is also 0 while a voter's claim is being deleted, because evicting the pod would delete the
 disk.
+
+A single voter has the only complete copy of the data, and a drained node is often deleted next. Its budget therefore
+depends on whether the data can follow the pod to another node.
 """
 
 from __future__ import annotations
@@ -13,12 +16,15 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import Final
 
+from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.decide.actions.objects import AllowEvictions, UpdateStatefulSet
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import disk_being_deleted
+from raftkv_operator.observe.affinity import locating_labels
 
+BLOCKED: Final = EvictionBudget(0)
 POD_RECREATION_TIME: Final = timedelta(seconds=10)
 """Time allowed for an evicted pod to be re-created. A member that has no pod for longer counts as stopped."""
 
@@ -29,24 +35,64 @@ def voter_stopped(view: ClusterView) -> bool:
 
 
 def hold(view: ClusterView) -> Action | None:
-    """Blocks evictions while a voter is stopped."""
-    return AllowEvictions(0) if view.observed.evictions and voter_stopped(view) else None
+    """Blocks the evictions that the budget allows but should not."""
+    current, desired = view.observed.evictions, _desired(view)
+    if current is None:
+        return None
+    stricter = EvictionBudget(
+        min(current.max_unavailable, desired.max_unavailable), current.unready_pods and desired.unready_pods
+    )
+    return AllowEvictions(stricter) if stricter != current else None
 
 
 def release(view: ClusterView) -> Action | None:
-    """Allows one eviction at a time again when no voter is stopped.
+    """Allows the evictions that have become harmless.
 
     This rule runs before the restart rules, because a restart requires an eviction.
     """
-    return AllowEvictions(1) if view.observed.evictions == 0 and not voter_stopped(view) else None
+    desired = _desired(view)
+    return AllowEvictions(desired) if view.observed.evictions not in (None, desired) else None
+
+
+def guards_single_voter(view: ClusterView) -> bool:
+    """Returns whether evictions are blocked only to keep a single voter on its host, which permits restarts."""
+    return not voter_stopped(view) and _desired(view) == BLOCKED
+
+
+def _desired(view: ClusterView) -> EvictionBudget:
+    if voter_stopped(view):
+        return BLOCKED
+    voters = [member for member in view.present if _may_be_in_quorum(view, member)]
+    if len(voters) != 1:
+        return EvictionBudget(1)
+    (voter,), policy = voters, view.spec.single_voter_eviction
+    if policy == "Allow":
+        return EvictionBudget(1, unready_pods=True)
+    if policy == "Block" or voter.claim is None or not _is_portable(view, voter.claim.volume):
+        return BLOCKED
+    return EvictionBudget(1, unready_pods=not _needs_clean_shutdown(view, voter))
+
+
+def _needs_clean_shutdown(view: ClusterView, member: MemberView) -> bool:
+    """Returns whether a member may have a log buffer that stays on its host. A crashed member cannot drain it."""
+    if member.set is None or member.has_other_buffer:
+        return True
+    buffer, claim = member.set.buffers.current, view.observed.next_buffer_claim(member.number)
+    return bool(buffer.host_path) or buffer.volatile or (claim is not None and not _is_portable(view, claim.volume))
+
+
+def _is_portable(view: ClusterView, volume_name: str) -> bool:
+    """Returns whether a volume is known not to be tied to particular hosts."""
+    volume = view.observed.persistent_volumes.get(volume_name)
+    return volume is not None and not locating_labels(volume)
 
 
 def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[RuleResult]:
     """Yields ``result``. If it stops a voter, first yields an action that blocks evictions."""
-    if isinstance(result, UpdateStatefulSet) and not result.replicas and view.observed.evictions:
+    if isinstance(result, UpdateStatefulSet) and not result.replicas and view.observed.evictions not in (None, BLOCKED):
         member = next((m for m in view.present if m.number == result.number), None)
         if member is not None and member.set is not None and member.set.replicas and _may_be_in_quorum(view, member):
-            yield AllowEvictions(0)
+            yield AllowEvictions(BLOCKED)
     yield result
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api import constants
@@ -12,6 +13,7 @@ from raftkv_operator.decide.actions.objects import RestartMember, TicketRequest
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
+from raftkv_operator.decide.membership.node_requests import await_capacity
 from raftkv_operator.decide.membership.relocation import must_move
 from raftkv_operator.decide.membership.stop_safety import (
     crashed_pod_remedy,
@@ -19,8 +21,10 @@ from raftkv_operator.decide.membership.stop_safety import (
     is_returning,
     stop_objection,
 )
+from raftkv_operator.decide.rollout.disruption_budget import BLOCKED, guards_single_voter
 from raftkv_operator.decide.rollout.versions import rejection
 from raftkv_operator.decide.storage.buffer_move import desired_buffer
+from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.object_views import PodView
 
 ANTI_AFFINITY_MESSAGE: Final = "existing pods anti-affinity"
@@ -34,7 +38,7 @@ def restart_down_members(view: ClusterView) -> Iterator[Action | Wait]:
             if not member.runs_with_identity:
                 yield Wait("Restart", f"waiting for {member.name} to start before its pod is updated", member.name)
         elif member.pod is not None and not member.pod.deleting and _is_down(member, view.configuration is not None):
-            yield _restart(member, "it is not running, and its pod is outdated", None)
+            yield _await_own_host(view, member) or _restart(member, "it is not running, and its pod is outdated", None)
     yield from _reschedule(view)
 
 
@@ -142,8 +146,10 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
     in_transition = member.pod is None or member.pod.deleting or (is_returning(view, member) and not member.active)
     if in_transition or not all(_is_healthy(m) for m in others):
         return waiting
-    if view.observed.evictions == 0:
+    if view.observed.evictions == BLOCKED and not guards_single_voter(view):
         return waiting  # the budget would reject the eviction, which would waste the leader's ticket
+    if step := _await_own_host(view, member) or await_capacity(view, member):
+        return step
     if len(conf.voters) > 1:
         if votes(member) and len(view.observed.lasting_voters) - 1 < conf.quorum:
             return waiting
@@ -154,12 +160,34 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
                 if successors
                 else waiting
             )
+    ticket = TicketRequest(leader.address, conf.index, member.entry.member_id)
+    return replace(
+        _restart(member, _restart_reason(view, member, conf), ticket), bypasses_budget=guards_single_voter(view)
+    )
+
+
+def _restart_reason(view: ClusterView, member: MemberView, conf: Configuration) -> str:
     why = "its log buffer changes" if member.changes_buffer else "its configuration changed"
     if member.pod is not None and _leaves(view, member):
         why = f"it must move from host {member.pod.host} to another host"
     if len(conf.voters) == 1 and votes(member):
         why += ". It is the only voter, so the cluster is briefly unavailable"
-    return _restart(member, why, TicketRequest(leader.address, conf.index, member.entry.member_id))
+    return why
+
+
+def _await_own_host(view: ClusterView, member: MemberView) -> Wait | None:
+    """Postpones the restart of a single voter that could not return to its disk, which would let a drain complete."""
+    name = view.observed.disk_hosts.get(member.number, "")
+    host = view.observed.hosts.get(name)
+    if member.pod is None or member.pod.host != name:
+        return None
+    if host is None or member.number in view.observed.buffer_hosts or not view.may_vote(member):
+        return None
+    why = "is listed in scheduling.leaveHosts" if name in view.spec.leave_hosts else host.closed(view.spec)
+    if not why or not guards_single_voter(view):
+        return None
+    text = f"{member.name} is not restarted, because it is the only voter and its disk is on host {name}, which {why}"
+    return Wait("Restart", text, member.name)
 
 
 def _can_wait(view: ClusterView, member: MemberView) -> bool:
@@ -230,7 +258,7 @@ def _is_blocked_by_anti_affinity(member: MemberView, desired: Template) -> bool:
     )
 
 
-def _restart(member: MemberView, why: str, ticket: TicketRequest | None) -> Action:
+def _restart(member: MemberView, why: str, ticket: TicketRequest | None) -> RestartMember:
     assert member.pod is not None
     return RestartMember(member.number, member.name, member.pod.uid, why, ticket)
 

@@ -1,0 +1,93 @@
+"""Rules for node requests: pods that ask the scheduler and an autoscaler for a host to which a member can move.
+
+An autoscaler adds a node only for a Pending pod that would fit on it. A member that must move has no such pod, because
+it is still running, or because its pod is tied to the host of its log buffer. A node request has the member's resources
+and node constraints, mounts no claim, and exits immediately. Once it is scheduled, a host with enough capacity exists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Final
+
+from raftkv_operator.api.types import Object
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import Action, MemberAction, Wait
+from raftkv_operator.decide.member_view import MemberView
+
+MAX_AGE: Final = timedelta(minutes=2)
+"""Age at which a scheduled request is renewed, because other pods may have taken the capacity that it found."""
+
+
+@dataclass(frozen=True, slots=True)
+class RequestNode(MemberAction):
+    """Creates a member's node request. ``volumes`` are the PersistentVolumes that move with the member."""
+
+    volumes: tuple[Object, ...]
+    own_host: bool
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"requesting a host to which {self.member} can move"
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteNodeRequest(MemberAction):
+    """Deletes a member's node request, only if it still has the given uid."""
+
+    name: str
+    uid: str
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"deleting the node request of {self.member}"
+
+
+def maintain(view: ClusterView) -> Iterator[Action]:
+    """Deletes node requests that are outdated or not needed, and creates them for members without a destination."""
+    observed = view.observed
+    moving = {member.number: member for member in view.counted if _needs_host(view, member)}
+    for number, request in sorted(observed.node_requests.items()):
+        expired = request.scheduled and request.created is not None and observed.now - request.created > MAX_AGE
+        if not request.deleting and (number not in moving or expired or request.generation != observed.generation):
+            yield DeleteNodeRequest(number, view.names.member(number), request.name, request.uid)
+    for number, member in moving.items():
+        if number not in observed.node_requests and not observed.destinations[number]:
+            yield _request(view, member)
+
+
+def await_capacity(view: ClusterView, member: MemberView) -> Action | Wait | None:
+    """Returns the step that must precede the restart of a member on a host in ``leaveHosts``, or None if there is none.
+
+    If the request cannot be created, for example because of a ResourceQuota, a known destination suffices.
+    """
+    if not _needs_host(view, member) or (member.set is not None and member.set.pinned_to):
+        return None
+    request = view.observed.node_requests.get(member.number)
+    if request is None:
+        action = _request(view, member)
+        rejected = action.task in view.observed.deferred_actions
+        return None if rejected and view.observed.destinations[member.number] else action
+    if request.scheduled and not request.deleting:
+        return None
+    text = f"{member.name} keeps running until pod {request.name} finds a host for it"
+    return Wait("Move", f"{text}: {request.blocked_reason}" if request.blocked_reason else text, member.name)
+
+
+def _needs_host(view: ClusterView, member: MemberView) -> bool:
+    """Returns whether a member must move with its disk, and its own pod does not ask for the new host."""
+    observed, pod, number = view.observed, member.pod, member.number
+    if view.spec.hibernates or pod is None or pod.deleting or number not in observed.destinations:
+        return False
+    if number in observed.disk_hosts and number not in observed.buffer_hosts:
+        return False
+    return pod.host in view.spec.leave_hosts if pod.host else not observed.destinations[number]
+
+
+def _request(view: ClusterView, member: MemberView) -> RequestNode:
+    observed = view.observed
+    found = map(observed.persistent_volumes.get, observed.moving_volumes(member.number))
+    shares = view.spec.anti_affinity != "Required" and member.pod is not None and bool(member.pod.host)
+    return RequestNode(member.number, member.name, tuple(filter(None, found)), own_host=not shares)

@@ -1,0 +1,49 @@
+"""Observes the pods that request a Kubernetes node for a member (``decide.membership.node_requests``)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.observe.interfaces import PODS, Kube
+from raftkv_operator.observe.object_views import blocked_reason, controller_uid
+from raftkv_operator.observe.timestamps import parse_time
+
+APPLICATION: Final = "raftkv-node-request"
+ANNOTATION_REQUEST: Final = "raftkv.dev/node-request"
+"""``NUMBER GENERATION``: the member, and the generation of the spec from which the pod was built."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRequestView:
+    """Observed state of a node request pod."""
+
+    name: str
+    uid: str
+    generation: int
+    created: datetime | None
+    scheduled: bool
+    deleting: bool
+    blocked_reason: str
+
+
+async def read_node_requests(kube: Kube, namespace: str, cluster: str, uid: str) -> dict[int, NodeRequestView]:
+    """Returns the node requests that the custom resource ``uid`` owns, by member number."""
+    selector = f"{constants.LABEL_NAME}={APPLICATION},{constants.LABEL_INSTANCE}={cluster}"
+    found = {}
+    for pod in await kube.select(PODS, namespace, selector):
+        meta = pod["metadata"]
+        number, _, generation = (meta.get("annotations") or {}).get(ANNOTATION_REQUEST, "").partition(" ")
+        if controller_uid(pod) == uid and number.isdecimal() and generation.isdecimal():
+            found[int(number)] = NodeRequestView(
+                name=meta["name"],
+                uid=meta["uid"],
+                generation=int(generation),
+                created=parse_time(meta.get("creationTimestamp")),
+                scheduled=bool(pod["spec"].get("nodeName")),
+                deleting="deletionTimestamp" in meta,
+                blocked_reason=blocked_reason(pod.get("status") or {}),
+            )
+    return found

@@ -1,0 +1,72 @@
+"""Builds the pod that requests a Kubernetes node for a member (``decide.membership.node_requests``)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.pods import REQUIRED_AFFINITY
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.affinity import volume_terms
+from raftkv_operator.observe.node_requests import ANNOTATION_REQUEST, APPLICATION
+from raftkv_operator.resources import common, helper_pods
+from raftkv_operator.resources.member import node_affinity
+
+_MORE_THAN_ALL_HOSTS: Final = 1_000_000
+
+
+def node_request(
+    spec: ClusterSpec, owner: common.Owner, number: int, generation: int, volumes: Iterable[Object], *, own_host: bool
+) -> Object:
+    """Builds a pod that has a member's resources, fits only where ``volumes`` can be used, and exits immediately."""
+    names, user = owner.names, helper_pods.runs_as(spec)
+    container = helper_pods.container("request", ["--version"], user, (), (), dict(spec.resources))
+    metadata = {
+        "name": f"{names.member(number)}-node-request",
+        "namespace": names.namespace,
+        "labels": helper_pods.discovery_labels(APPLICATION, names.cluster),
+        "annotations": {ANNOTATION_REQUEST: f"{number} {generation}"},
+        "ownerReferences": [common.owner_reference(owner)],
+    }
+    body = {**helper_pods.pod(user, ()), "restartPolicy": "Never", "containers": [container]}
+    pod = helper_pods.customize({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": body}, user)
+    pod["spec"] |= {
+        "nodeSelector": dict(spec.node_selector),
+        "tolerations": list(spec.tolerations),
+        "affinity": {"nodeAffinity": _reaching(node_affinity(spec, ""), volumes)},
+        "topologySpreadConstraints": [_without_members(owner)] if own_host else [],
+        **({"priorityClassName": spec.pod.priority_class} if spec.pod.priority_class else {}),
+    }
+    return pod
+
+
+def _reaching(affinity: Object, volumes: Iterable[Object]) -> Object:
+    """Restricts a node affinity to the Nodes that can use all ``volumes``. Terms are alternatives, so they multiply."""
+    for allowed in filter(None, map(volume_terms, volumes)):
+        terms = [
+            {key: [*ours.get(key, ()), *theirs.get(key, ())] for key in {**ours, **theirs}}
+            for ours in affinity.get(REQUIRED_AFFINITY, {}).get("nodeSelectorTerms", [{}])
+            for theirs in allowed
+        ]
+        affinity = {**affinity, REQUIRED_AFFINITY: {"nodeSelectorTerms": terms}}
+    return affinity
+
+
+def _without_members(owner: common.Owner) -> Object:
+    """Returns a constraint that admits only hosts without a member or another node request of this cluster.
+
+    With fewer domains than ``minDomains``, ``maxSkew`` is the maximum number of pods per host. Anti-affinity would
+    also keep members off the request's host, and the scheduler may not retry such a member for five minutes.
+    """
+    applications = [common.labels(owner)[constants.LABEL_NAME], APPLICATION]
+    return {
+        "topologyKey": "kubernetes.io/hostname",
+        "maxSkew": 1,
+        "minDomains": _MORE_THAN_ALL_HOSTS,
+        "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {
+            "matchLabels": {constants.LABEL_INSTANCE: owner.names.cluster},
+            "matchExpressions": [{"key": constants.LABEL_NAME, "operator": "In", "values": applications}],
+        },
+    }

@@ -1,0 +1,106 @@
+"""Moves on a Kubernetes cluster whose autoscaler adds nodes only for Pending pods."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from raftkv_operator.api.pods import LABEL_ZONE
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.interfaces import PERSISTENT_VOLUMES, PODS, KubeError
+from raftkv_operator.resources import helper_pods
+
+from tests.support.operator.hosts import HOSTNAME, HOSTS, NODE_REQUESTS
+from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
+from tests.support.operator.world import NAME, World, settled
+
+HOME = HOSTS[1]
+"""The host of member 2."""
+
+
+def without_spare_hosts(world: World) -> World:
+    world.keep_hosts(*HOSTS[:3])
+    return world
+
+
+def provisionable(world: World) -> list[str]:
+    """Returns the Pending pods for which Karpenter would add a node. It ignores pods that select nodes by name."""
+
+    def names_nodes(pod: Object) -> bool:
+        affinity = json.dumps(pod["spec"]["affinity"].get("nodeAffinity"))
+        return "matchFields" in affinity or HOSTNAME in affinity
+
+    pending = [pod for pod in (*world.of(PODS), *world.of(NODE_REQUESTS)) if not pod["spec"].get("nodeName")]
+    return [pod["metadata"]["name"] for pod in pending if not names_nodes(pod)]
+
+
+def check_moves_to_a_new_host(world: World, labels: dict[str, str]) -> None:
+    world.add_host("new", labels)
+    world.settle()
+    assert (world.host_of(f"{NAME}-2"), numbers(world), world.of(NODE_REQUESTS)) == ("new", [1, 2, 3], [])
+
+
+@pytest.mark.parametrize("spare_hosts", ["none", "full"])
+@pytest.mark.parametrize("buffer", ["disk", "pmem"])
+def test_a_member_keeps_running_while_a_node_is_requested_for_it(buffer: str, spare_hosts: str) -> None:
+    world = without_spare_hosts(settled_on(buffer)) if spare_hosts == "none" else settled_on(buffer)
+    world.full_hosts = set(HOSTS[3:])
+    before = pod_uids(world)
+    world.cordon(HOME)
+    edit(world, scheduling={"leaveHosts": [HOME]})
+    run(world, 12)
+    assert (pod_uids(world), provisionable(world)) == (before, [f"{NAME}-2-node-request"])
+    (request,) = world.of(NODE_REQUESTS)
+    assert request["spec"]["containers"][0]["resources"] == world.pod_of(2)["spec"]["containers"][0]["resources"]
+    check_moves_to_a_new_host(world, {})
+
+
+@pytest.mark.parametrize("buffer", ["pmem", "claim"])
+def test_a_drained_member_that_is_tied_to_its_buffer_requests_a_node_in_the_zone_of_its_disk(buffer: str) -> None:
+    world = without_spare_hosts(settled_on(buffer))
+    volume = world.get(PERSISTENT_VOLUMES, world.claim_of(world.pod_of(2))["spec"]["volumeName"])
+    term = {"matchExpressions": [{"key": LABEL_ZONE, "operator": "In", "values": ["zone-b"]}]}
+    volume["spec"]["nodeAffinity"] = {"required": {"nodeSelectorTerms": [term]}}
+    world.add_host("elsewhere", {LABEL_ZONE: "zone-a"})
+    world.drain(HOME)
+    run(world, 18)
+    assert f"{NAME}-2-node-request" in provisionable(world)
+    check_moves_to_a_new_host(world, {LABEL_ZONE: "zone-b"})
+
+
+def test_a_new_member_does_not_exclude_cordoned_or_deleted_hosts_by_name() -> None:
+    world = without_spare_hosts(settled(3, local_disks=True))
+    world.cordon(HOME)
+    edit(world, scheduling={"leaveHosts": [HOME, "deleted-long-ago"]})
+    run(world, 15)
+    assert provisionable(world) == [f"{NAME}-4-0"]
+    world.cordon(HOME, unschedulable=False)
+    run(world, 10)
+    assert HOME in json.dumps(world.pod_of(4)["spec"]["affinity"])
+
+
+@pytest.mark.parametrize("change", [{"scheduling": {}}, {"replicas": 0}], ids=["cancelled", "hibernated"])
+def test_a_restarted_operator_deletes_a_request_that_is_not_needed(change: Object) -> None:
+    world = without_spare_hosts(settled(3))
+    edit(world, scheduling={"leaveHosts": [HOME]})
+    run(world, 8)
+    assert world.of(NODE_REQUESTS)
+    edit(world, **change)
+    world.settle()
+    assert not world.of(NODE_REQUESTS)
+
+
+def test_a_quota_that_rejects_the_request_does_not_prevent_a_move() -> None:
+    world = settled(3)
+    world.refused[f"create Pod {NAME}-2-node-request"] = KubeError(403, "Forbidden", "exceeded quota")
+    edit(world, scheduling={"leaveHosts": [HOME]})
+    world.settle()
+    world.check_settled()
+    assert not world.pods_on(HOME)
+
+
+def test_the_scratch_volume_of_a_helper_pod_does_not_block_a_scale_down() -> None:
+    user = helper_pods.runs_as(ClusterSpec())
+    pod = helper_pods.customize({"metadata": {}, "spec": {**helper_pods.pod(user, ()), "containers": []}}, user)
+    disposable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
+    assert disposable.split(",") == [volume["name"] for volume in pod["spec"]["volumes"] if "emptyDir" in volume]

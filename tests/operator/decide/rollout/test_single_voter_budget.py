@@ -1,0 +1,85 @@
+"""The disruption budget of a cluster with one voter, which has the only copy of the data."""
+
+from __future__ import annotations
+
+import pytest
+from raftkv_operator.api.types import Object
+from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, PERSISTENT_VOLUMES, KubeError, Resource
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.log_buffers import BUFFERS, edit, numbers, pod_uids, run
+from tests.support.operator.member_faults import claim_uid
+from tests.support.operator.world import World, sample, settled
+
+
+@pytest.mark.parametrize(
+    ("local_disk", "buffer", "policy", "if_ready", "if_crashed"),
+    [
+        (True, "disk", "Auto", False, False),
+        (True, "disk", "Allow", True, True),
+        (False, "disk", "Auto", True, True),
+        (False, "disk", "Block", False, False),
+        (False, "memory", "Auto", True, False),
+        (False, "pmem", "Auto", True, False),
+        (False, "claim", "Auto", True, False),
+    ],
+)
+def test_an_eviction_is_allowed_if_the_data_follows_the_pod(
+    local_disk: bool, buffer: str, policy: str, if_ready: bool, if_crashed: bool
+) -> None:
+    world = World({**sample(1), "logBuffer": BUFFERS[buffer], "disruptionBudget": {"singleVoter": policy}})
+    world.local_disks = local_disk
+    world.settle()
+    assert world.may_evict(world.pod_of(1)) == if_ready
+    world.refusals[claim_uid(world, 1)] = (1, "failed")
+    run(world, 4)
+    assert world.may_evict(world.pod_of(1)) == if_crashed
+
+
+def test_a_volume_that_cannot_be_read_is_protected(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, get = settled(1), FakeKube.get
+
+    async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:
+        if resource is PERSISTENT_VOLUMES:
+            raise KubeError(403, "Forbidden", name)
+        return await get(self, resource, namespace, name)
+
+    monkeypatch.setattr(FakeKube, "get", forbidding)
+    world.settle()
+    assert not world.may_evict(world.pod_of(1))
+
+
+def test_an_edit_restarts_a_protected_voter_unless_its_host_is_being_drained() -> None:
+    world = settled(1, local_disks=True)
+    before = pod_uids(world)
+    world.writes.clear()
+    world.cordon(HOSTS[0])
+    edit(world, pod={"annotations": {"edit": "1"}})
+    run(world, 5)
+    assert pod_uids(world) == before
+    assert world.status["message"].endswith(f"its disk is on host {HOSTS[0]}, which is cordoned")
+    world.cordon(HOSTS[0], unschedulable=False)
+    world.settle()
+    assert pod_uids(world) != before
+    assert not [write for write in world.writes if "PodDisruptionBudget" in write]
+
+
+def test_a_protected_voter_leaves_its_host_by_a_replacement() -> None:
+    world = settled(1, local_disks=True)
+    world.cordon(HOSTS[0])
+    edit(world, scheduling={"leaveHosts": [HOSTS[0]]})
+    world.settle()
+    assert numbers(world) == [2]
+    assert not world.may_evict(world.pod_of(2))
+
+
+@pytest.mark.parametrize("policy", ["Allow", "Block"])
+def test_three_voters_get_the_usual_budget(policy: str) -> None:
+    world = settled(1)
+    edit(world, disruptionBudget={"singleVoter": policy})
+    world.settle()
+    world.scale(3)
+    world.settle()
+    (budget,) = world.of(DISRUPTION_BUDGETS)
+    assert (budget["spec"]["maxUnavailable"], budget["spec"].get("unhealthyPodEvictionPolicy")) == (1, None)

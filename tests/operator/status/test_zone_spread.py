@@ -1,0 +1,57 @@
+"""The default spread of members over zones, and the warning about a zone with a majority of the voters."""
+
+from __future__ import annotations
+
+import pytest
+from raftkv_operator.api.pods import LABEL_ZONE, PodSettings
+from raftkv_operator.observe.interfaces import NODES
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.log_buffers import run, settled_on
+from tests.support.operator.world import World
+
+
+def in_zones(zones: str) -> World:
+    """Returns a cluster on the first three of some hosts. Each letter is a host's zone, and `-` is no zone."""
+    world = settled_on("disk")
+    world.keep_hosts(*HOSTS[: len(zones)])
+    for node, zone in zip(world.of(NODES), zones, strict=True):
+        node["metadata"]["labels"][LABEL_ZONE] = zone
+        if zone == "-":
+            del node["metadata"]["labels"][LABEL_ZONE]
+    return world
+
+
+@pytest.mark.parametrize(("zones", "host"), [("ababc", "n5"), ("aaa", "n3"), ("---", "n3")])
+def test_a_new_pod_prefers_an_empty_zone_but_does_not_require_one(zones: str, host: str) -> None:
+    world = in_zones(zones)
+    pod = world.pod_of(3)
+    world.end_pod(pod)
+    assert world.best_host(pod) == host
+
+
+def test_a_constraint_on_zones_replaces_the_default() -> None:
+    strict = {"maxSkew": 1, "topologyKey": LABEL_ZONE, "whenUnsatisfiable": "DoNotSchedule"}
+    (constraint,) = PodSettings(spread=(strict,)).to_spec({})["topologySpreadConstraints"]
+    assert constraint["whenUnsatisfiable"] == "DoNotSchedule"
+
+
+@pytest.mark.parametrize(
+    ("zones", "warns"),
+    [("aabc", True), ("aaabc", True), ("abca", False), ("aabb", False), ("aaa--", False), ("---abc", False)],
+)
+def test_a_majority_in_one_zone_is_reported_once_if_three_zones_exist(zones: str, warns: bool) -> None:
+    world = in_zones(zones)
+    run(world, 3)
+    condition = world.condition("VotersSpread")
+    assert (condition["status"], condition["reason"]) == (
+        ("False", "MajorityInOneZone") if warns else ("True", "Spread")
+    )
+    assert [event["type"] for event in world.events if event["reason"] == "MajorityInOneZone"] == ["Warning"] * warns
+
+
+def test_a_zone_that_accepts_no_member_does_not_count() -> None:
+    world = in_zones("aabc")
+    world.cordon(HOSTS[3])
+    run(world, 2)
+    assert world.condition("VotersSpread")["status"] == "True"
