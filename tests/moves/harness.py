@@ -13,10 +13,17 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+import pytest
+from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.replicator import Replicator
+from raftkv_node.follow.source import Rate, Source
+from raftkv_node.follow.target import FOLLOWING, Target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.client import Access, Remote
 
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster, wait_until
+from tools.debian import PackageUnavailable
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 
@@ -183,6 +190,42 @@ class Follow:
 
 def urls(of: Cluster) -> str:
     return ",".join(f"http://{one.endpoint}" for one in of.members)
+
+
+def new_replicator(source: Cluster, replica: Cluster, buffer: Path) -> Replicator:
+    """Returns a replicator that runs in this process."""
+    remotes = [Remote(Access("cluster", Access.urls(urls(side)))) for side in (source, replica)]
+    return Replicator(Source(remotes[0], Rate(0)), Target(remotes[1]), buffer, 1 << 20, Progress())
+
+
+class Move:
+    """An etcd and its replica cluster, with a client for each."""
+
+    def __init__(self, etcd: Cluster, replica: Cluster, buffer: Path) -> None:
+        self.etcd, self.cluster, self._buffer = etcd, replica, buffer
+        self.source, self.replica = Client(etcd.members[0].endpoint), Client(replica.members[0].endpoint)
+
+    def replicator(self) -> Replicator:
+        return new_replicator(self.etcd, self.cluster, self._buffer)
+
+    def catch_up(self, replicator: Replicator | None = None) -> Replicator:
+        """Runs the replicator, or a new one, up to the source's current revision, and returns it."""
+        running, last = replicator or self.replicator(), self.source.range(count_only=True).header.revision
+        running.run(lambda: running.target.state.phase == FOLLOWING and running.target.state.revision >= last)
+        return running
+
+
+@contextmanager
+def move(directory: Path, *replica_flags: str) -> Iterator[Move]:
+    """Runs an etcd and an empty RaftKV cluster with one member each."""
+    try:
+        with (
+            cluster(directory / "etcd", 1, "disk", (), EtcdProcess) as etcd,
+            cluster(directory / "replica", 1, "disk", replica_flags) as replica,
+        ):
+            yield Move(etcd, replica, directory)
+    except PackageUnavailable as error:
+        pytest.skip(f"there is no etcd: {error}")
 
 
 def fill(client: Client, seed: int, keys: int) -> None:

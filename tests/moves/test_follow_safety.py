@@ -6,15 +6,12 @@ import socket
 
 import pytest
 from raftkv_node.follow import continuity, source_shutdown
-from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.replicator import Replicator
-from raftkv_node.follow.source import Rate, Source
-from raftkv_node.follow.target import FOLLOWING, LOADING, Overtaken, Target
+from raftkv_node.follow.target import FOLLOWING, LOADING, Overtaken
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Access, Remote
 from raftkv_node.store.encoding import record, record_id
 
-from tests.moves.harness import Client, Follow, assert_same, urls, wait_level
+from tests.moves.harness import Client, Follow, assert_same, new_replicator, urls, wait_level
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import cluster, wait_until
 from tools.debian import PackageUnavailable
@@ -91,18 +88,13 @@ def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
         assert follow.end() == 0
 
 
-def new_follower(etcd, replica, buffer):
-    source, target = (Remote(Access("cluster", (urls(one),))) for one in (etcd, replica))
-    return Replicator(Source(source, Rate(0)), Target(target), buffer, 1 << 20, Progress())
-
-
 def test_a_half_sent_revision_is_compared_once_it_is_complete(etcd, tmp_path):
     source = Client(etcd.members[0].endpoint)
     with cluster(tmp_path / "replica", 1, "disk") as replica:
         target = Client(replica.members[0].endpoint)
 
         def follow(last):
-            follower = new_follower(etcd, replica, tmp_path)
+            follower = new_replicator(etcd, replica, tmp_path)
             follower.run(lambda: follower.target.state.revision >= last)
             return follower.target
 
@@ -125,7 +117,7 @@ def test_a_half_sent_revision_is_compared_once_it_is_complete(etcd, tmp_path):
 def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path):
     write(Client(etcd.members[0].endpoint), [0, 1, 0], b"a")
     with cluster(tmp_path / "replica", 1, "disk") as replica:
-        ahead, behind = (new_follower(etcd, replica, tmp_path) for _ in range(2))
+        ahead, behind = (new_replicator(etcd, replica, tmp_path) for _ in range(2))
         snapshot = ahead.source.snapshot(tmp_path / "snapshot.db")
         first, *others = snapshot.records()
         ahead.target.source = ahead.source.cluster_id_and_revision()[0]

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -140,10 +141,11 @@ def main(arguments: Sequence[str]) -> int:
         options.buffer.mkdir(parents=True, exist_ok=True)
         source = Source(Remote(source_access), Rate(options.rate << 20))
         replicator = Replicator(source, target, options.buffer, options.buffer_size << 20, progress)
-        if options.cutover:
-            Cutover(replicator, options.fence_seconds, options.closed_seconds).run(options.source_is_closed)
-        else:
-            replicator.run(lambda: False)
+        with closing(replicator):
+            if options.cutover:
+                Cutover(replicator, options.fence_seconds, options.closed_seconds).run(options.source_is_closed)
+            else:
+                replicator.run(lambda: False)
     except Interrupted:
         if options.promote or options.cutover:
             print("raftkv follow: interrupted; run the command again", file=sys.stderr)

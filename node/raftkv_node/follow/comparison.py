@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from raftkv_node.follow.source import Source
 from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.client import Remote, RemoteError
 
 PAGE_KEYS: Final = 1000
 READ_SECONDS: Final = 60.0
-MAX_TTLS_COMPARED: Final = 10_000
-"""Maximum number of leases for which granted TTLs are compared. With more leases, only the IDs are compared."""
 
 
 class ClustersDiffer(RemoteError):
@@ -67,25 +64,3 @@ def compare_keys(source: Remote, replica: Remote, revision: int, since: int = 0)
         if not in_source or not pages[0].more:
             return compared
         start = in_source[-1].key + b"\0"
-
-
-def compare_leases(source: Source, replica: Source) -> int:
-    """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases.
-
-    Raises `ClustersDiffer` if they differ.
-    """
-    in_source, in_replica = set(source.leases()), set(replica.leases())
-    if in_source != in_replica:
-        raise ClustersDiffer(
-            f"the lease IDs differ: the source has {len(in_source)} leases and the replica cluster has "
-            f"{len(in_replica)}"
-        )
-    if len(in_source) <= MAX_TTLS_COMPARED:
-        granted = [dict(side.granted_seconds(sorted(in_source))) for side in (source, replica)]
-        for lease, seconds in granted[0].items():
-            if granted[1].get(lease) != seconds:
-                raise ClustersDiffer(
-                    f"the lease {lease:x} has a TTL of {seconds} s in the source and {granted[1].get(lease)} s in "
-                    "the replica cluster"
-                )
-    return len(in_source)

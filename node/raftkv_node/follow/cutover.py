@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.follow.comparison import compare_keys, compare_leases
+from raftkv_node.follow.comparison import compare_keys
+from raftkv_node.follow.leases import report_unknown_ttls
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.snapshot_loader import SNAPSHOT, load_snapshot
-from raftkv_node.follow.source import Source
 from raftkv_node.follow.source_shutdown import CLOSED_SECONDS, ShutdownMonitor
 from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
 from raftkv_node.remote.client import Interrupted, RemoteError, Unfinished, Unreachable
@@ -86,7 +86,7 @@ class Cutover:
     def _take_over(self) -> None:
         self._check_endpoints()
         self._replicator.run(self._is_caught_up)
-        revision = self._target.state.revision
+        revision = self._replicator.catch_up()
         keys = compare_keys(self._source.remote, self._target.remote, revision)
         self._log(f"{keys} keys match at revision {revision}")
         self._shutdown.open_reasons()
@@ -104,7 +104,7 @@ class Cutover:
 
     def _claim(self) -> None:
         """Takes the next claim number. The replica cluster then rejects a takeover for any earlier claim."""
-        replica_id, _ = Source(self._target.remote, self._source.rate).cluster_id_and_revision()
+        replica_id, _ = self._replicator.replica.cluster_id_and_revision()
         self._target.step(FOLLOWING, claims=True)
         first = replica_id // CLAIMS * CLAIMS
         self._fences = range(first + 1, first + self._target.state.claim + 1)
@@ -176,16 +176,12 @@ class Cutover:
         Only keys modified after the revision `compared` are compared in full. Raises `RemoteError` if the clusters
         differ or the `deadline` passes.
         """
-        _, last = self._source.cluster_id_and_revision()
-        self._replicator.run(lambda: time.monotonic() >= deadline or self._target.state.revision >= last)
-        self._replicator.follow_leases()
-        self._replicator.follow_users()
-        if self._target.state.revision != last:
-            raise RemoteError(f"the cluster did not reach revision {last} within --fence-seconds")
+        last = self._replicator.catch_up(deadline)
         keys = compare_keys(self._source.remote, self._target.remote, last, compared)
-        leases = compare_leases(self._source, Source(self._target.remote, self._source.rate))
+        leases = self._replicator.leases.compare()
         if self._source.cluster_id_and_revision()[1] != last or time.monotonic() >= deadline:
             raise RemoteError("the source accepted a write during the cutover, or the cutover exceeded --fence-seconds")
+        self._replicator.check_watch()
         self._log(f"{keys} recently changed keys and {leases} leases match at revision {last}")
         return last
 
@@ -210,6 +206,8 @@ def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
             )
         load_snapshot(SnapshotFile(buffer / SNAPSHOT), target, progress, buffer)
     missing = max(0, target.state.source_revision - target.state.revision)
+    if state.phase != TAKING_OVER:
+        report_unknown_ttls(target, progress.log)
     target.step(OPENED)
     progress.log(f"the cluster accepts writes after revision {target.state.revision}")
     progress.log(f"{missing} revisions are known to be missing, plus any that the source wrote after the last contact")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from raftkv_node.follow.continuity import Diverged, check_same_state, check_snapshot_continues
+from raftkv_node.follow.leases import LeaseCopier
 from raftkv_node.follow.progress import Progress
-from raftkv_node.follow.snapshot_loader import LEASES_PER_STEP, SNAPSHOT, accounts_of, load_snapshot, send_leases
+from raftkv_node.follow.snapshot_loader import SNAPSHOT, accounts_of, load_snapshot
 from raftkv_node.follow.source import Source, Watch
 from raftkv_node.follow.spool import Spool
 from raftkv_node.follow.target import (
@@ -24,7 +26,7 @@ from raftkv_node.follow.target import (
     in_revisions,
 )
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote.client import RemoteError, Unreachable, in_pages
+from raftkv_node.remote.client import RemoteError, Unreachable
 from raftkv_node.store.encoding import main_of
 from raftkv_node.store.errors import COMPACTED
 
@@ -56,8 +58,10 @@ class Replicator:
         self._watch: Watch | None = None
         self._spool: Spool | None = None
         self._changes = Changes()
-        self._leases: dict[int, int] = {}
-        """Granted TTLs, by lease ID, of the leases that were already sent to the replica cluster."""
+        self.replica = Source(target.remote, source.rate)
+        self.leases = LeaseCopier(source, self.replica, target, self.check_watch)
+        self._watched_revision = 0
+        """The revision up to which this process has handled the events of its watch."""
         self._next: dict[Callable[[], None], float] = {}
         self._auth_revision = 0
         """The source's auth revision at which users and roles were last synchronized."""
@@ -72,6 +76,7 @@ class Replicator:
         """Replicates until `done` returns true or the replica cluster is opened for writes.
 
         Transient errors are retried. Raises `RemoteError` for an error that requires an administrator's attention.
+        The watch stays open until `close`, so that a restore of the source between two runs is detected.
         """
         while not done():
             try:
@@ -80,12 +85,36 @@ class Replicator:
             except Compacted:
                 self.progress.log("the source has compacted the next revision; loading a new snapshot")
                 self._needs_snapshot = True
+                self.close()
             except (Overtaken, Unreachable) as error:
                 self.progress.log(f"{error}; trying again")
-                self._proven = False
+                self.close()
                 time.sleep(RETRY_SECONDS)
-            finally:
-                self._close()
+
+    def catch_up(self, deadline: float = math.inf) -> int:
+        """Replicates the source's current keys, leases and users, and returns the revision that they had.
+
+        Raises `RemoteError` if the monotonic time `deadline` passes first, or if the cluster no longer follows.
+        """
+        _, last = self.source.cluster_id_and_revision()
+
+        def is_reached() -> bool:
+            is_watching = self._watch is not None and self._watch.ended is None
+            return self._proven and is_watching and self._watched_revision >= last
+
+        self.run(lambda: is_reached() or time.monotonic() >= deadline)
+        if self.target.state.phase != FOLLOWING:
+            raise Overtaken(f"{self.target.remote.access.name} no longer follows the source")
+        if not is_reached():
+            raise RemoteError(f"the cluster did not reach revision {last} within --fence-seconds")
+        self._follow_leases()
+        self._follow_users()
+        return last
+
+    def check_watch(self) -> None:
+        """Raises the error that ended the watch, if any. Data read since then may come from a restored source."""
+        if self._watch is not None and self._watch.ended is not None:
+            raise self._watch.ended
 
     def _run(self, done: Callable[[], bool]) -> None:
         state = self.target.fetch_state()
@@ -109,6 +138,7 @@ class Replicator:
             self._open(state.revision + 1)
             self._prove(state.revision)
         self._proven = True
+        self.progress.source_at(newest)
         self.follow(done)
 
     def _prove(self, revision: int) -> None:
@@ -139,15 +169,19 @@ class Replicator:
                 "Set --user and --password-file to a user of the source who has the role root"
             )
 
-    def _close(self) -> None:
+    def close(self) -> None:
         """Closes the watch, if one is open."""
         if self._watch is not None:
             self._watch.close()
         self._watch = self._spool = None
+        self._proven = False
 
     def _open(self, revision: int) -> None:
         """Opens a new watch on the source, starting at `revision`."""
-        self._close()
+        self.close()
+        if revision > self._watched_revision + 1:
+            self.leases.reset({}, 0)  # The skipped revisions may have reused lease IDs.
+        self._watched_revision = revision - 1
         self._changes = Changes()
         self._spool = Spool(self._buffer / "spool", self._buffer_bytes)
         self._watch = self.source.watch(revision, self._spool)
@@ -170,7 +204,7 @@ class Replicator:
         except Diverged:
             path.unlink()  # `promote` would load it.
             raise
-        self._leases = load_snapshot(snapshot, self.target, self.progress, self._buffer)
+        self.leases.reset(load_snapshot(snapshot, self.target, self.progress, self._buffer), snapshot.revision)
         self._auth_revision = 0
         if resumes or self._resumed_revision:
             self._prove_resumed()
@@ -183,8 +217,6 @@ class Replicator:
         Raises `Compacted` if the source has already compacted the next changes.
         """
         self.progress.reached(self.target.state.revision)
-        if self._watch is None:
-            self._open(self.target.state.revision + 1)
         while not done():
             self._run_periodic_checks()
             assert self._watch is not None and self._spool is not None
@@ -210,7 +242,9 @@ class Replicator:
     def _send(self) -> None:
         """Sends the complete revisions, except for records that a snapshot or another process has already delivered."""
         records = self._changes.take()
-        self._send_new_leases()
+        newest = main_of(records[-1][0]) if records else self._watched_revision
+        attached_at, self._changes.leases = self._changes.leases, {}
+        self.leases.copy_attached(attached_at, self.progress.source_revision)
         while records := [item for item in records if self._is_next(item[0])]:
             try:
                 for batch, revision in in_revisions(records):
@@ -218,19 +252,8 @@ class Replicator:
             except Overtaken:
                 if self.target.state.phase != FOLLOWING:
                     raise
+        self._watched_revision = newest
         self.progress.reached(self.target.state.revision)
-
-    def _send_new_leases(self) -> None:
-        """Sends the leases that newly received keys are attached to, which must happen before the keys are sent.
-
-        A lease that has already expired at the source is not sent. The replica cluster gives it a default TTL.
-        """
-        named, self._changes.leases = self._changes.leases, set()
-        new = [lease for lease in named if lease and lease not in self._leases][:LEASES_PER_STEP]
-        if new:
-            ttls = list(self.source.granted_seconds(new))
-            send_leases(self.target, FOLLOWING, ttls)
-            self._leases.update(ttls)
 
     def _is_next(self, rid: bytes) -> bool:
         """Returns whether the record ID is after the replica cluster's current position."""
@@ -243,8 +266,8 @@ class Replicator:
         for check, seconds in (
             (self._request_progress, PROGRESS_SECONDS),
             (self._check_replica, LEASES_SECONDS),
-            (self.follow_leases, LEASES_SECONDS),
-            (self.follow_users, SLOW_CHECK_SECONDS),
+            (self._follow_leases, LEASES_SECONDS),
+            (self._follow_users, SLOW_CHECK_SECONDS),
             (self._follow_compaction, SLOW_CHECK_SECONDS),
         ):
             if now >= self._next.get(check, 0.0):
@@ -271,32 +294,18 @@ class Replicator:
         state = self.target.state
         compacted = self.source.compact_revision(state.compact_revision)
         if state.compact_revision < compacted <= state.revision:
+            self.check_watch()
             self.target.step(FOLLOWING, compact_revision=compacted)
 
-    def follow_leases(self) -> None:
-        """Synchronizes the set of leases and their granted TTLs from the source to the replica cluster."""
-        # Read the replica first. Another command may concurrently add a newly granted lease, which must not be taken
-        # for expired.
-        in_replica = set(self._replica_leases())
-        in_source = set(self.source.leases())
-        self._leases = {lease: ttl for lease, ttl in self._leases.items() if lease in in_source and lease in in_replica}
-        new = [lease for lease in in_source if lease not in self._leases][:LEASES_PER_STEP]
-        ttls = list(self.source.granted_seconds(new))
-        send_leases(self.target, FOLLOWING, ttls)
-        self._leases.update(ttls)
-        for batch in in_pages([lease for lease in in_replica if lease not in in_source], LEASES_PER_STEP):
-            self.target.step(FOLLOWING, ended_leases=batch)
+    def _follow_leases(self) -> None:
+        self.leases.copy_all(self.progress.source_revision)
 
-    def _replica_leases(self) -> list[int]:
-        """Returns the IDs of the replica cluster's leases."""
-        return Source(self.target.remote, self.source.rate).leases()
-
-    def follow_users(self) -> None:
+    def _follow_users(self) -> None:
         """Copies users and roles if they have changed. That requires a snapshot, the only source of password hashes."""
         in_source = self.source.auth_revision()
         if in_source == self._auth_revision:
             return
-        if in_source != Source(self.target.remote, self.source.rate).auth_revision():
+        if in_source != self.replica.auth_revision():
             self._copy_users()
         self._auth_revision = in_source
 

@@ -10,16 +10,16 @@ from typing import Final
 import lmdb
 
 from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.follow.leases import send_leases
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.target import FOLLOWING, LOADING, Record, Target, in_steps
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import in_pages
+from raftkv_node.store.backend.database import LMDB_LIB_VERSION
 from raftkv_node.store.encoding import main_of
 
 SNAPSHOT: Final = "snapshot.db"
 """Name of the snapshot in the buffer directory. The file is always complete, and is kept until it is fully loaded."""
-LEASES_PER_STEP: Final = 2000
-KEYS_PER_TRANSACTION: Final = 8000
 DELETES_PER_STEP: Final = 1000
 """Maximum number of keys deleted by one step."""
 
@@ -56,37 +56,21 @@ def _delete_stale_keys(snapshot: SnapshotFile, target: Target, directory: Path) 
     shutil.rmtree(directory, ignore_errors=True)
     if not any(target.state.position):
         return
-    with lmdb.open(str(directory), map_size=1 << 40, sync=False, metasync=False) as known:
-        for page in _pages(target.keys(), KEYS_PER_TRANSACTION):
+    with lmdb.open(str(directory), map_size=1 << 40, sync=False, metasync=False, lib_version=LMDB_LIB_VERSION) as known:
+        for page in in_steps(target.keys()):
             with known.begin(write=True) as txn:
                 txn.cursor().putmulti(page)
         with known.begin() as txn:
-            gone = [key for _, key in _missing(iter(txn.cursor()), snapshot.records())]
-    for batch in in_pages(gone, DELETES_PER_STEP):
-        target.step(LOADING, gone=batch)
+            for gone in in_steps(_missing(iter(txn.cursor()), snapshot.records())):
+                for batch in in_pages(gone, DELETES_PER_STEP):
+                    target.step(LOADING, gone=[key for _, key in batch])
     shutil.rmtree(directory, ignore_errors=True)
-
-
-def send_leases(target: Target, phase: int, leases: list[tuple[int, int]]) -> None:
-    """Creates the leases in the replica cluster, or updates their granted TTLs. `leases` holds (ID, TTL) pairs."""
-    for batch in in_pages(leases, LEASES_PER_STEP):
-        target.step(phase, leases=[admin_pb2.FollowedLease(id=lease, granted_seconds=ttl) for lease, ttl in batch])
 
 
 def accounts_of(snapshot: SnapshotFile) -> admin_pb2.FollowedAccounts:
     """Returns the snapshot's users and roles, including password hashes, as a message for a step."""
     records = [admin_pb2.FollowedAccount(key=key, value=value) for key, value in snapshot.accounts().items()]
     return admin_pb2.FollowedAccounts(records=records)
-
-
-def _pages(items: Iterator[Record], size: int) -> Iterator[list[Record]]:
-    page: list[Record] = []
-    for item in items:
-        page.append(item)
-        if len(page) >= size:
-            yield page
-            page = []
-    yield page
 
 
 def _missing(known: Iterator[Record], records: Iterator[Record]) -> Iterator[Record]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -25,11 +26,12 @@ from raftkv_node.remote.client import (
     stream_error,
     stub,
 )
+from raftkv_node.remote.streams import responses
 from raftkv_node.store.errors import COMPACTED
 from raftkv_node.util.threads import daemon
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
-_CONCURRENT_CALLS: Final = 16
+_CONCURRENT_CALLS: Final = 64
 WATCH_REQUEST: Final = rpc_pb2.WatchRequest
 
 
@@ -79,7 +81,7 @@ class Watch:
         """Blocks until the source has created the watch. From then on, a compaction cannot make it silently miss
         events."""
         if not self._created.wait(CALL_SECONDS) or self.ended is not None:
-            raise self.ended or RemoteError(f"{self._remote.access.name}: no watch could be opened")
+            raise self.ended or Unreachable(f"{self._remote.access.name}: no watch could be opened")
 
     def request_progress(self) -> None:
         """Requests a progress notification with the source's current revision."""
@@ -100,6 +102,8 @@ class Watch:
             self.ended = Unreachable(f"{self._remote.access.name}: the watch has ended")
         except grpc.RpcError as error:
             self.ended = stream_error(error, self._remote.access)
+        except OSError as error:
+            self.ended = RemoteError(f"the source's changes cannot be written to --buffer: {error}")
         self._created.set()
 
 
@@ -129,10 +133,12 @@ class Source:
         maintenance = stub("Maintenance", self.remote.channel())
         try:
             with partial.open("wb") as file:
-                for piece in maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=self.remote.metadata()):
+                call = maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=self.remote.metadata())
+                for piece in responses(call):
                     self.rate.spend(len(piece.blob))
                     file.write(piece.blob)
         except grpc.RpcError as error:
+            self.remote.use_next_endpoint()
             raise stream_error(error, self.remote.access) from error
         partial.replace(path)
         return SnapshotFile(path, has_digest=True)
@@ -149,17 +155,20 @@ class Source:
 
     def _compact_revision_from_watch(self) -> int:
         """Returns the compact revision, which the API reports only to a watch that starts before that revision."""
+        with closing(self.replay(CALL_SECONDS, key=ABSENT_KEY, start_revision=1)) as watch:
+            return next((int(response.compact_revision) for response in watch if response.canceled), 0)
+
+    def replay(self, stall_seconds: float, **create: Any) -> Generator[rpc_pb2.WatchResponse, None, None]:
+        """Yields the responses of a watch on past revisions. `create` holds the fields of the WatchCreateRequest."""
         requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
-        requests.put(WATCH_REQUEST(create_request=rpc_pb2.WatchCreateRequest(key=ABSENT_KEY, start_revision=1)))
+        requests.put(WATCH_REQUEST(create_request=rpc_pb2.WatchCreateRequest(**create)))
         watch = stub("Watch", self.remote.channel()).Watch
-        call = watch(iter(requests.get, None), timeout=CALL_SECONDS, metadata=self.remote.metadata())
         try:
-            return next((int(response.compact_revision) for response in call if response.canceled), 0)
+            yield from responses(watch(iter(requests.get, None), metadata=self.remote.metadata()), stall_seconds)
         except grpc.RpcError as error:
             raise stream_error(error, self.remote.access) from error
         finally:
             requests.put(None)
-            call.cancel()
 
     def leases(self) -> list[int]:
         """Returns the IDs of all leases."""

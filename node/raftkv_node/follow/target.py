@@ -149,8 +149,8 @@ class Changes:
         self.complete: list[Record] = []
         """The records of the revisions that have been received completely."""
         self.size_bytes = 0
-        self.leases: set[int] = set()
-        """The IDs of the leases that the received keys are attached to."""
+        self.leases: dict[int, int] = {}
+        """Maps the lease of each received key to the newest revision that attached a key to it."""
         self._part: list[Record] = []
         self._main = 0
         self._sub = 0
@@ -167,7 +167,7 @@ class Changes:
             if deleted:
                 data = tombstone_record(kv.key, main)
             else:
-                self.leases.add(kv.lease)
+                self.leases[kv.lease] = main
                 data = record(kv.key, kv.create_revision, main, kv.version, value=kv.value, lease=kv.lease)
             self._part.append((record_id(main, self._sub, deleted), data))
             self._sub += 1

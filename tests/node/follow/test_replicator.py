@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from raftkv_node.follow import progress
-from raftkv_node.follow.replicator import Replicator
+from raftkv_node.follow.leases import LeaseCopier
 
 
 def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -34,15 +33,15 @@ def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatc
     assert told.lag_seconds == 0
 
 
-def test_a_lease_that_another_command_has_just_brought_stays(tmp_path: Path) -> None:
+def test_a_lease_that_another_command_has_just_brought_stays() -> None:
     granted, steps = [1], list[dict[str, Any]]()
 
-    class Beside(Replicator):
-        def _replica_leases(self) -> list[int]:
-            granted.append(2)
-            return [1, 2]
+    def list_replica() -> list[int]:
+        granted.append(2)
+        return [1, 2]
 
+    replica: Any = SimpleNamespace(leases=list_replica)
     source: Any = SimpleNamespace(leases=lambda: list(granted), granted_seconds=lambda new: [(one, 60) for one in new])
     target: Any = SimpleNamespace(step=lambda _phase, **more: steps.append(more))
-    Beside(source, target, tmp_path, 1, progress.Progress()).follow_leases()
+    LeaseCopier(source, replica, target, lambda: None).copy_all(1)
     assert [list(one) for one in steps] == [["leases"]]
