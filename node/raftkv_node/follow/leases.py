@@ -65,7 +65,7 @@ class LeaseCopier:
             self._target.step(FOLLOWING, ended_leases=batch)
 
     def _copy(self, leases: Sequence[int], revision: int) -> None:
-        for page in in_pages(leases[:LEASES_PER_STEP], LEASES_PER_STEP):
+        for page in in_pages(leases, LEASES_PER_STEP):
             ttls = dict(self._source.granted_seconds(page))
             self._check_source()
             changed = [(lease, ttl) for lease, ttl in ttls.items() if self._ttls.get(lease) != ttl]
@@ -89,7 +89,7 @@ class LeaseCopier:
                 f"the lease IDs differ: the source has {len(in_source)} leases and the replica cluster has "
                 f"{len(in_replica)}"
             )
-        for lease in in_source if len(in_source) <= 5 * LEASES_PER_STEP else ():
+        for lease in in_source:
             if self._ttls.get(lease) != in_replica[lease]:
                 raise ClustersDiffer(
                     f"the lease {lease:x} has a TTL of {self._ttls.get(lease, 0)} s in the source and "

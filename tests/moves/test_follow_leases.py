@@ -1,0 +1,76 @@
+"""A cutover and a promotion keep the TTL of every lease, or name the lease."""
+
+import pytest
+from raftkv_node.follow.cutover import Cutover, promote
+from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.target import FOLLOWING
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.remote.client import RemoteError, in_pages
+
+from tests.moves.harness import Follow, move
+
+DAY_SECONDS = 86_400
+
+
+def grant_with_keys(client, count):
+    for page in in_pages(range(1, count + 1), 100):
+        grants = [rpc_pb2.LeaseGrantRequest(ID=lease, TTL=DAY_SECONDS) for lease in page]
+        for call in [client.lease.LeaseGrant.future(grant, timeout=60) for grant in grants]:
+            call.result()
+        puts = [{"request_put": {"key": b"%d" % lease, "lease": lease}} for lease in page]
+        client.kv.Txn(rpc_pb2.TxnRequest(success=puts), timeout=60)
+
+
+@pytest.mark.long
+def test_a_cutover_keeps_the_ttls_of_100_000_new_leases(tmp_path):
+    with move(tmp_path) as sides:
+        target = sides.catch_up().target
+        grant_with_keys(sides.source, 100_000)
+        cutover = Follow(sides.etcd, sides.cluster, tmp_path / "cutover", "--cutover", "--source-is-closed")
+        assert cutover.process.wait(600) == 0, cutover.said()
+        print(cutover.said())
+        assert list(target.leases().granted_seconds) == [DAY_SECONDS] * 100_000
+
+
+def test_keys_never_arrive_before_their_leases(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftkv_node.follow.leases.LEASES_PER_STEP", 2)
+    with move(tmp_path) as sides:
+        replicator = sides.catch_up()
+        grant_with_keys(sides.source, 30)
+        sides.catch_up(replicator)
+        assert sides.replica.leases() == dict.fromkeys(range(1, 31), DAY_SECONDS)
+
+
+def test_a_reused_lease_id_gets_its_new_ttl(tmp_path):
+    with move(tmp_path) as sides:
+        sides.source.grant(1, 600)
+        replicator = sides.catch_up()
+        sides.source.lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=1), timeout=20)
+        grant_with_keys(sides.source, 1)
+        sides.catch_up(replicator)
+        assert sides.replica.leases() == {1: DAY_SECONDS}
+
+
+def test_a_cutover_fails_if_a_ttl_differs(tmp_path):
+    with move(tmp_path) as sides:
+        grant_with_keys(sides.source, 3)
+        replicator = sides.catch_up()
+        replicator.target.step(FOLLOWING, leases=[{"id": 2, "granted_seconds": 5}])
+        with pytest.raises(RemoteError, match="lease 2 has a TTL of 86400 s in the source and 5 s"):
+            Cutover(replicator, 60).run(True)
+        assert sides.source.put(b"unfenced")
+
+
+def test_a_promotion_names_only_the_leases_whose_ttl_is_unknown(tmp_path, capsys):
+    with move(tmp_path) as sides:
+        replicator = sides.catch_up()
+        for lease in (0xAAA, 0xBBB):
+            sides.source.grant(lease, 60)
+            sides.source.put(b"%x" % lease, lease=lease)
+        sides.source.put(b"bbb")
+        sides.source.lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=0xBBB), timeout=20)
+        sides.catch_up(replicator)
+        sides.etcd.members[0].kill()
+        promote(replicator.target, Progress(), None)
+        assert "leases with an unknown TTL: bbb\n" in capsys.readouterr().out
+        assert sides.replica.put(b"promoted")
