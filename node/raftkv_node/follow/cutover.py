@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.follow.comparison import compare_keys
+from raftkv_node.follow.comparison import READ_SECONDS, compare_changes, compare_keys
 from raftkv_node.follow.leases import report_unknown_ttls
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
@@ -31,6 +31,8 @@ from raftkv_node.remote.fence import fences, lift_fence, raise_fence
 
 MAX_LAG_REVISIONS: Final = 1000
 """Maximum lag at which the source is fenced. Replicating the rest blocks writes for some tens of milliseconds."""
+MAX_CATCH_UP_ROUNDS: Final = 5
+"""Maximum number of times that new changes are replicated and compared before the source is fenced."""
 STATE_TIMEOUT_SECONDS: Final = 3.0
 """Timeout for checking whether the replica cluster accepts writes. It is short because the source is fenced
 meanwhile."""
@@ -90,6 +92,11 @@ class Cutover:
         keys = compare_keys(self._source.remote, self._target.remote, revision)
         self._log(f"{keys} keys match at revision {revision}")
         self._shutdown.open_reasons()
+        for _ in range(MAX_CATCH_UP_ROUNDS):
+            compared, revision = revision, self._replicator.catch_up()
+            compare_changes(self._source, self._replicator.replica, compared, revision, READ_SECONDS)
+            if revision - compared <= MAX_LAG_REVISIONS:
+                break
         self._claim()
         began = time.monotonic()
         try:
@@ -173,11 +180,12 @@ class Cutover:
     def _drain(self, deadline: float, compared: int) -> int:
         """Replicates the fenced source's remaining changes, compares both clusters, and returns the final revision.
 
-        Only keys modified after the revision `compared` are compared in full. Raises `RemoteError` if the clusters
+        Only the changes after the revision `compared` are compared. Raises `RemoteError` if the clusters
         differ or the `deadline` passes.
         """
         last = self._replicator.catch_up(deadline)
-        keys = compare_keys(self._source.remote, self._target.remote, last, compared)
+        left_seconds = max(deadline - time.monotonic(), 1.0)
+        keys = compare_changes(self._source, self._replicator.replica, compared, last, left_seconds)
         leases = self._replicator.leases.compare()
         if self._source.cluster_id_and_revision()[1] != last or time.monotonic() >= deadline:
             raise RemoteError("the source accepted a write during the cutover, or the cutover exceeded --fence-seconds")
