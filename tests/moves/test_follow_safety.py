@@ -88,7 +88,7 @@ def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
         assert follow.end() == 0
 
 
-def test_a_half_sent_revision_is_compared_once_it_is_complete(etcd, tmp_path):
+def test_a_half_sent_revision_is_compared_before_it_is_completed(etcd, tmp_path):
     source = Client(etcd.members[0].endpoint)
     with cluster(tmp_path / "replica", 1, "disk") as replica:
         target = Client(replica.members[0].endpoint)
@@ -111,7 +111,8 @@ def test_a_half_sent_revision_is_compared_once_it_is_complete(etcd, tmp_path):
         assert_same(source, target)
         with pytest.raises(continuity.Diverged):
             resume(steps, b"another history")
-        assert steps.fetch_state().phase == LOADING, "the mixture can be neither read nor promoted"
+        assert (steps.fetch_state().phase, steps.state.revision) == (FOLLOWING, 3)
+        assert target.range().kvs == source.range(revision=3).kvs
 
 
 def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path):
@@ -125,9 +126,10 @@ def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path)
         ahead.target.step(LOADING, [first])
         behind.target.fetch_state()
         ahead.target.step(LOADING, others)
-        with pytest.raises(Overtaken):
-            continuity.check_snapshot_continues(snapshot, behind.target, tmp_path / "keys")
         continuity.check_snapshot_continues(snapshot, behind.target, tmp_path / "keys")
+        behind.target.source = ahead.target.source
+        with pytest.raises(Overtaken):
+            behind.target.step(LOADING)
 
 
 def test_a_hash_that_times_out_keeps_the_connection_of_the_watch(monkeypatch):

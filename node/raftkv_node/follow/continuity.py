@@ -2,13 +2,16 @@
 
 A cluster ID proves nothing: an etcd that is restored with its old flags keeps its ID, and then reuses revision numbers
 for other changes. A restore always breaks the watch, so the proof is repeated whenever the follower reconnects.
+
+The proof always precedes the first change to the replica cluster. The cluster therefore never holds records of two
+histories, and no state needs to survive a restart of the command.
 """
 
 from __future__ import annotations
 
-import hashlib
+import heapq
 import shutil
-from collections.abc import Iterator
+from itertools import groupby, takewhile
 from pathlib import Path
 from typing import Final
 
@@ -16,13 +19,17 @@ import grpc
 import lmdb
 
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.follow.comparison import READ_SECONDS, ClustersDiffer, compare_keys, keys_at
-from raftkv_node.follow.target import FOLLOWING, Overtaken, Target
+from raftkv_node.follow.comparison import READ_SECONDS, ClustersDiffer, compare_keys
+from raftkv_node.follow.target import Overtaken, Record, Target
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Remote, RemoteError, stub
-from raftkv_node.store.encoding import is_tombstone, main_of, record_key
+from raftkv_node.store.apply.replica_cluster import record_digests
+from raftkv_node.store.backend.database import LMDB_LIB_VERSION
+from raftkv_node.store.encoding import is_tombstone, main_of, record_id
 
 _INDEX_MAX_BYTES: Final = 1 << 40
+_SAME, _ABSENT, _DIFFERENT = b"s", b"a", b"d"
+"""States of a snapshot's key in the replica cluster: it has the same newest record, no record, or another record."""
 
 
 class Diverged(RemoteError):
@@ -64,47 +71,69 @@ def _hash(remote: Remote, revision: int) -> object:
     return response.hash, max(0, response.compact_revision)
 
 
-def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Path) -> None:
-    """Raises `Diverged` unless the replica has every key that loading the snapshot would take for granted.
+def check_staged(target: Target, records: list[Record]) -> None:
+    """Raises `Diverged` unless the replica's incomplete revision is the beginning of the source's `records`."""
+    state = target.state
+    first = record_id(state.revision + 1)
+    if list(target.records(first)) != [record_digests(item) for item in records if first <= item[0] <= state.position]:
+        raise Diverged(f"revision {state.revision + 1} differs")
 
-    Loading skips the snapshot's records up to the replica's position. Those that are still visible must therefore be
-    the replica's own. A replica that is loading serves no values, so only its keys and revisions are compared.
-    """
+
+def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Path) -> None:
+    """Raises `Diverged` unless the snapshot has the history of the records that the replica already holds."""
     state = target.state
     if not any(state.position):
         return
-    readable = state.phase == FOLLOWING
+    if snapshot.revision < max(state.revision, main_of(state.position)):
+        raise Diverged(f"its snapshot ends at revision {snapshot.revision}")
     shutil.rmtree(scratch, ignore_errors=True)
     try:
-        with lmdb.open(str(scratch), map_size=_INDEX_MAX_BYTES, sync=False) as index, index.begin(write=True) as txn:
-            for rid, data in snapshot.records():
-                skipped = main_of(rid) <= state.revision if readable else rid <= state.position
-                if not skipped and main_of(rid) > snapshot.compact_revision:
-                    break
-                name = _digest(record_key(data))
-                if skipped and not is_tombstone(rid):
-                    txn.put(name, _digest(data) if readable else rid)
-                else:
-                    txn.delete(name)
-            for key, content in _contents(target, readable):
-                if txn.get(_digest(key)) == content:
-                    txn.delete(_digest(key))
-            differing = txn.stat()["entries"]
+        with (
+            lmdb.open(str(scratch), map_size=_INDEX_MAX_BYTES, sync=False, lib_version=LMDB_LIB_VERSION) as index,
+            index.begin(write=True) as keys,
+        ):
+            _compare_records(snapshot, target, keys)
+    except Diverged as error:
+        now = target.fetch_state()
+        if (now.position, now.compact_revision) != (state.position, state.compact_revision):
+            raise Overtaken(
+                f"{target.remote.access.name} was changed by another process during the comparison"
+            ) from error
+        raise
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
-    if differing and not readable and target.fetch_state().position != state.position:
-        raise Overtaken(f"{target.remote.access.name} was loaded by another process during the comparison")
-    if differing:
+
+
+def _compare_records(snapshot: SnapshotFile, target: Target, keys: lmdb.Transaction) -> None:
+    """Compares both sides record by record, and tracks the state of each of the snapshot's keys in `keys`.
+
+    A record may be missing on one side only if a compaction can have removed it. Loading skips the snapshot's records
+    up to the replica's position, so each of them that is still visible must be the replica's newest record of its key.
+    """
+    state = target.state
+    loaded_end = max(state.position + b"\0", record_id(state.revision + 1))
+    end = max(loaded_end, record_id(snapshot.compact_revision + 1))
+    merged = heapq.merge(
+        ((record_digests(item), True) for item in takewhile(lambda item: item[0] < end, snapshot.records())),
+        ((digests, False) for digests in target.records()),
+    )
+    for rid, group in groupby(merged, key=lambda item: item[0][0]):
+        (digests, in_snapshot), *other = group
+        key = digests[1]
+        compacted = max(snapshot.compact_revision, state.compact_revision if in_snapshot else 0)
+        differs = other[0][0] != digests if other else main_of(rid) > compacted
+        if differs:
+            raise Diverged(f"revision {main_of(rid)} differs")
+        if other or rid >= loaded_end:  # The replica has this record, or will load it.
+            keys.put(key, _SAME)
+        elif not in_snapshot:
+            if keys.get(key) is not None:
+                keys.put(key, _DIFFERENT)
+        elif keys.get(key) not in (None, _ABSENT):
+            keys.put(key, _DIFFERENT)
+        elif is_tombstone(rid):
+            keys.delete(key)
+        else:
+            keys.put(key, _ABSENT)
+    if differing := sum(value != _SAME for _, value in keys.cursor()):
         raise Diverged(f"{differing} keys from revision {state.revision} or earlier differ")
-
-
-def _contents(target: Target, readable: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Yields each key of the replica with the digest of its record, or with the record's ID if values cannot be
-    read."""
-    if readable:
-        return ((kv.key, _digest(kv.SerializeToString())) for kv in keys_at(target.remote, target.state.revision))
-    return ((key, rid) for rid, key in target.keys())  # noqa: SIM118 (not a mapping)
-
-
-def _digest(data: bytes) -> bytes:
-    return hashlib.blake2b(data, digest_size=16).digest()

@@ -18,12 +18,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.comparison import READ_SECONDS, compare_changes, compare_keys
 from raftkv_node.follow.leases import report_unknown_ttls
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
-from raftkv_node.follow.snapshot_loader import SNAPSHOT, load_snapshot
+from raftkv_node.follow.snapshot_loader import SNAPSHOT, finish_loading
 from raftkv_node.follow.source_shutdown import CLOSED_SECONDS, ShutdownMonitor
 from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
 from raftkv_node.remote.client import Interrupted, RemoteError, Unfinished, Unreachable
@@ -212,7 +211,7 @@ def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
             raise RemoteError(
                 "the cluster has loaded only part of a snapshot: set --buffer to the directory that holds the snapshot"
             )
-        load_snapshot(SnapshotFile(buffer / SNAPSHOT), target, progress, buffer)
+        finish_loading(target, progress, buffer)
     missing = max(0, target.state.source_revision - target.state.revision)
     if state.phase != TAKING_OVER:
         report_unknown_ttls(target, progress.log)

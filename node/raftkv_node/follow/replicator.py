@@ -8,7 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.follow.continuity import Diverged, check_same_state, check_snapshot_continues
+from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.follow.continuity import Diverged, check_same_state, check_snapshot_continues, check_staged
 from raftkv_node.follow.leases import LeaseCopier
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.snapshot_loader import SNAPSHOT, accounts_of, load_snapshot
@@ -16,7 +17,6 @@ from raftkv_node.follow.source import Source, Watch
 from raftkv_node.follow.spool import Spool
 from raftkv_node.follow.target import (
     FOLLOWING,
-    LOADING,
     OPENED,
     STEP_BYTES,
     TAKING_OVER,
@@ -69,8 +69,6 @@ class Replicator:
         """Whether a new snapshot must be loaded, because the watch cannot be resumed."""
         self._proven = False
         """Whether the source has shown that it has the replica's history, and no connection has failed since."""
-        self._resumed_revision = 0
-        """A revision whose first part predates the last proof, and could not be read by it. 0 if there is none."""
 
     def run(self, done: Callable[[], bool]) -> None:
         """Replicates until `done` returns true or the replica cluster is opened for writes.
@@ -129,8 +127,6 @@ class Replicator:
         if self.target.remote.login_refused and state.phase == FOLLOWING:
             self._copy_users()
             self._check_login()
-        if not self._proven and state.phase == FOLLOWING and main_of(state.position) > state.revision:
-            self._resumed_revision = main_of(state.position)
         if state.phase != FOLLOWING or self._needs_snapshot:
             self._load()
             self._needs_snapshot = False
@@ -149,15 +145,6 @@ class Replicator:
             if COMPACTED.message in str(error):
                 raise Compacted from error
             raise
-
-    def _prove_resumed(self) -> None:
-        """Checks the replica after it has shown records of an earlier attempt, which could not be read until now."""
-        try:
-            self._prove(self.target.state.revision)
-        except Diverged:
-            self.target.step(LOADING)  # A mixture of two histories must be neither served nor promoted.
-            raise
-        self._resumed_revision = 0
 
     def _check_login(self) -> None:
         """Stops if the replica rejects the password although it has the source's users. Each retry costs a snapshot."""
@@ -193,21 +180,29 @@ class Replicator:
         """Loads a snapshot of the source. The watch for later changes is opened first, so that none is missed."""
         _, revision = self.source.cluster_id_and_revision()
         self._open(revision + 1)
-        path = self._buffer / SNAPSHOT
-        snapshot = self.source.snapshot(path)
-        while snapshot.revision < revision:  # the snapshot came from a lagging member
-            snapshot = self.source.snapshot(path)
-        resumes = self.target.state.phase == LOADING and any(self.target.state.position)
-        try:
-            if self.target.state.source_cluster_id == self.target.source:  # Otherwise the first step is refused.
-                check_snapshot_continues(snapshot, self.target, self._buffer / "keys")
-        except Diverged:
-            path.unlink()  # `promote` would load it.
-            raise
+        snapshot = self._proven_snapshot(SNAPSHOT, revision)
         self.leases.reset(load_snapshot(snapshot, self.target, self.progress, self._buffer), snapshot.revision)
         self._auth_revision = 0
-        if resumes or self._resumed_revision:
-            self._prove_resumed()
+
+    def _proven_snapshot(self, name: str, revision: int) -> SnapshotFile:
+        """Downloads a snapshot at `revision` or later that continues the replica's history.
+
+        The file gets its `name` only after the proof, because `promote` may need the file that it replaces.
+        """
+        path = self._buffer / "unproven.db"
+        try:
+            while (snapshot := self.source.snapshot(path)).revision < revision:  # it came from a lagging member
+                self.check_watch()
+                self.progress.log(f"the snapshot ends before revision {revision}; downloading another one")
+                time.sleep(RETRY_SECONDS)
+            self.check_watch()
+            # The first step is refused if the replica follows a source with another ID.
+            if not self._proven and self.target.state.source_cluster_id == self.target.source:
+                check_snapshot_continues(snapshot, self.target, self._buffer / "keys")
+            snapshot.path = path.replace(self._buffer / name)
+            return snapshot
+        finally:
+            path.unlink(missing_ok=True)
 
     # -- live changes -------------------------------------------------------------------------------------------------
 
@@ -228,8 +223,6 @@ class Replicator:
                 raise ended
             if self._changes.size_bytes >= STEP_BYTES or not self._spool.waiting_bytes:
                 self._send()
-            if 0 < self._resumed_revision <= self.target.state.revision:
-                self._prove_resumed()
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
         if response.compact_revision:
@@ -243,6 +236,8 @@ class Replicator:
         """Sends the complete revisions, except for records that a snapshot or another process has already delivered."""
         records = self._changes.take()
         newest = main_of(records[-1][0]) if records else self._watched_revision
+        if self.target.state.revision < main_of(self.target.state.position) <= newest:
+            check_staged(self.target, records)
         attached_at, self._changes.leases = self._changes.leases, {}
         self.leases.copy_attached(attached_at, self.progress.source_revision)
         while records := [item for item in records if self._is_next(item[0])]:
@@ -311,6 +306,6 @@ class Replicator:
 
     def _copy_users(self) -> None:
         self.progress.log("users or roles have changed; reading them from a snapshot")
-        path = self._buffer / "users.db"
-        self.target.step(FOLLOWING, accounts=accounts_of(self.source.snapshot(path)))
-        path.unlink()
+        snapshot = self._proven_snapshot("users.db", self.source.cluster_id_and_revision()[1])
+        self.target.step(FOLLOWING, accounts=accounts_of(snapshot))
+        snapshot.path.unlink()

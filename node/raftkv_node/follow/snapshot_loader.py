@@ -10,6 +10,7 @@ from typing import Final
 import lmdb
 
 from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.follow.continuity import check_snapshot_continues
 from raftkv_node.follow.leases import send_leases
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.target import FOLLOWING, LOADING, Record, Target, in_steps
@@ -46,6 +47,13 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
     snapshot.path.unlink()
     progress.log(f"the snapshot is loaded, and the cluster serves reads at revision {snapshot.revision}")
     return leases
+
+
+def finish_loading(target: Target, progress: Progress, buffer: Path) -> None:
+    """Loads the rest of the snapshot that an earlier command left in `buffer`, unless it has another history."""
+    snapshot = SnapshotFile(buffer / SNAPSHOT)
+    check_snapshot_continues(snapshot, target, buffer / "keys")
+    load_snapshot(snapshot, target, progress, buffer)
 
 
 def _delete_stale_keys(snapshot: SnapshotFile, target: Target, directory: Path) -> None:

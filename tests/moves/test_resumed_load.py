@@ -1,0 +1,61 @@
+"""Records of another history never reach a replica cluster, wherever `raftkv follow` is killed."""
+
+import pytest
+from raftkv_node.follow.continuity import Diverged
+from raftkv_node.follow.cutover import promote
+from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.snapshot_loader import SNAPSHOT
+from raftkv_node.follow.target import FOLLOWING, LOADING
+from raftkv_node.store.encoding import record, record_id
+
+from tests.moves.harness import assert_same, move
+
+
+def partly_loaded(sides, value):
+    """Writes two keys, and returns the replica cluster after it has loaded the first one with this value."""
+    for key in (b"a", b"b"):
+        sides.source.put(key, b"source")
+    replicator = sides.replicator()
+    target = replicator.target
+    target.source = replicator.source.cluster_id_and_revision()[0]
+    target.step(LOADING)
+    target.step(LOADING, [(record_id(2), record(b"a", 2, 2, 1, value=value, lease=0))])
+    return target
+
+
+def test_a_load_resumes_from_the_same_history(tmp_path):
+    with move(tmp_path) as sides:
+        partly_loaded(sides, b"source")
+        sides.catch_up()
+        assert_same(sides.source, sides.replica)
+
+
+def test_a_load_from_another_history_changes_neither_the_replica_nor_the_buffer(tmp_path):
+    with move(tmp_path) as sides:
+        target = partly_loaded(sides, b"before the restore")
+        (tmp_path / SNAPSHOT).write_bytes(b"the snapshot that a promotion needs")
+        with pytest.raises(Diverged):
+            sides.catch_up()
+        assert (target.fetch_state().phase, target.state.position) == (LOADING, record_id(2))
+        assert (tmp_path / SNAPSHOT).read_bytes() == b"the snapshot that a promotion needs"
+
+
+def test_a_promotion_rejects_a_snapshot_of_another_history(tmp_path):
+    with move(tmp_path) as sides:
+        target = partly_loaded(sides, b"before the restore")
+        sides.replicator().source.snapshot(tmp_path / SNAPSHOT)
+        with pytest.raises(Diverged):
+            promote(target, Progress(), tmp_path)
+        assert target.fetch_state().phase == LOADING
+
+
+def test_a_staged_record_of_another_history_is_detected_after_a_compaction(tmp_path):
+    """Loading would drop the key `a`, because the snapshot does not have the staged record."""
+    with move(tmp_path) as sides:
+        sides.source.put(b"a")
+        target = sides.catch_up().target
+        target.step(FOLLOWING, [(record_id(3), record(b"a", 2, 3, 2, value=b"", lease=0))])
+        sides.source.compact([sides.source.put(b"b") for _ in range(3)][-1])
+        with pytest.raises(Diverged):
+            sides.catch_up()
+        assert (target.fetch_state().phase, target.state.revision) == (FOLLOWING, 2)
