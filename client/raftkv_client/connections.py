@@ -17,8 +17,10 @@ OPTIONS: tuple[Option, ...] = (
     # Range and watch responses can exceed gRPC's default limit of 4 MB.
     ("grpc.max_receive_message_length", -1),
     # Keepalive pings detect a hung member or a broken network. etcd allows one ping every five seconds.
-    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_time_ms", 8_000),
     ("grpc.keepalive_timeout_ms", 5_000),
+    # Newer gRPC releases apply this timeout to keepalive pings instead. It defaults to a minute.
+    ("grpc.http2.ping_timeout_ms", 5_000),
     ("grpc.http2.max_pings_without_data", 0),
     # gRPC also uses the minimum reconnect backoff as the timeout of a connection attempt.
     ("grpc.initial_reconnect_backoff_ms", 100),

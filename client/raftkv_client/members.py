@@ -22,7 +22,7 @@ MAX_BACKOFF_SECONDS = 1.0
 MIN_ATTEMPT_SECONDS = 1.0
 LOGINS_PER_CALL = 3
 
-_NOT_SENT = ("failed to connect to all addresses", "DNS resolution failed")
+_NOT_SENT = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving ")
 """Prefixes of the gRPC error messages which mean that no connection was available, so the request was not sent."""
 _REJECTED_BEFORE_PROPOSAL = (
     "etcdserver: no leader",
