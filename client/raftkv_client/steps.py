@@ -15,9 +15,14 @@ Metadata: TypeAlias = tuple[tuple[str, str], ...]
 
 
 class Stream(Protocol):
-    """A call with a stream of responses."""
+    """A call with a stream of responses.
+
+    If a wait is interrupted, the executor either keeps the response for the next wait or cancels the call.
+    """
 
     def cancel(self) -> object: ...
+
+    def cancelled(self) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,31 @@ from raftkv_client.steps import Failure, Flow, Open, Pause, Receive, Send, Step
 T = TypeVar("T")
 
 
+class _Stream:
+    """A response stream that survives the cancellation of a waiting task. gRPC itself would cancel the call."""
+
+    def __init__(self, call: Any) -> None:
+        self._call = call
+        self._reading: asyncio.Task[Any] | None = None
+
+    def cancel(self) -> None:
+        self._call.cancel()
+
+    def cancelled(self) -> bool:
+        return bool(self._call.cancelled())
+
+    async def read(self) -> Any:
+        while True:
+            if self._reading is None:
+                self._reading = asyncio.create_task(self._call.read())
+                # Retrieving the exception keeps asyncio from logging it if no task waits again.
+                self._reading.add_done_callback(lambda task: task.cancelled() or task.exception())
+            if self._reading.done():
+                finished, self._reading = self._reading, None
+                return finished.result()
+            await asyncio.wait([self._reading])
+
+
 class Tasks:
     """Holds the gRPC channels to all members and runs flows. It is bound to the event loop of its first call."""
 
@@ -55,7 +80,7 @@ class Tasks:
                     raise Failure("UNAVAILABLE", "the member closed the stream")
                 return response
             call = self._method(step)(step.message, timeout=step.timeout, metadata=step.metadata)
-            return call if isinstance(step, Open) else await call
+            return _Stream(call) if isinstance(step, Open) else await call
         except grpc.aio.AioRpcError as error:
             raise Failure(error.code().name, error.details() or "") from None
         except grpc.aio.UsageError as error:  # the channel is closed

@@ -31,6 +31,7 @@ class Threads:
 
     def run(self, flow: Flow[T], pause: Callable[[float], object] = time.sleep) -> T:
         """Runs the flow to completion and returns its result. `pause` sleeps for at most the given seconds."""
+        step = None
         try:
             step = next(flow)
             while True:
@@ -42,6 +43,10 @@ class Threads:
                     step = flow.send(result)
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
+        except BaseException:
+            if isinstance(step, Receive):  # KeyboardInterrupt may have discarded a response.
+                step.stream.cancel()
+            raise
         finally:
             flow.close()
 

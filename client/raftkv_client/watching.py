@@ -42,7 +42,6 @@ class ResumableWatch:
         self._pending: deque[Event] = deque()
         self._delivered = start_revision - 1
         self._stream: Stream | None = None
-        self._intact = False
         self._metadata: Metadata = ()
         self._failures = 0
         self._opened = 0.0
@@ -58,8 +57,13 @@ class ResumableWatch:
     def close(self) -> None:
         """Cancels the watch, from any thread. A pending `next` returns None."""
         self.closed = True
-        if self._stream is not None:
-            self._stream.cancel()
+        if (stream := self._stream) is not None:
+            stream.cancel()
+
+    def _disconnect(self) -> None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            stream.cancel()
 
     def open(self) -> Flow[None]:
         """Waits until a member has created the watch. No event after that point is missed.
@@ -68,8 +72,12 @@ class ResumableWatch:
             Error: if the watch is not created within the client's request timeout.
         """
         open_deadline = time.monotonic() + self._members.timeout
-        while not (self.created or self.closed):
-            yield from self._advance(open_deadline)
+        try:
+            while not (self.created or self.closed):
+                yield from self._advance(open_deadline)
+        except GeneratorExit:
+            self._disconnect()  # A context that was never entered does not close its watch.
+            raise
 
     def next(self) -> Flow[Event | None]:
         """Returns the next event, or None if the watch was closed."""
@@ -85,27 +93,23 @@ class ResumableWatch:
     def _advance(self, open_deadline: float | None) -> Flow[None]:
         """Receives and processes one response, connecting first if necessary, or handles one failure."""
         try:
-            if not self._intact:
+            if self._stream is None or self._stream.cancelled():
                 yield from self._connect()
-            # A cancelled wait (for example, a cancelled task) may have lost a response, so the next wait must
-            # reconnect.
-            stream, self._intact = self._stream, False
-            assert stream is not None
-            response = response_type(_METHOD).FromString((yield Receive(stream)))
+            assert self._stream is not None
+            response = response_type(_METHOD).FromString((yield Receive(self._stream)))
             if response.canceled:
+                self._disconnect()
                 self._raise_cancelled(response)
-            self._intact = True
             self._failures = 0
             self._handle_response(response)
-        except GeneratorExit:
-            if self._stream is not None:
-                self._stream.cancel()
-            raise
         except Failure as failure:
+            self._disconnect()
             if not self.closed:
                 yield from self._handle_failure(failure, open_deadline)
 
     def _connect(self) -> Flow[None]:
+        if self._members.closed:
+            raise Error("the client is closed", "CANCELLED")
         now = time.monotonic()
         try:
             self._metadata = yield from self._members.metadata(False, now + self._members.timeout)
@@ -155,8 +159,8 @@ class ResumableWatch:
         self._failures += 1
         login = self._members.should_reauthenticate(failure.text, self._metadata)
         retry = login or failure.code in _RECONNECT_CODES or failure.text == _BUSY
+        if retry and not login:
+            self._members.fail_over_from(self.member)
         if not retry or (open_deadline is not None and now >= open_deadline):
             raise error_of(failure)
-        if not login:
-            self._members.fail_over_from(self.member)
         yield Pause(backoff_seconds(self._failures, self._members.count))
