@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Self
+from typing import Literal, Self
 
 from raftkv_client import keys, requests
 from raftkv_client.connections import Tls, targets
@@ -13,7 +13,7 @@ from raftkv_client.leases import LeaseKeeper
 from raftkv_client.locks import Claim, LeaderObserver, holder
 from raftkv_client.members import Members, Observer
 from raftkv_client.tasks import Tasks
-from raftkv_client.transactions import Compare, Key, Operation, Txn, TxnResult
+from raftkv_client.transactions import Compare, Operation, Txn, TxnResult
 from raftkv_client.values import (
     Data,
     Deleted,
@@ -267,10 +267,25 @@ class Watch:
         self._resumable.close()
 
 
+class _Lost(asyncio.Event):
+    """An event that also reads as set while the lease's renewals are too stalled to set it."""
+
+    def __init__(self, is_lost: Callable[[], bool]) -> None:
+        super().__init__()
+        self._is_lost = is_lost
+
+    def is_set(self) -> bool:
+        return super().is_set() or self._is_lost()
+
+    async def wait(self) -> Literal[True]:
+        return self.is_set() or await super().wait()
+
+
 class Lease:
     """A lease that a background task renews for the duration of its context.
 
-    Leaving the context revokes the lease, which deletes its keys.
+    Leaving the context revokes the lease, which deletes its keys. Entering it again grants a new lease and clears
+    `lost`.
 
     Attributes:
         lost: an event that is set if the lease is lost before it is closed. Its keys are then deleted, or soon will be.
@@ -280,8 +295,8 @@ class Lease:
         self._tasks = tasks
         self._keeper = keeper
         self._on_lost = on_lost
-        self._task: asyncio.Task[None] | None = None
-        self.lost = asyncio.Event()
+        self._task: asyncio.Task[bool] | None = None
+        self.lost: asyncio.Event = _Lost(lambda: self._keeper.is_lost())  # noqa: PLW0108 (the keeper changes)
 
     @property
     def id(self) -> int:
@@ -302,22 +317,32 @@ class Lease:
         await self.close()
 
     async def open(self) -> None:
-        """Grants the lease and starts renewing it. Call this method only once."""
-        await self._tasks.run(self._keeper.grant())
-        self._task = asyncio.create_task(self._keep(), name=f"raftkv-lease-{self.id:x}")
+        """Grants the lease and starts renewing it. Raises RuntimeError if it is already open."""
+        await self._open()
 
-    async def _keep(self) -> None:
-        if await self._tasks.run(self._keeper.keep()):
+    async def _open(self) -> LeaseKeeper:
+        keeper = self._keeper = self._keeper.successor()
+        self.lost.clear()
+        await self._tasks.run(keeper.grant())
+        self._task = asyncio.create_task(self._tasks.run(keeper.keep()), name=f"raftkv-lease-{keeper.id:x}")
+        self._task.add_done_callback(lambda _: self._stopped(keeper))
+        return keeper
+
+    def _stopped(self, keeper: LeaseKeeper) -> None:
+        if keeper.stopped() and keeper is self._keeper:
             self.lost.set()
             if self._on_lost is not None:
                 self._on_lost()
 
     async def close(self) -> None:
         """Stops renewing the lease and revokes it, which deletes its keys."""
-        self._keeper.closed = True
-        if self._task is not None:
+        await self._close(self._keeper)
+
+    async def _close(self, keeper: LeaseKeeper) -> None:
+        keeper.close()
+        if self._task is not None and keeper is self._keeper:
             self._task.cancel()
-        await self._tasks.run(self._keeper.revoke())
+        await self._tasks.run(keeper.revoke())
 
 
 class Lock:
@@ -331,7 +356,7 @@ class Lock:
     def __init__(self, client: Client, claim: Claim, ttl: int) -> None:
         self._claim = claim
         self._tasks = client._tasks
-        self.lease = client.lease(ttl, on_lost=claim.lost)
+        self.lease = client.lease(ttl)
 
     @property
     def key(self) -> bytes:
@@ -346,7 +371,7 @@ class Lock:
     @property
     def held(self) -> Compare:
         """A transaction comparison that is true while this holder still holds the lock."""
-        return Key(self.key).create_revision == self.fence
+        return self._claim.held
 
     @property
     def lost(self) -> asyncio.Event:
@@ -363,16 +388,18 @@ class Lock:
         await self.release()
 
     async def acquire(self) -> None:
-        """Waits until the lock is acquired.
+        """Waits until the lock is acquired. Each acquisition has its own lease, key and fencing token.
 
         Raises:
             DeadlineExceeded: if the lock is not acquired within its timeout.
+            RuntimeError: if this object is already acquired or waiting. The lock is not reentrant.
         """
-        await self.lease.open()
+        keeper = await self.lease._open()
         try:
-            await self._tasks.run(self._claim.acquire(self.lease.id))
+            claim = self._claim = self._claim.successor()
+            await self._tasks.run(claim.acquire(keeper))
         except BaseException:
-            await self.lease.close()
+            await self.lease._close(keeper)
             raise
 
     async def release(self) -> None:

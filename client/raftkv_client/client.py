@@ -13,7 +13,7 @@ from raftkv_client.leases import LeaseKeeper
 from raftkv_client.locks import Claim, LeaderObserver, holder
 from raftkv_client.members import Members, Observer
 from raftkv_client.threads import Threads
-from raftkv_client.transactions import Compare, Key, Operation, Txn, TxnResult
+from raftkv_client.transactions import Compare, Operation, Txn, TxnResult
 from raftkv_client.values import (
     Data,
     Deleted,
@@ -261,10 +261,25 @@ class Watch:
         self._resumable.close()
 
 
+class _Lost(threading.Event):
+    """An event that also reads as set while the lease's renewals are too stalled to set it."""
+
+    def __init__(self, is_lost: Callable[[], bool]) -> None:
+        super().__init__()
+        self._is_lost = is_lost
+
+    def is_set(self) -> bool:
+        return super().is_set() or self._is_lost()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        return self.is_set() or super().wait(timeout) or self.is_set()
+
+
 class Lease:
     """A lease that a background thread renews for the duration of its context.
 
-    Leaving the context revokes the lease, which deletes its keys.
+    Leaving the context revokes the lease, which deletes its keys. Entering it again grants a new lease and clears
+    `lost`.
 
     Attributes:
         lost: an event that is set if the lease is lost before it is closed. Its keys are then deleted, or soon will be.
@@ -274,8 +289,9 @@ class Lease:
         self._threads = threads
         self._keeper = keeper
         self._on_lost = on_lost
-        self._closing = threading.Event()
-        self.lost = threading.Event()
+        self._changed = threading.Condition()
+        """Guards the replacement of the keeper, and wakes the renewing thread when its keeper is closed."""
+        self.lost: threading.Event = _Lost(lambda: self._keeper.is_lost())  # noqa: PLW0108 (the keeper changes)
 
     @property
     def id(self) -> int:
@@ -294,21 +310,40 @@ class Lease:
         self.close()
 
     def open(self) -> None:
-        """Grants the lease and starts renewing it. Call this method only once."""
-        self._threads.run(self._keeper.grant())
-        threading.Thread(target=self._keep, name=f"raftkv-lease-{self.id:x}", daemon=True).start()
+        """Grants the lease and starts renewing it. Raises RuntimeError if it is already open."""
+        self._open()
 
-    def _keep(self) -> None:
-        if self._threads.run(self._keeper.keep(), self._closing.wait):
-            self.lost.set()
-            if self._on_lost is not None:
+    def _open(self) -> LeaseKeeper:
+        with self._changed:
+            keeper = self._keeper = self._keeper.successor()
+            self.lost.clear()
+        self._threads.run(keeper.grant())
+        threading.Thread(target=self._keep, args=(keeper,), name=f"raftkv-lease-{keeper.id:x}", daemon=True).start()
+        return keeper
+
+    def _keep(self, keeper: LeaseKeeper) -> None:
+        def pause(seconds: float) -> None:
+            with self._changed:
+                self._changed.wait_for(lambda: keeper.closed, seconds)
+
+        try:
+            self._threads.run(keeper.keep(), pause)
+        finally:
+            with self._changed:
+                if is_lost := keeper.stopped() and keeper is self._keeper:
+                    self.lost.set()
+            if is_lost and self._on_lost is not None:
                 self._on_lost()
 
     def close(self) -> None:
         """Stops renewing the lease and revokes it, which deletes its keys."""
-        self._keeper.closed = True
-        self._closing.set()
-        self._threads.run(self._keeper.revoke())
+        self._close(self._keeper)
+
+    def _close(self, keeper: LeaseKeeper) -> None:
+        with self._changed:
+            keeper.close()
+            self._changed.notify_all()
+        self._threads.run(keeper.revoke())
 
 
 class Lock:
@@ -322,7 +357,7 @@ class Lock:
     def __init__(self, client: Client, claim: Claim, ttl: int) -> None:
         self._claim = claim
         self._threads = client._threads
-        self.lease = client.lease(ttl, on_lost=claim.lost)
+        self.lease = client.lease(ttl)
 
     @property
     def key(self) -> bytes:
@@ -337,7 +372,7 @@ class Lock:
     @property
     def held(self) -> Compare:
         """A transaction comparison that is true while this holder still holds the lock."""
-        return Key(self.key).create_revision == self.fence
+        return self._claim.held
 
     @property
     def lost(self) -> threading.Event:
@@ -352,16 +387,18 @@ class Lock:
         self.release()
 
     def acquire(self) -> None:
-        """Waits until the lock is acquired.
+        """Waits until the lock is acquired. Each acquisition has its own lease, key and fencing token.
 
         Raises:
             DeadlineExceeded: if the lock is not acquired within its timeout.
+            RuntimeError: if this object is already acquired or waiting. The lock is not reentrant.
         """
-        self.lease.open()
+        keeper = self.lease._open()
         try:
-            self._threads.run(self._claim.acquire(self.lease.id))
+            claim = self._claim = self._claim.successor()
+            self._threads.run(claim.acquire(keeper))
         except BaseException:
-            self.lease.close()
+            self.lease._close(keeper)
             raise
 
     def release(self) -> None:

@@ -1,21 +1,29 @@
-"""Lease keep-alive logic."""
+"""Lease keep-alive logic.
+
+Invariant: an open lease is renewed until it is lost. It reads as lost once its TTL has passed since the last
+acknowledged grant or renewal was sent, even if the renewing thread or task has not run since.
+"""
 
 from __future__ import annotations
 
+import math
 import time
+from collections.abc import Callable
+from contextlib import suppress
 
 from raftkv_client import requests
-from raftkv_client.errors import Error
+from raftkv_client.errors import Error, LeaseLost
 from raftkv_client.members import Members
 from raftkv_client.steps import Flow, Pause
 
 RENEWALS_PER_TTL = 3
+RETRIES_PER_TTL = 20
 TRUSTED_TTL_FRACTION = 0.9
 """Fraction of the TTL for which a lease is considered valid. The margin warns the owner before the lease expires."""
 
 
 class LeaseKeeper:
-    """Renews a lease until it is closed or lost.
+    """Grants one lease, and renews it until it is closed or lost. A reopened lease gets a new keeper.
 
     The local expiry time is measured from when the last acknowledged renewal was *sent*. The client therefore never
     considers the lease valid for longer than the cluster does.
@@ -25,41 +33,83 @@ class LeaseKeeper:
         if ttl < 1:
             raise ValueError("the lease TTL must be at least 1 second")
         self._members = members
-        self._until = 0.0
+        self._until = self._renew_at = math.inf
+        self._lost = False
+        self._in_use = False
         self.id = 0
         self.ttl = ttl
         self.closed = False
+        self.interrupt: Callable[[], None] = lambda: None
+        """Called when the renewals have stopped, to interrupt a wait that depends on the lease."""
+
+    def successor(self) -> LeaseKeeper:
+        """Returns the keeper for the next use of the same public object. Raises RuntimeError if it is still in use."""
+        if self._in_use and not self.closed:
+            raise RuntimeError("the lease or lock is already in use: close or release it first, or create another one")
+        keeper = LeaseKeeper(self._members, self.ttl)
+        keeper._in_use = True
+        return keeper
+
+    def is_lost(self) -> bool:
+        """Returns whether the lease was lost before it was closed. A late renewal does not undo the loss."""
+        if self.id and not self.closed and (self._members.closed or time.monotonic() >= self._until):
+            self._lost = True
+        return self._lost
+
+    def check(self) -> None:
+        """Raises LeaseLost if the lease is lost or closed."""
+        if self.is_lost() or self.closed:
+            raise LeaseLost("the lease was lost or closed before it could be used")
 
     def grant(self) -> Flow[None]:
-        begin = time.monotonic()
-        self.id, self.ttl = yield from self._members.send(requests.grant(self.ttl))
-        self._until = begin + self.ttl * TRUSTED_TTL_FRACTION
+        """Grants the lease. The keeper is closed if that fails or is cancelled, and the unused lease then expires."""
+        try:
+            begin = time.monotonic()
+            lease, self.ttl = yield from self._members.send(requests.grant(self.ttl))
+            ttl = self.ttl
+            if time.monotonic() >= begin + ttl / RENEWALS_PER_TTL:  # A failover may have taken longer than the TTL.
+                begin = time.monotonic()
+                ttl = yield from self._members.send(requests.keep_alive(lease))
+            self._extend(begin, ttl)
+            self.id = lease
+            self.check()
+        except BaseException:
+            self.close()
+            raise
+
+    def _extend(self, sent_at: float, ttl: int) -> None:
+        """Records an acknowledged grant or renewal. A TTL of 0 means that the lease no longer exists."""
+        self._until = sent_at + ttl * TRUSTED_TTL_FRACTION
+        self._renew_at = sent_at + ttl / RENEWALS_PER_TTL
 
     def keep(self) -> Flow[bool]:
         """Renews the lease periodically. Returns True when the lease is lost, or False when it is closed."""
-        while not self.closed:
-            left = self._until - time.monotonic()
-            if left <= 0:
-                return True
-            yield Pause(min(left, self.ttl / RENEWALS_PER_TTL))
+        while not (self.is_lost() or self.closed):
             begin = time.monotonic()
-            if self.closed or begin >= self._until:
+            if begin < self._renew_at:
+                yield Pause(self._renew_at - begin)
                 continue
             try:
                 ttl = yield from self._members.send(requests.keep_alive(self.id), self._until - begin)
             except Error:
-                if self._members.closed:
-                    return not self.closed
-                continue
-            if ttl <= 0:
-                return not self.closed
-            self._until = begin + ttl * TRUSTED_TTL_FRACTION
-        return False
+                self._renew_at = min(self._until, time.monotonic() + self.ttl / RETRIES_PER_TTL)
+            else:
+                self._extend(begin, ttl)
+        return self._lost
+
+    def stopped(self) -> bool:
+        """Records that the renewals have stopped, for whatever reason. Returns whether the lease is lost."""
+        self._until = -math.inf
+        self.interrupt()
+        return self.is_lost()
+
+    def close(self) -> None:
+        """Stops the renewals. A loss that has already happened stays visible."""
+        self.is_lost()
+        self.closed = True
 
     def revoke(self) -> Flow[None]:
         """Revokes the lease, which deletes its keys. Errors are ignored, because the lease then expires anyway."""
-        self.closed = True
-        try:
-            yield from self._members.send(requests.revoke(self.id), min(self.ttl, self._members.timeout))
-        except Error:
-            return
+        if self.id:
+            with suppress(Error):
+                yield from self._members.send(requests.revoke(self.id), min(self.ttl, self._members.timeout))

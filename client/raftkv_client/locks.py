@@ -10,9 +10,10 @@ import time
 
 from raftkv_client import requests
 from raftkv_client.errors import Compacted, DeadlineExceeded, LeaseLost
+from raftkv_client.leases import LeaseKeeper
 from raftkv_client.members import Members
 from raftkv_client.steps import Flow
-from raftkv_client.transactions import Get, Key, Put, Txn
+from raftkv_client.transactions import Compare, Get, Key, Put, Txn
 from raftkv_client.values import Data, KeyValue, Range, as_bytes, prefix_end
 from raftkv_client.watching import ResumableWatch
 
@@ -22,7 +23,7 @@ class Claim:
 
     Attributes:
         key: the contender's key. It is set by `acquire`.
-        fence: the create revision of `key`. A later holder always has a higher value.
+        fence: the create revision of `key`, or 0 until the lock is acquired. A later holder always has a higher value.
     """
 
     def __init__(self, members: Members, name: Data, value: Data, timeout: float | None) -> None:
@@ -36,13 +37,22 @@ class Claim:
         self.key = b""
         self.fence = 0
 
-    def lost(self) -> None:
+    def successor(self) -> Claim:
+        """Returns a new claim for the next use of the same public object."""
+        return Claim(self._members, self._prefix[:-1], self._value, self._timeout)
+
+    @property
+    def held(self) -> Compare:
+        """A comparison that is true only while this claim holds the lock. A missing key has the create revision 0."""
+        return Key(self.key or self._prefix).create_revision == (self.fence or -1)
+
+    def _interrupt(self) -> None:
         """Records that the lease is lost and interrupts any wait in `acquire`."""
         self._lost = True
         if self._resumable is not None:
             self._resumable.close()
 
-    def acquire(self, lease: int) -> Flow[None]:
+    def acquire(self, keeper: LeaseKeeper) -> Flow[None]:
         """Joins the queue and waits until this claim is the oldest.
 
         Raises:
@@ -51,24 +61,28 @@ class Claim:
         """
         if self._timeout is not None:
             self._deadline = time.monotonic() + self._timeout
+        lease, keeper.interrupt = keeper.id, self._interrupt
+        keeper.check()
         self.key = self._prefix + b"%x" % lease
         put, missing = Put(self.key, self._value, lease), Key(self.key).missing
         # Safe to retry: no other client writes this key, and a retry reads the key that the first attempt wrote.
         queued = yield from self._members.send(requests.txn(Txn([missing], [put], [Get(self.key)]), repeatable=True))
-        self.fence = queued.revision if queued.succeeded else queued.found[0].create_revision
+        fence = queued.revision if queued.succeeded else queued.found[0].create_revision
         while True:
-            predecessor = yield from self._predecessor()
+            predecessor = yield from self._predecessor(fence)
             if not predecessor.kvs:
                 break
             yield from self._wait(predecessor.kvs[0].key, predecessor.revision)
         own_key = yield from self._members.send(requests.read(self.key))
-        if not own_key.kvs or own_key.kvs[0].create_revision != self.fence:
+        if not own_key.kvs or own_key.kvs[0].create_revision != fence:
             raise LeaseLost("the lease was lost while waiting for the lock or election")
+        keeper.check()
+        self.fence = fence
 
-    def _predecessor(self) -> Flow[Range]:
+    def _predecessor(self, fence: int) -> Flow[Range]:
         """Reads the claim immediately before this one in the queue. The result is empty if there is none."""
         newest = {"sort_target": "CREATE", "sort_order": "DESCEND", "limit": 1}
-        request = requests.read(self._prefix, prefix_end(self._prefix), max_create_revision=self.fence - 1, **newest)
+        request = requests.read(self._prefix, prefix_end(self._prefix), max_create_revision=fence - 1, **newest)
         return (yield from self._members.send(request))
 
     def _wait(self, key: bytes, revision: int) -> Flow[None]:
@@ -97,8 +111,8 @@ class Claim:
         Raises:
             LeaseLost: if the claim no longer holds the leadership.
         """
-        held = Key(self.key).create_revision == self.fence
-        done = yield from self._members.send(requests.txn(Txn([held], [Put(self.key, value, lease)]), repeatable=True))
+        txn = Txn([self.held], [Put(self.key, value, lease)])
+        done = yield from self._members.send(requests.txn(txn, repeatable=True))
         if not done.succeeded:
             raise LeaseLost("leadership was lost, and another candidate may have been elected")
 
@@ -121,6 +135,8 @@ class LeaderObserver:
         self._last: KeyValue | None = None
         self._resumable: ResumableWatch | None = None
         self._seen = 0
+        self._outdated = True
+        """Whether the leader must be read. It stays set if the read fails or is cancelled."""
         self.closed = False
 
     def close(self) -> None:
@@ -131,9 +147,11 @@ class LeaderObserver:
     def next(self) -> Flow[KeyValue | None]:
         """Waits until the leader or its value changes and returns the leader's key. Returns None after `close`."""
         while not self.closed:
-            if not (yield from self._changed()):
+            if not self._outdated:
+                self._outdated = yield from self._changed()
                 continue
             leader, self._seen = yield from holder(self._members, self._name, None)
+            self._outdated = False
             if leader is not None and leader != self._last:
                 self._last = leader
                 return leader
@@ -142,14 +160,13 @@ class LeaderObserver:
     def _changed(self) -> Flow[bool]:
         """Waits for one watch event and returns True if the leader should be read again.
 
-        Returns True immediately before the first read. Returns False if the last read already covered the event, or if
-        the watch was closed.
+        Returns False if the last read already covered the event, or if the watch was closed.
         """
-        if not self._seen:
-            return True
         if self._resumable is None:
             end = prefix_end(self._prefix)
             self._resumable = ResumableWatch(self._members, self._prefix, end, start_revision=self._seen + 1)
+        if self.closed:  # Another thread may have called `close` before the watch existed.
+            return False
         try:
             event = yield from self._resumable.next()
         except Compacted:

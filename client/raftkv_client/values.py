@@ -25,7 +25,11 @@ def as_bytes(data: Data) -> bytes:
 
 
 def lease_id(lease: LeaseId) -> int:
-    return lease if isinstance(lease, int) else lease.id
+    if isinstance(lease, int):
+        return lease
+    if not (found := lease.id):  # The ID 0 would write a permanent key.
+        raise ValueError("the lease is not open: enter it as a context manager, or call its open() method first")
+    return found
 
 
 def prefix_end(prefix: bytes) -> bytes:

@@ -224,3 +224,17 @@ def test_every_request_is_told_to_the_observer() -> None:
     cluster = Members(2, 10, None, None, lambda method, seconds, outcome: told.append((method, outcome)))
     tried(cluster.send(put()), iter([NO_LEADER, WRITTEN]))
     assert told == [("KV/Put", "UNAVAILABLE"), ("KV/Put", "OK")]
+
+
+def test_a_grant_that_took_longer_than_the_ttl_is_renewed_before_use(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [100.0]
+    monkeypatch.setattr("raftkv_client.leases.time", SimpleNamespace(monotonic=lambda: now[0]))
+
+    def answers() -> Iterator[bytes]:
+        now[0] += 5
+        yield message("LeaseGrantResponse")(ID=7, TTL=3).SerializeToString()
+        yield message("LeaseKeepAliveResponse")(ID=7, TTL=3).SerializeToString()
+
+    keeper = LeaseKeeper(Members(2, 10, None, None, None), 3)
+    assert len(tried(keeper.grant(), answers())) == 2
+    assert not keeper.is_lost()
