@@ -26,7 +26,9 @@ from raftkv_node.remote import flags
 from raftkv_node.remote.client import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
 from raftkv_node.remote.credentials import Credentials, Metadata
 from raftkv_node.remote.fence import FENCE_MEMBER_ID, fences, lift_fence, raise_fence
+from raftkv_node.remote.streams import SNAPSHOT_STALL_SECONDS, responses
 from raftkv_node.store import StoreCorrupt, StoreError
+from raftkv_node.util.scans import scan_timeout_seconds
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.usage import add_json
 
@@ -303,12 +305,13 @@ def fetch(
     def download(metadata: Metadata) -> None:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
-            for message in maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=metadata):
+            call = maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=metadata)
+            for message in responses(call, scan_timeout_seconds(SNAPSHOT_STALL_SECONDS, status.dbSize)):
                 file.write(message.blob)
             file.flush()
             os.fsync(descriptor)
 
-    # Unlike the download, this call has a timeout, so an unreachable member is skipped soon.
+    # Unlike the download, this call has a short timeout, so an unreachable member is skipped soon.
     status = credentials.call(
         channel, lambda metadata: maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata)
     )

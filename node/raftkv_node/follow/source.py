@@ -26,8 +26,9 @@ from raftkv_node.remote.client import (
     stream_error,
     stub,
 )
-from raftkv_node.remote.streams import responses
+from raftkv_node.remote.streams import SNAPSHOT_STALL_SECONDS, responses
 from raftkv_node.store.errors import COMPACTED
+from raftkv_node.util.scans import scan_timeout_seconds
 from raftkv_node.util.threads import daemon
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
@@ -130,11 +131,12 @@ class Source:
         """Downloads a new snapshot to `path` and opens it. The file appears under that name only when it is
         complete."""
         partial = path.with_suffix(".partial")
+        database_bytes = self._unary("Maintenance", "Status", rpc_pb2.StatusRequest()).dbSize
         maintenance = stub("Maintenance", self.remote.channel())
         try:
             with partial.open("wb") as file:
                 call = maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=self.remote.metadata())
-                for piece in responses(call):
+                for piece in responses(call, scan_timeout_seconds(SNAPSHOT_STALL_SECONDS, database_bytes)):
                     self.rate.spend(len(piece.blob))
                     file.write(piece.blob)
         except grpc.RpcError as error:

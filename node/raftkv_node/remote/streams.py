@@ -11,11 +11,11 @@ import grpc
 
 from raftkv_node.util.threads import daemon
 
-STALL_SECONDS: Final = 300.0
-"""Default timeout for one response. A member may scan its whole database before the first response."""
+SNAPSHOT_STALL_SECONDS: Final = 120.0
+"""Timeout for each part of a snapshot, in addition to the time that a scan of the member's database may take."""
 
 
-class Stalled(grpc.RpcError):
+class Stalled(grpc.RpcError):  # type: ignore[misc]
     """A stream delivered no response in time. It has the interface of a failed call."""
 
     def code(self) -> grpc.StatusCode:
@@ -25,7 +25,7 @@ class Stalled(grpc.RpcError):
         return str(self)
 
 
-def responses(call: Any, stall_seconds: float = STALL_SECONDS) -> Generator[Any, None, None]:
+def responses(call: Any, stall_seconds: float) -> Generator[Any, None, None]:
     """Yields the responses of a call, and cancels the call when the generator is closed.
 
     Raises `Stalled` after waiting `stall_seconds` for a response. Keepalive pings do not detect a member that is alive

@@ -43,6 +43,7 @@ from .segments import Damaged, Entry, Newer
 
 _WAIT_SECONDS: Final = 0.01
 _PREFETCH_SEGMENTS: Final = 8
+_PREFETCH_BYTES: Final = 48 << 20
 _TAIL_BYTES: Final = 2 << 20
 """The end of the log that is fetched first. It covers the small segments that an archiver will merge and delete."""
 _MAX_ATTEMPTS: Final = 5
@@ -328,9 +329,12 @@ def _entries(storage: Storage, cluster_id: int, chain: Chain, tail: list[bytes])
 
 def _fetch_tail(storage: Storage, segments: Sequence[Segment]) -> list[bytes]:
     """Fetches the last segments now, because a running archiver may replace them before the replay reaches them."""
-    sizes = itertools.accumulate(segment.size_bytes for segment in reversed(segments))
-    count = max(1, sum(size <= _TAIL_BYTES for size in sizes))
-    return list(_fetched(storage, segments[-count:]))
+    return list(_fetched(storage, segments[-_count_within(segments[::-1], _TAIL_BYTES) :]))
+
+
+def _count_within(segments: Sequence[Segment], limit_bytes: int) -> int:
+    """Returns how many of the first segments fit in `limit_bytes`, but at least 1."""
+    return max(1, sum(size <= limit_bytes for size in itertools.accumulate(item.size_bytes for item in segments)))
 
 
 def _fetched(storage: Storage, segments: Sequence[Segment]) -> Iterator[bytes]:
@@ -339,7 +343,8 @@ def _fetched(storage: Storage, segments: Sequence[Segment]) -> Iterator[bytes]:
         prefetched: deque[Future[bytes]] = deque()
         try:
             for number in range(len(segments)):
-                for segment in segments[number + len(prefetched) : number + _PREFETCH_SEGMENTS]:
+                window = segments[number : number + _PREFETCH_SEGMENTS]
+                for segment in window[len(prefetched) : _count_within(window, _PREFETCH_BYTES)]:
                     prefetched.append(threads.submit(storage.get_bytes, segment.name))
                 yield prefetched.popleft().result()
         finally:

@@ -1,0 +1,52 @@
+"""A stream that cannot continue fails, instead of leaving its command without progress."""
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import grpc
+import pytest
+from raftkv_node.follow.source import Rate, Watch
+from raftkv_node.remote.client import Access, Remote, RemoteError
+from raftkv_node.remote.streams import Stalled, responses
+
+
+@pytest.fixture
+def remote():
+    """A server that sends one watch response, and then only answers pings."""
+    stopping = threading.Event()
+
+    def watch(*_):
+        yield b"first"
+        stopping.wait()
+
+    methods = {"Watch": grpc.stream_stream_rpc_method_handler(watch)}
+    server = grpc.server(ThreadPoolExecutor(1), [grpc.method_handlers_generic_handler("etcdserverpb.Watch", methods)])
+    connected = Remote(Access("source", (f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}",)))
+    server.start()
+    yield connected
+    stopping.set()
+    connected.close()
+    server.stop(0).wait()
+
+
+def test_a_silent_member_times_out_but_a_slow_reader_does_not(remote):
+    call = remote.channel().unary_stream("/etcdserverpb.Watch/Watch")(b"")
+    call.initial_metadata()
+    stream = responses(call, 1)
+    assert next(stream) == b"first"
+    time.sleep(1.3)
+    assert not call.cancelled()
+    with pytest.raises(Stalled, match="no data for 1 s"):
+        next(stream)
+
+
+def test_a_full_buffer_directory_ends_the_watch(remote):
+    def put(_):
+        raise OSError("No space left on device")
+
+    watch = Watch(remote, 1, SimpleNamespace(put=put, close=lambda: None), Rate(0))
+    with pytest.raises(RemoteError, match="--buffer: No space left"):
+        watch.wait_created()
+    watch.close()
