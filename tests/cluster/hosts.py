@@ -177,6 +177,13 @@ def kill(host: str) -> None:
     docker("kill", container(host))
 
 
+def shut_down(worker: str, grace_seconds: int) -> str:
+    """Stops a worker gracefully. Its pods stay bound to it. Returns a message if containers ignored SIGTERM."""
+    message = execute(worker, "sh", "/opt/host/stop-pods.sh", str(grace_seconds))
+    kill(worker)
+    return message
+
+
 def start(host: str) -> None:
     """Starts a host that was killed."""
     docker("start", container(host))

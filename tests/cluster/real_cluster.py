@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import argparse
 import os
+import secrets
 import shutil
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from tests.chart.helm import RenderError
@@ -36,12 +37,12 @@ def _missing() -> str | None:
     return f"{' and '.join(absent)} must be installed (make packages)" if absent else missing_prerequisite()
 
 
-def _e2e(short: bool, only: str) -> int:
+def _on_cluster(tests: Callable[[], int]) -> int:
     """Runs the tests. A cluster that was created for them is deleted afterwards, whatever the result."""
     temporary = not hosts.states()
     try:
         setup.up(WORKERS)
-        return suite.run_short() if short else suite.run_all(only)
+        return tests()
     finally:
         if temporary:
             setup.report("deleting the cluster")
@@ -59,6 +60,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     e2e = commands.add_parser("e2e", help="run the tests; a cluster that is created for them is deleted afterwards")
     e2e.add_argument("--short", action="store_true", help="only the short form that CI runs")
     e2e.add_argument("--only", default="", help="select tests by name, as pytest's -k does")
+    overlap = commands.add_parser("overlap", help="overlap drains, reboots, evictions, edits and operator restarts")
+    overlap.add_argument("--seed", type=int, default=secrets.randbelow(10**6), help="the first seed; random if unset")
+    overlap.add_argument("--seconds", type=float, default=2700, help="start no further seed after this time")
     options = parser.parse_args(argv)
     if missing := _missing():
         print(missing, file=sys.stderr)
@@ -66,7 +70,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))  # so that `finally` blocks run
     try:
         if options.command == "e2e":
-            return _e2e(options.short, options.only)
+            return _on_cluster(suite.run_short if options.short else lambda: suite.run_all(options.only))
+        if options.command == "overlap":
+            return _on_cluster(lambda: suite.run_overlap(options.seed, options.seconds))
         if options.command == "images":
             setup.build_images()
         elif options.command == "down":

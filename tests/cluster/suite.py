@@ -12,6 +12,8 @@ from tests.cluster.setup import report
 from tests.cluster.workloads import prepare_workloads
 
 SHORT = "tests/cluster/test_smoke.py"
+OVERLAP = "tests/cluster/test_overlapping_events.py"
+"""Runs for a given time, so it has a command of its own."""
 DISRUPTIVE = (
     SHORT,
     "tests/cluster/test_host_faults.py",
@@ -40,9 +42,9 @@ _NO_TEST_SELECTED = 5
 """Exit code of pytest."""
 
 
-def _pytest(*arguments: str) -> int:
+def _pytest(*arguments: str, **variables: str) -> int:
     """Runs pytest in the control plane's network namespace, where pods and Services are reachable."""
-    environment = {**os.environ, "REAL_CLUSTER": "1", "LONG": "1"}
+    environment = {**os.environ, **variables, "REAL_CLUSTER": "1", "LONG": "1"}
     environment["KUBECONFIG"] = environment["E2E_KUBECONFIG"] = str(KUBECONFIG)
     command = ["nsenter", f"--net={hosts.network_namespace()}", sys.executable, "-m", "pytest", *arguments]
     with subprocess.Popen(command, cwd=ROOT, env=environment) as process:
@@ -58,11 +60,17 @@ def run_short() -> int:
     return _pytest("--capture=no", "--verbose", SHORT)
 
 
+def run_overlap(seed: int, seconds: float) -> int:
+    """Overlaps routine events, with consecutive seeds until `seconds` have passed. Returns pytest's exit code."""
+    return _pytest("--capture=no", "--verbose", OVERLAP, OVERLAP_SEED=str(seed), OVERLAP_SECONDS=str(seconds))
+
+
 def run_all(only: str) -> int:
     """Runs all tests whose names match `only`, as in pytest's -k. Returns pytest's exit code."""
     prepare_workloads()  # the tests themselves cannot download anything
     common = ("--verbose", "-k", only)
-    left_out = [f"--deselect=tests/e2e/{name}" for name in PLAYGROUND_ONLY] + [f"--ignore={one}" for one in DISRUPTIVE]
+    left_out = [f"--deselect=tests/e2e/{name}" for name in PLAYGROUND_ONLY]
+    left_out += [f"--ignore={one}" for one in (*DISRUPTIVE, OVERLAP)]
     report("running the tests that share the hosts")
     codes = {_pytest(*common, *left_out, f"--numprocesses={_JOBS}", "--dist=loadfile", "tests/e2e", "tests/cluster")}
     report("running the tests that disrupt the hosts")

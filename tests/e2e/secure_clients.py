@@ -11,7 +11,7 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl
-from tests.e2e.writer import Connect, plain
+from tests.e2e.writer import CHANNEL_OPTIONS, Connect, plain
 
 TAKEN_UP_SECONDS = 300.0
 """The timeout for a changed Secret to take effect. Kubelets update mounted Secrets only periodically."""
@@ -22,11 +22,12 @@ def _data(kubectl: Kubectl, secret: str) -> dict[str, bytes]:
     return {name: base64.b64decode(text) for name, text in kubectl.get("secret", secret)["data"].items()}
 
 
-def by_tls(kubectl: Kubectl, name: str) -> Connect:
-    """Returns a client that uses a copy of the current contents of the cluster's Secret."""
+def by_tls(kubectl: Kubectl, name: str, *, anonymous: bool = False) -> Connect:
+    """Returns a client that uses a copy of the current contents of the cluster's Secret, or only of its CA."""
     data = _data(kubectl, f"{name}-tls-client")
-    options = [("grpc.ssl_target_name_override", f"{name}.{kubectl.namespace}.svc")]
-    known = grpc.ssl_channel_credentials(data["ca.crt"], data["tls.key"], data["tls.crt"])
+    options = [*CHANNEL_OPTIONS, ("grpc.ssl_target_name_override", f"{name}.{kubectl.namespace}.svc")]
+    identity = () if anonymous else (data["tls.key"], data["tls.crt"])
+    known = grpc.ssl_channel_credentials(data["ca.crt"], *identity)
     return lambda address: grpc.secure_channel(
         address, known, options=[*options, ("grpc.use_local_subchannel_pool", 1)]
     )

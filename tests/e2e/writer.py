@@ -17,7 +17,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT, ScenarioError
 
-_CHANNEL_OPTIONS = [
+CHANNEL_OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 50),
     # gRPC uses the minimum reconnect backoff as the timeout of a connection attempt.
     ("grpc.min_reconnect_backoff_ms", 2_000),
@@ -46,7 +46,7 @@ def plain(address: str) -> grpc.Channel:
     """Returns a channel without TLS that has its own connection."""
     # Each caller gets its own connection, so that one broken connection does not affect the others.
     options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", 64 << 20)]
-    return grpc.insecure_channel(address, options=[*_CHANNEL_OPTIONS, *options])
+    return grpc.insecure_channel(address, options=[*CHANNEL_OPTIONS, *options])
 
 
 @dataclass

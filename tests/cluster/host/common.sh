@@ -10,7 +10,9 @@ daemon() {
   name=$1
   shift
   while :; do
-    "$@" >>"/var/log/$name.log" 2>&1 || true
+    "$@" >>"/var/log/$name.log" 2>&1 &
+    echo $! >"/run/$name.pid"
+    wait $! || true
     sleep 1
   done &
 }
