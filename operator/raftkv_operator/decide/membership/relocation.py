@@ -135,4 +135,11 @@ def _blocked_leave_request(view: ClusterView, member: MemberView) -> str:
             "lacks permission to read Nodes and PersistentVolumes, so it cannot determine which other hosts "
             "can use the disk"
         )
-    return "" if destinations else f"{member.name} must leave host {pod.host}, but no other host can run it"
+    if destinations:
+        return ""
+    hint = (
+        ". Karpenter adds one only if the listed hosts are cordoned"
+        if view.spec.leave_hosts - view.spec.closed_hosts
+        else ""
+    )
+    return f"{member.name} must leave host {pod.host}, but no other host can run it. Add a node{hint}"
