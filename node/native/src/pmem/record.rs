@@ -153,7 +153,7 @@ pub fn encode_pad(
     head
 }
 
-/// Returns the record size that the header at the start of `bytes` declares, capped at the length of `bytes`.
+/// Returns the record size that the header at the start of `bytes` declares.
 ///
 /// The checksum is not verified, so the header and the payload may be damaged. Returns `None` if the header is
 /// incomplete or belongs to another generation or LSN.
@@ -164,29 +164,31 @@ pub fn claimed_bytes(bytes: &[u8], codec: Codec, lsn: u64) -> Option<usize> {
     {
         return None;
     }
-    Some(record_bytes(u32_at(bytes, 4) as usize).min(bytes.len()))
+    Some(record_bytes(u32_at(bytes, 4) as usize))
+}
+
+/// Returns the checksum that a header stores, and the range of the record's bytes that it covers.
+pub fn checksum(header: &[u8]) -> (u32, std::ops::Range<usize>) {
+    let payload_bytes = match header[9] {
+        PAD => 0,
+        _ => u32_at(header, 4) as usize,
+    };
+    (u32_at(header, 0), 4..HEADER_BYTES + payload_bytes)
 }
 
 /// Decodes the record at the start of `bytes`. Returns `None` unless it is a valid record of `codec`'s generation at
 /// `lsn`. The payload of a pad record is ignored.
 pub fn decode(bytes: &[u8], codec: Codec, lsn: u64) -> Option<Found<'_>> {
     let total_bytes = claimed_bytes(bytes, codec, lsn)?;
-    let length = u32_at(bytes, 4) as usize;
-    if record_bytes(length) > bytes.len() {
+    if total_bytes > bytes.len() {
         return None;
     }
     let record_type = bytes[9];
-    let payload = if record_type == PAD {
-        &[][..]
-    } else {
-        &bytes[HEADER_BYTES..HEADER_BYTES + length]
-    };
-    let crc = ::crc32c::crc32c_append(
-        ::crc32c::crc32c_append(codec.seed, &bytes[4..HEADER_BYTES]),
-        payload,
-    );
+    let (expected, covered) = checksum(bytes);
+    let payload = &bytes[HEADER_BYTES..covered.end];
+    let crc = ::crc32c::crc32c_append(codec.seed, &bytes[covered]);
     let fenced_lsn = u64_at(bytes, 32);
-    if crc != u32_at(bytes, 0) || fenced_lsn > lsn {
+    if crc != expected || fenced_lsn > lsn {
         return None;
     }
     Some(Found {

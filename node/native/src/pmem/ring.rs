@@ -191,7 +191,7 @@ impl Ring {
 
 /// Returns the length of the prefix of `bytes` that consists of complete, valid records, and zeroes the contents of the
 /// pad records in it. `bytes` starts at `lsn`.
-pub fn clean_records(bytes: &mut [u8], codec: Codec, lsn: u64) -> usize {
+fn clean_records(bytes: &mut [u8], codec: Codec, lsn: u64) -> usize {
     let mut offset = 0;
     while offset < bytes.len() {
         let Some(found) = record::decode(&bytes[offset..], codec, lsn + offset as u64) else {
