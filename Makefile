@@ -269,12 +269,12 @@ alerts: venv
 ##@ Fault injection
 
 ## Simulate whole clusters from seeds.
-## SEEDS=N or A:B, or SOAK_SECONDS=N. REPLAY='...' repeats a failure.
+## SEEDS=N or A:B, or SOAK_SECONDS=N. REPLAY='...' repeats a failure. WORLD=combined runs only the combined test.
 ## INTO=FILE accumulates results. MIX=1 allows other commits and repeated seeds.
 ## GOAL=N requires N of each counted event. CORE=compiled uses the compiled consensus core.
 soak: $(if $(CORE),compiled,venv)
 	$(if $(CORE),PYTHONPATH=$(COMPILED_CORE)) $(BIN)/python -m tests.simulation.soak $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
-	  $(if $(INTO),--into $(INTO)) $(if $(MIX),--mix) $(if $(GOAL),--goal $(GOAL)) $(if $(REPLAY),--replay '$(REPLAY)')
+	  $(if $(WORLD),--world $(WORLD)) $(if $(INTO),--into $(INTO)) $(if $(MIX),--mix) $(if $(GOAL),--goal $(GOAL)) $(if $(REPLAY),--replay '$(REPLAY)')
 
 ## Inject overlapping faults into real members, and check the clients' histories.
 ## CHAOS_SECONDS=720 CHAOS_SEED=N. PLANT=NAME injects a bug that the run must find.
@@ -345,6 +345,11 @@ cluster-images: venv
 ## ONLY=EXPRESSION SHORT=1
 e2e-cluster: venv
 	$(CLUSTER) e2e $(if $(SHORT),--short) $(if $(ONLY),--only '$(ONLY)') $(OR_SKIP)
+
+## Overlap drains, reboots, evictions, edits and operator restarts on that cluster.
+## SEED=N OVERLAP_SECONDS=2700
+test-overlap: venv
+	$(CLUSTER) overlap $(if $(SEED),--seed $(SEED)) $(if $(OVERLAP_SECONDS),--seconds $(OVERLAP_SECONDS)) $(OR_SKIP)
 
 ## Delete that cluster and its data.
 cluster-down: venv

@@ -76,6 +76,7 @@ SUITES = (
     Suite("dax", test_ci="test-dax CUTS=2 SEED=1", test_all="test-dax"),
     Suite("dax-local-disk", test_all="test-dax MEDIUM=local-disk", note="simulated power cuts in `tests/simulation`"),
     Suite("cluster", test_ci="e2e-cluster SHORT=1", test_all="e2e-cluster"),
+    Suite("overlap", test_all="test-overlap", note="the in-memory model in `sources`"),
     Suite("fresh-machine", test_all="test-fresh-machine"),
     Suite("etcd-e2e", test_all="etcd-e2e"),
     Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `compiled`"),
