@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 from dataclasses import dataclass
 
 import grpc
@@ -27,8 +28,8 @@ WRITES_UNDER_A_LEADER = 15
 CALL_SECONDS = 10.0
 REFUSALS = (65, 67, 73)
 """Exit codes for files from a newer release. 0.1.0 reports them as missing or damaged, and later releases as newer."""
-TURNED_AWAY = "peer refuses this member"
-"""The log message of 0.1.0 and 0.2.0. Later releases log "peer rejected this member"."""
+REJECTED = re.compile("peer (refuses|rejected) this member")
+"""The log message of a rejected member. Its wording changed in 0.3.0."""
 
 
 def level_of(version: str) -> int:
@@ -123,7 +124,7 @@ class Journey:
         member.arguments = [one for one in arguments if not one.startswith("--finalize-upgrade-after")]
         log_before = len(member.log_text())
         member.start()
-        wait_until("refusal", lambda: not member.running or TURNED_AWAY in member.log_text()[log_before:])
+        wait_until("refusal", lambda: not member.running or REJECTED.search(member.log_text(), log_before))
         if member.running:
             assert not member.healthy()
             member.end(kill=True)

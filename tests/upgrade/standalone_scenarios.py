@@ -20,7 +20,6 @@ from tests.support.histories.checker import check
 from tests.support.server.processes import Cluster, cluster, wait_until
 from tests.support.values import incompressible
 from tests.upgrade.members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
-from tools.releases import PREVIOUS
 
 KINDS = [(3, "adr")] if "SHORT" in os.environ else [(3, "adr"), (3, "disk"), (5, "adr"), (5, "disk")]
 
@@ -62,13 +61,14 @@ def _write(member: Member) -> bool:
     return True
 
 
-def test_members_of_two_releases_replicate_over_tls(tmp_path: Path) -> None:
-    """The releases use different TLS libraries. Two voters need each other for every write."""
+@pytest.mark.parametrize("released", [version for version in TESTED_RELEASES if version != "0.1.0"])
+def test_members_of_two_releases_replicate_over_tls(tmp_path: Path, released: str) -> None:
+    """0.1.0 has no TLS, and 0.2.0 uses another library. Two voters need each other for every write."""
     authority = Authority(tmp_path)
     pair = authority.pair("member")
     flags = ("--peer-cert-file", pair.cert, "--peer-key-file", pair.key, "--peer-trusted-ca-file", authority.file)
     flags += ("--peer-client-cert-auth", "--peer-tls", "required")
-    versions = iter((PREVIOUS, PRESENT))
+    versions = iter((released, PRESENT))
     with cluster(tmp_path, 2, "disk", flags, lambda *place: Member(*place, version=next(versions))) as made:
         for member in made.members:
             # If either voter stalls for an election timeout, the leader steps down and a pending write fails.
