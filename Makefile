@@ -35,6 +35,8 @@ UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/do
 # These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
 ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
   util/test_secret_files.py) tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
+# `make test` omits the compilation, which takes minutes, so it tests Raft and the store on the sources.
+LEFT_TO_COMPILED := $(filter-out $(if $(filter quick,$(PART)),tests/node/raft/ tests/node/store/),$(ON_COMPILED)) tests/simulation/
 CLUSTER := $(BIN)/python -m tests.cluster.real_cluster
 ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
 # Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh.
@@ -96,8 +98,9 @@ up: $(VENV)/.built
 	@$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml --kubeconfig build/kubeconfig
 
 ## Run the end-to-end demo unattended.
-demo: compiled
-	$(WITH_COMPILED) $(BIN)/python -m tests.e2e.demo
+## INTERPRETED=1 omits the compilation.
+demo: $(if $(INTERPRETED),venv,compiled)
+	$(if $(INTERPRETED),,$(WITH_COMPILED)) $(BIN)/python -m tests.e2e.demo
 
 ## Delete .venv, all build output, and the cluster of `make cluster`.
 clean:
@@ -216,7 +219,7 @@ test-unit: venv
 ## Run pytest on the interpreted sources.
 ## PART=quick|slow. LONG=1 adds the long tests. ONCE=1 omits the tests that test-compiled runs.
 test-sources: venv
-	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
+	$(if $(ONCE),TESTED_COMPILED="$(LEFT_TO_COMPILED)") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
 
 ## Run the node's tests and the simulation on the compiled modules.
 test-compiled: test-compiled-node test-compiled-core

@@ -20,6 +20,7 @@ import contextlib
 import json
 import os
 import platform
+import shutil
 import statistics
 import subprocess
 import sys
@@ -213,6 +214,8 @@ def this_machine() -> dict[str, Any]:
     """Describes the measured code, the time of the run and the machine."""
 
     def run(*command: str) -> str:
+        if shutil.which(command[0]) is None:
+            return ""
         done = subprocess.run(command, capture_output=True, text=True, cwd=_ROOT, check=False)
         return done.stdout.strip()
 

@@ -51,7 +51,7 @@ class Suite:
 SUITES = (
     Suite("unit", check="test-unit", note="part of `sources` and `compiled`"),
     # Builds finish before any test with a timeout starts, so that they do not compete for the CPUs.
-    Suite(BUILD, test="compiled", test_ci="compiled", test_all="compiled"),
+    Suite(BUILD, test_ci="compiled", test_all="compiled"),
     Suite("lint", check="lint", test_all="lint", note="part of `artifacts`"),
     Suite(
         ARTIFACTS,
@@ -64,13 +64,8 @@ SUITES = (
         test_ci="test-sources ONCE=1 PART=slow",
         test_all="test-sources ONCE=1 LONG=1",
     ),
-    Suite(
-        "compiled",
-        test="--keep-going test-compiled PART=quick",
-        test_ci="--keep-going test-compiled PART=slow",
-        test_all="--keep-going test-compiled LONG=1",
-    ),
-    Suite("demo", test="demo", test_all="demo"),
+    Suite("compiled", test_ci="--keep-going test-compiled", test_all="--keep-going test-compiled LONG=1"),
+    Suite("demo", test="demo INTERPRETED=1", test_ci="demo", test_all="demo"),
     Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
     Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
     Suite("dax", test_ci="test-dax CUTS=2 SEED=1", test_all="test-dax"),
