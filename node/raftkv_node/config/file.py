@@ -37,14 +37,15 @@ class Entry(NamedTuple):
     text: str
 
 
-def read(path: Path) -> list[Entry]:
-    """Returns the file's entries, in order of precedence.
+def read(path: Path) -> tuple[list[Entry], list[str]]:
+    """Returns the file's entries in order of precedence, and the keys that are repeated with different contents.
 
     Raises:
         ValueError: the file cannot be read or parsed.
     """
     entries = []
-    for key, value in _leaves(_document(path)):
+    document, repeated = _document(path)
+    for key, value in _leaves(document):
         if value in (None, "", [], {}):
             continue
         if key.lower() in _GO_FIELDS:
@@ -57,7 +58,7 @@ def read(path: Path) -> list[Entry]:
             _check_common_names(key, value)
         entries.append(Entry(key, flag, text))
     # etcd reads TLS settings only from the sections, so a top-level key must not override them.
-    return sorted(entries, key=lambda entry: "." not in entry.key)
+    return sorted(entries, key=lambda entry: "." not in entry.key), repeated
 
 
 def _check_common_names(key: str, names: list[Any]) -> None:
@@ -81,22 +82,37 @@ def _flag_of(key: str) -> Flag | None:
     return BY_KEY.get(key)
 
 
-def _document(path: Path) -> Mapping[Any, Any]:
+def _document(path: Path) -> tuple[Mapping[Any, Any], list[str]]:
     import yaml  # imported lazily, so that a start without a configuration file does not pay for it
+
+    repeated: set[str] = set()
+
+    class Loader(yaml.SafeLoader):
+        """Records repeated keys, of which the YAML library silently keeps the last."""
+
+        def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
+            node = super().compose_mapping_node(anchor)
+            seen: dict[str, yaml.Node] = {}
+            for key, value in node.value:
+                if isinstance(key, yaml.ScalarNode) and key.value != "<<":
+                    first = seen.setdefault(key.value.lower(), value)
+                    if first is not value and yaml.serialize(first) != yaml.serialize(value):
+                        repeated.add(key.value)
+            return node
 
     try:
         with path.open("rb") as file:
             text = file.read(_MAX_BYTES + 1)
         if len(text) > _MAX_BYTES:
             raise ValueError("the file is larger than 1 MiB")
-        found = yaml.safe_load(text)
+        found = yaml.load(text, Loader)
     except OSError as error:
         raise ValueError(error.strerror or str(error)) from None
     except yaml.YAMLError as error:
         raise ValueError(f"the file is not valid YAML: {' '.join(str(error).split())}") from None
     if not isinstance(found, Mapping):
         raise ValueError("the file has no settings of the form name: value")
-    return found
+    return found, sorted(repeated)
 
 
 def _leaves(section: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:

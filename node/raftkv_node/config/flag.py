@@ -19,6 +19,8 @@ class Treatment(StrEnum):
     IGNORED = "no effect"
     REFUSED = "refused"
     UNKNOWN = "unknown"
+    MISTAKE = "probable mistake"
+    """Fails ``--check-config``. A starting member only warns, because earlier releases accepted the setting."""
 
 
 Verdict = tuple[Treatment, str]

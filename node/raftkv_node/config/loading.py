@@ -3,18 +3,32 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from raftkv_node.config import values
 from raftkv_node.config.checks import check
 from raftkv_node.config.errors import ConfigError
 from raftkv_node.config.flag import Treatment
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.sources import Finding, Given, Value, collect, parsed
 from raftkv_node.config.table import FLAGS
+
+_WRONG_SEPARATORS: Final[dict[object, tuple[str, str]]] = {
+    values.numbers_by_user: (
+        r"=\d+[\s;:][^,]*=",
+        "Several pairs are read as one user name. Separate the pairs with commas.",
+    ),
+    values.prefixes: (
+        r",\s|\s/",
+        r"A space is read as part of a prefix. Separate prefixes only with commas, and write a space as \x20.",
+    ),
+}
+"""A pattern and its explanation, by parser, for lists whose items may contain any character and so always parse."""
 
 
 class Settings:
@@ -31,6 +45,9 @@ class Settings:
 
     def _evaluate(self, value: Value) -> Finding:
         flag = value.flag
+        pattern, reason = _WRONG_SEPARATORS.get(flag.parse, ("", ""))
+        if pattern and re.search(pattern, value.text):
+            return Finding((value.source,), Treatment.MISTAKE, reason)
         default_verdict = flag.treatment, "" if flag.treatment is Treatment.IMPLEMENTED else flag.help
         verdict = flag.exception(parsed(flag.parse, value.text, value.source), self.unchecked)
         return Finding((value.source,), *(verdict or default_verdict))
@@ -56,7 +73,7 @@ class Settings:
         return sorted([*self._effective(bootstrapping), *self._given.overridden])
 
     def warnings(self, *, bootstrapping: bool) -> list[Finding]:
-        """Returns the findings to log at startup: settings that are unknown, or are partly or fully ignored."""
+        """Returns the findings to log at startup: settings that are unknown, mistaken, or partly or fully ignored."""
         quiet = (Treatment.IMPLEMENTED, Treatment.REFUSED)
         return sorted(finding for finding in self._effective(bootstrapping) if finding.treatment not in quiet)
 

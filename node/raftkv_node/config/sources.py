@@ -54,7 +54,7 @@ class Given:
     """The value that takes precedence, by the setting's name."""
     overridden: list[Finding] = field(default_factory=list)
     unused: list[Finding] = field(default_factory=list)
-    """Unknown variables and keys, and settings that a configuration file replaces."""
+    """Unknown variables, unknown or repeated keys, and settings that a configuration file replaces."""
 
     def add(self, value: Value) -> None:
         """Records a value. The first value for a setting takes precedence."""
@@ -118,10 +118,13 @@ def parsed(parse: Callable[[str], Any], text: str, source: str) -> Any:
 
 def _from_file(path: Value, replaced: Given) -> Given:
     try:
-        entries = file.read(Path(path.text))
+        entries, repeated = file.read(Path(path.text))
     except ValueError as error:
         raise ConfigError(f"{path.source}: {path.text}: {error}") from None
     given = Given(unused=replaced.unused)
+    for key in repeated:
+        reason = "The key is repeated with different contents, and only one of them applies. Merge them."
+        given.unused.append(Finding((f"{path.text}: {key}",), Treatment.MISTAKE, reason))
     for key, flag, text in entries:
         source = f"{path.text}: {key}"
         if flag is not None:

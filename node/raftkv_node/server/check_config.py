@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from raftkv_node.config import Settings, check_founding
+from raftkv_node.config import ConfigError, Settings, Treatment, check_founding
 from raftkv_node.server.datadir import wal_dir
 from raftkv_node.server.datadir.identity import has_member
 
 
 def check_config(settings: Settings) -> None:
-    """Print one line per setting, without its value. Then raise `ConfigError` if a start would refuse the settings."""
+    """Print one line per setting, without its value. Then raise `ConfigError` for a refused or mistaken setting."""
     bootstrapping = not has_member(settings.unchecked.data_dir)
     wal_dir.resolve(settings, settings.unchecked)
     rows = [(name, finding) for finding in settings.findings(bootstrapping=bootstrapping) for name in finding.names]
@@ -19,4 +19,7 @@ def check_config(settings: Settings) -> None:
     config = settings.checked()
     if bootstrapping:
         check_founding(config)
+    for name, finding in rows:
+        if finding.treatment is Treatment.MISTAKE:
+            raise ConfigError(f"{name}: {finding.reason}")
     print("The configuration is valid.")

@@ -242,6 +242,40 @@ def test_check_config_refuses_discovery_only_for_a_new_member(capfd):
     assert lines[1].startswith("--discovery-srv no effect")
 
 
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("client-transport-security: {trusted-ca-file: pem}\nclient-transport-security: {auto-tls: true}", "repeated"),
+        ("peer-transport-security: {auto-tls: true, auto-tls: false}", "auto-tls: The key is repeated"),
+        ("name: a\nName: b", "Name: The key is repeated"),
+        ("user-rate-limits: {a: 1, a: 2}", "a: The key is repeated"),
+        ("user-rate-limits: team-a=500 team-b=20", "user-rate-limits: Several pairs"),
+        ("user-weights: a=1,b=2;c=3", "user-weights: Several pairs"),
+        ("audit-log-path: stdout\naudit-write-prefixes: a/, b/", "audit-write-prefixes: A space"),
+        ("metrics-prefixes: /a/ /b/", "metrics-prefixes: A space"),
+    ],
+)
+def test_a_probable_mistake_fails_check_config_but_only_warns_at_a_start(capfd, text, cause):
+    code, _, error = check_config(capfd, in_file(text))
+    assert code == 64 and cause in error
+    parse(in_file(text))
+    (warning,) = unheeded([in_file(text)], {})
+    assert warning.reason in error
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "name: a\nname: a",
+        "client-transport-security: &tls {auto-tls: true}\npeer-transport-security: {<<: *tls, auto-tls: false}",
+        "user-rate-limits: Jane Doe=5 , uid=7=20, system:node=3",
+        r"metrics-prefixes: /my files/,\x20a",
+    ],
+)
+def test_check_config_accepts_unusual_but_unambiguous_settings(capfd, text):
+    assert check_config(capfd, in_file(text))[0] == 0
+
+
 def test_version_is_recognized_anywhere_and_with_one_dash(capfd):
     assert main(["--name", "a", "-version"]) == 0
     assert capfd.readouterr().out.startswith("raftkv ")
