@@ -22,6 +22,7 @@ from raftkv_node.adr import Files
 from raftkv_node.store.backend.database import (
     APPLIED,
     APPLIED_KEY,
+    LMDB_LIB_VERSION,
     QUOTAS_KEY,
     QUOTAS_VERSION,
     REVISION_KEY,
@@ -59,7 +60,13 @@ class BackendBuilder:
         """Contents and lengths are hashed separately, so the digest does not depend on transaction boundaries."""
         directory.mkdir(mode=0o700)
         self._env = lmdb.open(
-            str(directory), map_size=UNLIMITED_QUOTA_BYTES, max_dbs=8, mode=0o600, readahead=False, sync=False
+            str(directory),
+            map_size=UNLIMITED_QUOTA_BYTES,
+            max_dbs=8,
+            mode=0o600,
+            readahead=False,
+            sync=False,
+            lib_version=LMDB_LIB_VERSION,
         )
         names = (b"revisions", b"meta", b"members", b"leases", b"accounts")
         self._revisions, self._meta, _, self._leases, self._accounts = [self._env.open_db(name) for name in names]

@@ -11,6 +11,7 @@ import lmdb
 CREATE_FILES = """
 import sys
 from pathlib import Path
+from raftkv_node.backup.builder import BackendBuilder
 from raftkv_node.store.backend.database import Database
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
@@ -18,6 +19,7 @@ root = Path(sys.argv[1])
 Database(root / "backend", 1 << 20)
 Database(root / "defrag.mdb", 1 << 20, subdir=False)
 SnapshotSink(root / "snapshot", 1, 1 << 20)
+BackendBuilder(root / "restore")
 (root / "empty.mdb").touch()
 Database(root / "empty.mdb", 1 << 20, subdir=False)
 """
@@ -26,7 +28,7 @@ Database(root / "empty.mdb", 1 << 20, subdir=False)
 def test_the_environment_does_not_select_the_format_of_new_files(tmp_path):
     environment = {**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}
     subprocess.run([sys.executable, "-c", CREATE_FILES, tmp_path], env=environment, check=True)
-    for name in ("backend", "defrag.mdb", "snapshot", "empty.mdb"):
+    for name in ("backend", "defrag.mdb", "snapshot", "restore", "empty.mdb"):
         with lmdb.open(str(tmp_path / name), subdir=(tmp_path / name).is_dir()) as env:
             assert env.lib_version()[:2] == (0, 9), name
 
