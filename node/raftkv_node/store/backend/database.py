@@ -36,6 +36,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import struct
 import sys
 import threading
@@ -70,6 +71,10 @@ LMDB_LIB_VERSION = 0
 DEFAULT_QUOTA_BYTES = 2 << 30
 UNLIMITED_QUOTA_BYTES = 1 << 40
 """The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
+MAP_HEADROOM_BYTES = 64 << 30
+"""Address space for entries that exceed the quota. Members with other quotas or releases may have proposed them."""
+MIN_MAP_HEADROOM_BYTES = 1 << 30
+"""Replaces `MAP_HEADROOM_BYTES` if the address space of the process is limited (`ulimit -v`)."""
 SLICE_RECORDS = 1024
 SLICE_BYTES = 512 << 10
 PAUSE_PER_WORK = 3.0
@@ -154,6 +159,16 @@ def check_version(directory: Path, found: bytes) -> int:
     return int(version)
 
 
+def _file_bytes(file: Path) -> int:
+    return file.stat().st_size if file.exists() else 0
+
+
+def _map_bytes(directory: Path, quota_bytes: int) -> int:
+    is_limited = resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
+    headroom_bytes = MIN_MAP_HEADROOM_BYTES if is_limited else MAP_HEADROOM_BYTES
+    return max(2 * quota_bytes, _file_bytes(directory / "data.mdb")) + headroom_bytes
+
+
 class Database:
     """An open LMDB environment and all of its tables."""
 
@@ -162,7 +177,7 @@ class Database:
         file = path / "data.mdb" if subdir else path
         self.env = lmdb.open(
             str(path),
-            lib_version=None if file.exists() and file.stat().st_size else LMDB_LIB_VERSION,  # None detects the format.
+            lib_version=None if _file_bytes(file) else LMDB_LIB_VERSION,  # None detects the format.
             subdir=subdir,
             map_size=map_bytes,
             max_dbs=MAX_TABLES,
@@ -248,6 +263,8 @@ class Backend:
         self._thread: threading.Thread | None = None
         self._task: Task | None = None
         try:
+            self.map_bytes = _map_bytes(path, self.quota_bytes)
+            """The size of the address range that is reserved for the file."""
             self.database = Database(path, self.map_bytes)
         except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.PageNotFoundError) as error:
             raise StoreCorrupt(f"the backend in {path} is not a valid LMDB database: {error}") from error
@@ -258,11 +275,6 @@ class Backend:
             self._measure(0)
         except lmdb.Error as error:
             raise read_error(path, error) from error
-
-    @property
-    def map_bytes(self) -> int:
-        """The size of the address range that is reserved for the file."""
-        return 2 * self.quota_bytes + (1 << 30)
 
     # The parts of the current `database`. Two of them belong together only while no task can replace it: on the backend
     # thread, and before that thread starts.
