@@ -41,7 +41,11 @@ class Budget:
         yield_gil()
         return self.must_pause is not None and self.must_pause()
 
+    def count_read(self, size_bytes: int) -> None:
+        """Records that `size_bytes` of stored values were parsed. The next `spend` takes them into account."""
+        self.spent_keys += size_bytes // BYTES_PER_KEY
+
     def count_response(self, size_bytes: int) -> None:
         """Records that `size_bytes` were read for a response. The next `spend` takes them into account."""
         self.response_bytes += size_bytes
-        self.spent_keys += size_bytes // BYTES_PER_KEY
+        self.count_read(size_bytes)

@@ -5,8 +5,15 @@ from __future__ import annotations
 import tracemalloc
 from contextlib import contextmanager
 
+import pytest
+from raftkv_node.pb.rpc_pb2 import Compare, PutRequest, RequestOp, TxnRequest
+from raftkv_node.store.apply.prefetch import MAX_PREFETCH_BYTES
+from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
+from raftkv_node.store.encoding import record_id
 from raftkv_node.store.reads.hash_kv import no_pause
 from raftkv_node.store.reads.usage import usage_by_prefix
+
+from tests.support.store.pauses import slices
 
 MIB = 1 << 20
 VERSIONS = 24
@@ -45,3 +52,53 @@ def test_the_usage_report_reads_small_slices(driver):
     with heap_below(5 * MIB):
         usage = usage_by_prefix(store.mvcc, store.revision, 1, 0, no_pause)
     assert usage.of(b"k").old_records == VERSIONS - 1
+
+
+def test_prefix_metrics_count_small_slices_at_startup_and_in_a_purge(make_driver):
+    fill(make_driver()).close()
+    listed = MonitoredPrefixes([b"k"])
+    with heap_below(6 * MIB):
+        driver = make_driver(listed=listed)
+        assert listed.stats(driver.store.mvcc)[b"k"].bytes // MIB == VERSIONS
+        driver.compact(driver.store.revision)
+        driver.sweep()
+        driver.commit()
+    assert listed.stats(driver.store.mvcc)[b"k"].bytes // MIB == 1
+
+
+def test_a_prefetch_of_past_values_stops_at_its_limit(driver):
+    store = fill(driver).store
+    with heap_below(MAX_PREFETCH_BYTES + 2 * MIB):
+        found = store.read_records([record_id(2 + number) for number in range(VERSIONS)])
+    assert len(found) == MAX_PREFETCH_BYTES // MIB
+
+
+def test_a_keys_only_range_does_not_hold_all_values(make_driver):
+    driver = make_driver(value_cache_bytes=3 * MIB)
+    keys = [b"k%02d" % number for number in range(VERSIONS)]
+    for key in keys[::2] + keys[1::2]:
+        driver.put(key, bytes(MIB))
+    driver.commit()
+    with heap_below(12 * MIB):
+        assert [kv.key for kv in driver.range(b"k", b"l", keys_only=True).kvs] == keys
+
+
+def test_paginated_reads_do_not_retain_long_keys(driver):
+    driver.apply(PutRequest(key=b"a"), PutRequest(key=b"b"))
+    with heap_below(6 * MIB):
+        for number in range(VERSIONS):
+            assert driver.range(b"a", b"z" * (MIB + number), limit=1).count == 2
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        PutRequest(key=b"k", ignore_value=True),
+        TxnRequest(success=[RequestOp(request_put=PutRequest(key=b"k", ignore_value=True))]),
+        TxnRequest(compare=[Compare(key=b"k", target=Compare.VALUE)]),
+        TxnRequest(compare=[Compare(key=b"k", target=Compare.LEASE)]),
+    ],
+)
+def test_an_entry_can_pause_after_each_large_value_that_it_parses(driver, request_):
+    driver.put(b"k", bytes(MIB))
+    assert len(list(slices(driver.store, *[request_] * 8))) >= 8

@@ -18,6 +18,8 @@ from raftkv_node.store.mvcc.view import View
 from raftkv_node.store.ranges import interval_end
 
 Compare = rpc_pb2.Compare
+INDEX_TARGETS = frozenset({Compare.VERSION, Compare.CREATE, Compare.MOD})
+"""The targets for which apply compares a single key without reading its record."""
 
 
 def compare_holds(compare: Compare, view: View) -> bool:
@@ -26,7 +28,7 @@ def compare_holds(compare: Compare, view: View) -> bool:
     A missing key has no value, so a VALUE comparison on it is false. Its revisions, version and lease are 0.
     """
     target = compare.target
-    if not compare.range_end and target in (Compare.VERSION, Compare.CREATE, Compare.MOD):
+    if not compare.range_end and target in INDEX_TARGETS:
         create, mod, version = view.key_metadata(compare.key) or (0, 0, 0)
         if target == Compare.VERSION:
             return _holds(compare.result, version, compare.version)

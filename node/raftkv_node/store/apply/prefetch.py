@@ -23,7 +23,7 @@ from mypy_extensions import i64
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
-from raftkv_node.store.apply.compare import compare_holds
+from raftkv_node.store.apply.compare import INDEX_TARGETS, compare_holds
 from raftkv_node.store.apply.compare_and_put import (
     CompareAndPut,
     is_unchanged,
@@ -52,7 +52,6 @@ _PUT_FLAGS = (b"\x20\x01", b"\x28\x01", b"\x30\x01")
 that protobuf libraries use. Any other put is assumed to be plain. At worst, its value is then read synchronously."""
 
 _Compare = rpc_pb2.Compare
-_INDEX_TARGETS = frozenset({_Compare.VERSION, _Compare.CREATE, _Compare.MOD})
 
 
 class ReadSet:
@@ -203,7 +202,6 @@ class _UncachedIds:
         """Adds the newest record of `key`, if the key exists and the record is not cached."""
         entry = self._mvcc.index.entries.get(key)
         if entry is not None and entry.version and entry.record is None and self._selected_bytes < MAX_PREFETCH_BYTES:
-            # A worker reads many records at once, so it would notice too late that they are large.
             selected = len(self.ids)
             self.add(entry.rid)
             if len(self.ids) > selected:
@@ -263,7 +261,7 @@ def _add_txn(txn: rpc_pb2.TxnRequest, needs: ReadSet, cold: _UncachedIds, mvcc: 
     for compare in txn.compare:
         if compare.range_end and compare.target != _Compare.VALUE:
             index_only = False  # It reads no records, but predicting it would visit every key.
-        elif compare.target not in _INDEX_TARGETS:
+        elif compare.target not in INDEX_TARGETS:
             index_only = False
             cold.span(compare.key, interval_end(compare.range_end, compare.key))
     succeeds = index_only and all(compare_holds(compare, view) for compare in txn.compare)
@@ -307,7 +305,7 @@ def read_records(mvcc: Mvcc, ids: Sequence[bytes]) -> dict[bytes, bytes]:
     size = 0
     for at in range(0, len(ids), _SLICE_RECORDS):
         piece = list(ids[at : at + _SLICE_RECORDS])
-        for rid, record in zip(piece, mvcc.backend.read_many(piece), strict=True):
+        for rid, record in zip(piece, mvcc.backend.read_many(piece, MAX_PREFETCH_BYTES - size), strict=False):
             if record is not None:
                 found[rid] = record
                 size += len(record)

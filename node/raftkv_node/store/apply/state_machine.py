@@ -524,7 +524,7 @@ class StateMachine:
             mvcc.quotas.check_put(request.key, len(request.value))
         mvcc.begin()
         prev = previous_field(request, mvcc, self.budget) if want_response and request.prev_kv else None
-        put_in_revision(mvcc, request)
+        put_in_revision(mvcc, request, self.budget)
         header = self._header.field(mvcc.end())
         return header if prev is None else concatenate([header, prev])
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.apply.compare import compare_holds, range_compare_holds
+from raftkv_node.store.apply.compare import INDEX_TARGETS, compare_holds, range_compare_holds
 from raftkv_node.store.apply.deferred import (
     MAX_INLINE_BYTES,
     MAX_INLINE_KEYS,
@@ -52,6 +52,8 @@ def choose_path(request: rpc_pb2.TxnRequest, mvcc: Mvcc, view: View, budget: Bud
             succeeded = yield from range_compare_holds(compare, mvcc, budget)
         else:
             succeeded = compare_holds(compare, view)
+            if compare.target not in INDEX_TARGETS:
+                budget.count_read(mvcc.index.value_bytes(compare.key))
         if budget.spend(1):
             yield None
         if not succeeded:
@@ -113,13 +115,14 @@ def range_body(request: rpc_pb2.RangeRequest, header: bytes, view: View, compact
     return range_response(request, header, records, total)
 
 
-def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest) -> None:
+def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest, budget: Budget) -> None:
     """Writes one validated put in the open revision."""
     value, lease = put.value, put.lease
     if put.ignore_value or put.ignore_lease:
         current = mvcc.newest(put.key)
         if current is None:
             raise StoreError("internal error: the key of an ignore_value or ignore_lease put vanished after validation")
+        budget.count_read(len(current))
         kv = parse_record(current)
         if put.ignore_value:
             value = kv.value
@@ -191,7 +194,7 @@ def apply_path(
         if kind == "request_put":
             put = op.request_put
             prev = previous_field(put, mvcc, budget) if want_results and put.prev_kv else None
-            put_in_revision(mvcc, put)
+            put_in_revision(mvcc, put, budget)
             if want_results:
                 header = inner_header(mvcc.main)
                 responses.append(as_field(b"\x12", header if prev is None else concatenate([header, prev])))

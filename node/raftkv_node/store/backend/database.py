@@ -387,13 +387,19 @@ class Backend:
             value: bytes | None = txn.get(rid, db=database.revisions)
             return value
 
-    def read_many(self, rids: list[bytes]) -> list[bytes | None]:
-        """Reads several records in one transaction. A missing record is returned as None."""
+    def read_many(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes | None]:
+        """Reads records like `read_some`, but returns None for a missing record."""
+        found: list[bytes | None] = []
         chunks = self._chunks
         database = self.database
         with database.env.begin(db=database.revisions) as txn:
-            get = txn.get
-            return [find(chunks, rid) or get(rid) for rid in rids]
+            for rid in rids:
+                record = find(chunks, rid) or txn.get(rid)
+                found.append(record)
+                limit_bytes -= len(record or b"")
+                if limit_bytes <= 0:
+                    break
+        return found
 
     def read_some(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes]:
         """Reads records in order until their total size reaches `limit_bytes`, but at least one.
@@ -682,8 +688,8 @@ class Backend:
             for rid in rids:
                 txn.delete(rid, db=self.revisions)
         else:
-            taken = [(rid, txn.pop(rid, db=self.revisions)) for rid in rids]
-            self.prefix_usage.dropped([(rid, bytes(data)) for rid, data in taken if data is not None])
+            taken = ((rid, txn.pop(rid, db=self.revisions)) for rid in rids)
+            self.prefix_usage.dropped((rid, bytes(data)) for rid, data in taken if data is not None)
 
     def pause(self, worked_seconds: float) -> float:
         """Pauses to leave the CPU to other threads, unless the commit is urgent. Returns the seconds paused."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raftkv_node.store.backend.prefix_matcher import PrefixMatcher
@@ -21,8 +20,9 @@ if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
 
 Record = tuple[bytes, bytes]
-LOADED_RECORDS: Final = 256
-"""The number of records counted per batch while a store is opened."""
+BATCH_RECORDS: Final = 256
+BATCH_BYTES: Final = 1 << 20
+"""Limits on the stored records that are counted together. A batch ends with the record that reaches either limit."""
 
 
 @dataclass(slots=True)
@@ -86,7 +86,7 @@ class PrefixUsage:
 
     def loaded(self, records: Iterator[Record]) -> Iterator[Record]:
         """Yields the existing records unchanged, and counts them as they are read."""
-        while batch := list(islice(records, LOADED_RECORDS)):
+        for batch in _batches(records):
             self._change(self._prefixes.sizes(batch)[1], 1)
             yield from batch
 
@@ -99,15 +99,29 @@ class PrefixUsage:
                 listed.writes[i] += counts[i]
                 listed.written_bytes[i] += sizes[i]
 
-    def dropped(self, records: list[Record]) -> None:
+    def dropped(self, records: Iterable[Record]) -> None:
         """Subtracts records that compaction deleted from the backend."""
-        sizes = self._prefixes.sizes(records)[1]
-        with self._listed.lock:
-            self._change(sizes, -1)
+        for batch in _batches(records):
+            sizes = self._prefixes.sizes(batch)[1]
+            with self._listed.lock:
+                self._change(sizes, -1)
 
     def _change(self, sizes: list[int], sign: int) -> None:
         for i in range(len(self.bytes)):
             self.bytes[i] += sign * sizes[i]
+
+
+def _batches(records: Iterable[Record]) -> Iterator[list[Record]]:
+    batch: list[Record] = []
+    size_bytes = 0
+    for record in records:
+        batch.append(record)
+        size_bytes += len(record[1])
+        if size_bytes >= BATCH_BYTES or len(batch) >= BATCH_RECORDS:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
+        yield batch
 
 
 def prefix_end(prefix: bytes) -> bytes | None:

@@ -11,23 +11,26 @@ Never compiled (`docs/internals/map.md`): background threads also run this code.
 from __future__ import annotations
 
 GENERATION_ENTRIES = 1024
-"""Entries per cache generation. A full generation replaces the previous one, so at least this many recent counts are
-kept. An evicted range is counted again."""
+"""Entries per cache generation. A full generation replaces the previous one. An evicted range is counted again."""
+GENERATION_BYTES = 1 << 20
+"""A generation is also full once its keys reach this size."""
 
 
 class RangeCounts:
     """Cached key counts by range and revision. Safe on any thread: at worst, a race loses a recent count."""
 
-    __slots__ = ("_new", "_old")
+    __slots__ = ("_new", "_new_bytes", "_old")
 
     def __init__(self) -> None:
         self._new: dict[tuple[bytes, bytes | None, int], int] = {}
+        self._new_bytes = 0
         self._old: dict[tuple[bytes, bytes | None, int], int] = {}
 
     def put(self, key: bytes, end: bytes | None, revision: int, total: int) -> None:
         """Records that [key, end) has `total` keys at `revision`, which must be closed."""
-        if len(self._new) >= GENERATION_ENTRIES:
-            self._old, self._new = self._new, {}
+        if len(self._new) >= GENERATION_ENTRIES or self._new_bytes >= GENERATION_BYTES:
+            self._old, self._new, self._new_bytes = self._new, {}, 0
+        self._new_bytes += len(key) + len(end or b"")
         self._new[key, end, revision] = total
 
     def get(self, key: bytes, end: bytes | None, revision: int) -> int | None:

@@ -33,6 +33,8 @@ SLICE_KEYS = 2000
 """Maximum keys that a worker looks up per lock acquisition, which takes about half a millisecond."""
 YIELDING_SLICE_KEYS = 250
 """Replaces `SLICE_KEYS` while long reads yield to writes. Shorter slices cost throughput."""
+SLICE_BYTES = 4 << 20
+"""Size of the uncached records that a range reads at once. A `keys_only` range drops their values in between."""
 MIN_LOOKUP_KEYS = 100
 """Minimum keys per lookup, even if fewer are needed. Candidates may have been created after the revision being read."""
 UNLIMITED = sys.maxsize
@@ -167,8 +169,7 @@ class PinnedView:
                 if after is None:  # Once the limit is reached, the remaining keys are only counted.
                     if limit:
                         rows = rows.cut(limit - added)
-                    # `read_uncached` leaves a gap only if it has used up the allowance.
-                    add(self.charge(rows.filled(read_uncached(mvcc, rows.missing, self.allowance_bytes))))
+                    self._read_rows(rows, add)
                     added += len(rows.keys)
                     if limit and added == limit:
                         after = rows.keys[-1] + b"\0"
@@ -178,6 +179,15 @@ class PinnedView:
         if after is not None and added < total:
             mvcc.totals.put(after, end, revision, total - added)
         return total
+
+    def _read_rows(self, rows: Rows, add: Callable[[list[bytes]], None]) -> None:
+        while True:
+            found = read_uncached(self._mvcc, rows.missing, min(self.allowance_bytes, SLICE_BYTES))
+            records = rows.filled(found)
+            add(self.charge(records))
+            if len(found) == len(rows.missing):
+                return
+            rows = Rows(rows.keys[len(records) :], rows.records[len(records) :], rows.missing[len(found) :], rows.last)
 
     def count(self, key: bytes, end: bytes | None, revision: int) -> int:
         mvcc = self._mvcc

@@ -342,7 +342,7 @@ def test_d17_a_workers_error_falls_back_to_a_counted_read(bench: Bench, monkeypa
 
 
 def test_d17_an_error_on_the_spot_is_latched(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    def broken(_: object) -> Any:
+    def broken(*_: object) -> Any:
         raise OSError("EIO")
 
     monkeypatch.setattr(bench.store.backend, "read", broken)
