@@ -39,10 +39,8 @@ is left out of the comparison."""
 STARTUP_WAIT_SECONDS: Final = 30.0
 """Maximum time that clients wait for the other members' hashes in the check at startup. A large database takes the
 others so long to hash that a rolling restart would otherwise leave no member that serves."""
-CATCH_UP_TIMEOUT_SECONDS: Final = 5.0
-"""Maximum time that a member waits to reach the revision that it is asked to hash."""
-CONNECT_TIMEOUT_SECONDS: Final = 2.0
-"""Maximum time that a starting member waits for connections to all other members."""
+MIN_CONNECT_SECONDS: Final = 2.0
+"""A starting member waits for connections to all other members for two election timeouts, but at least this long."""
 MAX_WAITING: Final = 20
 PAUSE_RATIO: Final = 3.0
 """Ratio of pause to work for the hashing thread."""
@@ -96,6 +94,7 @@ class _Round:
         self.members = members
         self.awaited = set(members)
         self.hashes: dict[int, Hash] = {}
+        self.errors: dict[int, str] = {}
         self.evaluate = evaluate
 
 
@@ -125,7 +124,7 @@ class CorruptionChecks:
     def tick(self, now: float) -> None:
         """Starts a comparison if one is due, and retries the waiting hash requests."""
         if not self.may_serve and not self._connect_deadline:
-            self._connect_deadline = now + CONNECT_TIMEOUT_SECONDS
+            self._connect_deadline = now + max(MIN_CONNECT_SECONDS, 2 * self._config.election_timeout / 1000)
         if not self.may_serve and not self._busy:
             self._check_at_start(now)
         if self._round is not None:
@@ -177,6 +176,7 @@ class CorruptionChecks:
             done = partial(self._record_hash, round_, other)
             if not member.pending_requests.ask(other, Method.HASH_KV, message, deadline, done):
                 round_.awaited.discard(other)
+                round_.errors[other] = "not connected"
         self._hash(round_.revision, partial(self._record_hash, round_, self._own_id), is_own_check=True)
 
     def _record_hash(self, round_: _Round, member: int, result: bytes | EtcdError) -> None:
@@ -188,10 +188,18 @@ class CorruptionChecks:
             response = rpc_pb2.HashKVResponse.FromString(result)
             round_.hashes[member] = Hash(response.hash, response.compact_revision)
         else:
-            self._logger.debug("a member did not return its hash", member=shown(member), reason=result.message)
+            round_.errors[member] = result.message
         if not round_.awaited:
             self._busy, self._round = False, None
+            self._warn_if_incomplete(round_)
             round_.evaluate(round_)
+
+    def _warn_if_incomplete(self, round_: _Round) -> None:
+        reasons = [f"{shown(member)}: {error}" for member, error in sorted(round_.errors.items())]
+        if len({member_hash.compacted for member_hash in round_.hashes.values()}) > 1:
+            reasons.append("the members have different compact revisions")
+        if reasons:
+            self._logger.warn("the corruption check is incomplete", revision=round_.revision, reason="; ".join(reasons))
 
     def _evaluate_as_leader(self, round_: _Round) -> None:
         if self._own_id not in round_.hashes:
@@ -278,7 +286,7 @@ class CorruptionChecks:
         if len(self._waiting) >= MAX_WAITING:
             call.error(TOO_MANY_REQUESTS)
         else:
-            self._respond_with_hash(call, revision, now, now + CATCH_UP_TIMEOUT_SECONDS)
+            self._respond_with_hash(call, revision, now, now + self._config.request_timeout_seconds)
 
     def _respond_with_hash(self, call: Call, revision: int, now: float, deadline: float) -> None:
         if self._member.store.revision < revision and now < deadline:

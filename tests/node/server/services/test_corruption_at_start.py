@@ -23,12 +23,14 @@ RIGHT, WRONG = 7, 8
 class StartingMember:
     """Runs the check of member 1 on a clock that starts at 0. The test decides when each member's hash is ready."""
 
-    def __init__(self, members: int = 3) -> None:
+    def __init__(self, members: int = 3, connected: bool = True) -> None:
         ids = range(1, members + 1)
         self.pauses: list[float] = []
         self.log = io.StringIO()
         self._request_ids: dict[int, int] = {}
-        self._peers: Any = SimpleNamespace(connected=set(ids[1:]), forward=self._forward, responses=[])
+        self._peers: Any = SimpleNamespace(
+            connected=set(ids[1:] if connected else ()), forward=self._forward, responses=[]
+        )
         self._requests = PendingRequests(self._peers)
         member: Any = SimpleNamespace(
             identity=SimpleNamespace(member_id=OWN_ID),
@@ -40,7 +42,7 @@ class StartingMember:
         )
         self._jobs: list[Callable[[], None]] = []
         self._workers: Any = SimpleNamespace(run_dedicated=self._jobs.append, pause=self.pauses.append, done=[])
-        config: Any = SimpleNamespace(checks_at_start=True)
+        config: Any = SimpleNamespace(checks_at_start=True, election_timeout=5000)
         self.checks = CorruptionChecks(config, member, self._workers, Logger(stream=self.log))
         self.tick(0.0)
 
@@ -88,6 +90,7 @@ def test_a_large_member_serves_clients_while_its_check_continues() -> None:
     member.tick(PEER_HASH_SECONDS)
     member.finish_hashes({OWN_ID: RIGHT, 2: RIGHT, 3: RIGHT})
     assert "finished the initial corruption check members=3" in member.log.getvalue()
+    assert "incomplete" not in member.log.getvalue()
 
 
 def test_clients_wait_for_the_own_hash_if_all_others_have_arrived() -> None:
@@ -102,3 +105,14 @@ def test_one_silent_member_does_not_let_a_differing_member_serve() -> None:
     member.finish_hashes({OWN_ID: WRONG, 2: RIGHT, 3: RIGHT, 4: RIGHT})
     with pytest.raises(Refused, match="differs from the majority"):
         member.tick(STARTUP_WAIT_SECONDS)
+
+
+def test_unreachable_members_are_awaited_for_two_election_timeouts_and_then_reported() -> None:
+    member = StartingMember(connected=False)
+    member.tick(9.9)
+    assert not member._jobs
+    member.tick(10.0)
+    member.finish_hashes({OWN_ID: RIGHT})
+    assert member.checks.may_serve
+    (line,) = [line for line in member.log.getvalue().splitlines() if "WARN" in line]
+    assert "the corruption check is incomplete" in line and "2: etcdserver: request timed out" in line
