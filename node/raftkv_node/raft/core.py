@@ -111,6 +111,8 @@ class Core(ABC):
         self._snapshot_messages: list[Message] = []
         self._flush_needed = False
         self._broadcast_commit = False
+        self.storage_stalled = False
+        """Whether this member reports to the leader that its storage is stalled. The caller may set it at any time."""
         self.eager = False
         """Whether a client or watcher on this member is waiting for commits. The caller may set it at any time."""
         for entry in initial.entries:

@@ -58,6 +58,7 @@ class Flag(IntEnum):
 # Plain constants, because looking up an enum member on every comparison is slow.
 APPEND: Final = int(MessageType.APPEND)
 APPEND_RESPONSE: Final = int(MessageType.APPEND_RESPONSE)
+PROPOSE: Final = int(MessageType.PROPOSE)
 VOTE_RESPONSE: Final = int(MessageType.VOTE_RESPONSE)
 REJECT: Final = int(Flag.REJECT)
 QUIET: Final = int(Flag.QUIET)
@@ -118,7 +119,8 @@ class Message(Value):
     - `match`: in appends and heartbeats, the leader's match index for the receiver (M15). In a rejected append, the
       hint.
     - `sequence`: the number of a read round, a forwarded read, a forwarded proposal or a snapshot transfer.
-    - `reason`: a `ProposalReason`.
+    - `reason`: a `ProposalReason`. In a heartbeat response, 1 if the sender's storage is stalled. Earlier releases
+      ignore this field there, whereas they would reject a new flag.
     - `data`: a forwarded proposal, or a chunk of a snapshot.
     - `context`: defined by the caller. It identifies a rejected proposal, or the position of a snapshot chunk.
     """

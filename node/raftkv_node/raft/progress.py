@@ -55,6 +55,7 @@ class Progress:
         "sent_index",
         "sent_term",
         "state",
+        "storage_stalled",
     )
 
     def __init__(self, next_index: int) -> None:
@@ -72,6 +73,8 @@ class Progress:
         """Highest commit index sent in an append."""
         self.eager = False
         """Whether a client or watcher on the member is waiting for commits."""
+        self.storage_stalled = True
+        """Whether the member's storage is stalled. That is assumed until its first heartbeat response."""
         self.sent_index = self.sent_term = 0
         """The last entry sent. Its term is kept here because the entry may be dropped from the leader's memory."""
         self.answered_tick = NEVER

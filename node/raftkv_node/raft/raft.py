@@ -50,6 +50,7 @@ class MemberStatus(NamedTuple):
     answered_ticks_ago: int | None
     entries_behind: int
     ticks_behind: int | None
+    storage_stalled: bool = False
 
 
 class Status(NamedTuple):
@@ -75,6 +76,8 @@ class Raft(Elections):
 
     def __init__(self, config: Config, initial: InitialState) -> None:
         super().__init__(config, initial)
+        self.defers_forwarded = False
+        """Whether a leader rejects forwarded proposals so that their senders retry them. The caller may set it."""
         self._number = 0
         self._last_hard_state = HardState(self.term, self.vote, self._log.committed)
         self._last_soft_state = SoftState(self.role, self.leader_id, self.term, self._transferee)
@@ -219,6 +222,9 @@ class Raft(Elections):
     def _handle_propose(self, message: Message) -> None:
         """Appends a forwarded proposal at most once, or sends a rejection with the reason."""
         if self._is_duplicate_forward(message):
+            return
+        if self.defers_forwarded and self.role is LEADER:
+            self._reject_proposal(message, ProposalReason.TRANSFERRING)  # Every release retries after this reason.
             return
         try:
             self.propose(message.data)
@@ -453,4 +459,5 @@ class Raft(Elections):
             None if progress.answered_tick == NEVER and not own else answered,
             last - progress.match,
             None if progress.caught_up_tick == NEVER and not own else behind,
+            self.storage_stalled if own else progress.storage_stalled,
         )

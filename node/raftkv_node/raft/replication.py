@@ -276,11 +276,16 @@ class Replication(Core):
             self._flush_needed = True
 
     def _handle_heartbeat_response(self, message: Message) -> None:
-        progress = self._record_response(message)
+        progress = self._progress.get(message.sender)
         if progress is None:
             return
+        is_first_in_tick = progress.answered_tick != self._tick
+        self._record_response(message)
+        progress.storage_stalled = message.reason != 0
         progress.acked_sequence = max(progress.acked_sequence, message.sequence)
         progress.note_caught_up(self._log.last_index, self._tick)
+        if progress.storage_stalled and not is_first_in_tick:
+            return  # The member may be dropping appends. Do not send them again with every read round.
         if progress.state is PROBE:
             progress.probe_sent = False
             self._flush_needed = True
@@ -423,6 +428,7 @@ class Replication(Core):
         self._check_own_log(message)
         if message.commit > self._log.committed:
             self._advance_commit(message.commit)
-        self._send(
-            Message(MessageType.HEARTBEAT_RESPONSE, self.id, message.sender, self.term, sequence=message.sequence)
-        )
+        kind, stalled = MessageType.HEARTBEAT_RESPONSE, int(self.storage_stalled)
+        if stalled and self._messages and self._messages[-1].type == kind:
+            self._messages.pop()  # The caller may take no output during a stall, and this response replaces that one.
+        self._send(Message(kind, self.id, message.sender, self.term, sequence=message.sequence, reason=stalled))

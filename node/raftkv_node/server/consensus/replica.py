@@ -30,9 +30,10 @@ from raftkv_node.raft import (
     Snapshot,
 )
 from raftkv_node.raft import HardState as RaftHardState
-from raftkv_node.raft.messages import APPEND, APPEND_RESPONSE, VOTE_RESPONSE
+from raftkv_node.raft.messages import APPEND_RESPONSE, PROPOSE, VOTE_RESPONSE
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.descriptors import OUT_OF_DESCRIPTORS
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.store import Store
 
@@ -44,6 +45,9 @@ FOLLOWER_WINDOW_BYTES: Final = 2 << 20
 WINDOW_ENTRIES: Final = 20_000
 """Number of applied entries kept in memory, on both leaders and followers."""
 COMPACT_EVERY_ENTRIES: Final = 1_000
+_RECORD_OVERHEAD_BYTES: Final = records.RECORD_HEADER_BYTES + records.RECORD_ALIGN_BYTES
+ENTRY_OVERHEAD_BYTES: Final = 256
+"""Estimated memory of the objects for an entry that waits to be applied."""
 
 
 class EntriesUnavailable(Exception):
@@ -88,6 +92,8 @@ class Replica:
         """A snapshot that has durably replaced the log and must now be installed in the store."""
         self.committed: deque[tuple[Entry, float]] = deque()
         """Entries to apply, in order, each with the time at which it was known to be committed."""
+        self.max_backlog_bytes = DEFAULT_BUDGET.waiting_write_bytes
+        """Memory beyond the window for entries that are not applied or not durable yet."""
         self.append_began = self.durable_at = 0.0
         """Time at which the latest append began, and time at which the latest `Ready` became durable."""
         self.acknowledged_index = 0
@@ -97,13 +103,27 @@ class Replica:
 
     # -- input --------------------------------------------------------------------------------------------------------
 
+    @property
+    def full(self) -> bool:
+        """Whether new entries must wait, because the log buffer or the memory for the backlog is used up."""
+        if self._blocked is not None or self.log.pressure() >= PRESSURE_FULL:
+            return True
+        if not self.committed and not self._unflushed:
+            return False  # Only a commit can free memory, and a new leader must append an entry for that.
+        used_bytes = self.raft.window_bytes + ENTRY_OVERHEAD_BYTES * len(self.committed)
+        return used_bytes > self._window_limit_bytes + self.max_backlog_bytes
+
+    @property
+    def _window_limit_bytes(self) -> int:
+        return WINDOW_BYTES if self.raft.is_leader else FOLLOWER_WINDOW_BYTES
+
     def step(self, messages: Sequence[Message]) -> None:
         """Passes received messages to the Raft core, and counts whose acknowledgement completed a quorum.
 
-        Appends that carry entries are dropped while the log buffer is full.
+        While this member is `full`, appends that carry entries are dropped, and forwarded proposals are deferred.
         """
         raft = self.raft
-        full: bool | None = None  # computed at most once, and only if needed
+        before_bytes = self._window_record_bytes
         for message in messages:
             if message.type == APPEND_RESPONSE:
                 before = raft.commit_index
@@ -114,15 +134,27 @@ class Replica:
                 if raft.commit_index != before:
                     completed = self._metrics.quorum_completed
                     completed[message.sender] = completed.get(message.sender, 0) + 1
+            elif message.type == PROPOSE or message.entries.items:
+                raft.defers_forwarded = self.full or self._would_fill(self._window_record_bytes - before_bytes)
+                if message.type == PROPOSE or not raft.defers_forwarded:
+                    raft.step(message)
             else:
-                if message.type == APPEND and message.entries.items:
-                    if full is None:
-                        full = self.log.pressure() >= PRESSURE_FULL
-                    if full:
-                        continue
                 raft.step(message)
                 if message.type == VOTE_RESPONSE and not message.reject:
                     self._note_receipt(message)
+
+    @property
+    def _window_record_bytes(self) -> int:
+        """An upper bound on the size that the entries in memory have in the log."""
+        raft = self.raft
+        return raft.window_bytes + (raft.last_index - raft.window_base_index) * _RECORD_OVERHEAD_BYTES
+
+    def _would_fill(self, unwritten_bytes: int) -> bool:
+        """Returns whether the entries of this turn fill the log buffer. An overflow would also hold back heartbeats."""
+        if unwritten_bytes <= 0:
+            return False
+        pressure = self.log.pressure()
+        return unwritten_bytes * (1 - pressure) >= self.log.headroom() * (PRESSURE_FULL - pressure)
 
     def _note_receipt(self, message: Message) -> None:
         """Records the (term, index) of a vote or an acknowledgement, which its sender has stored durably."""
@@ -281,7 +313,7 @@ class Replica:
         base = raft.window_base_index
         if index - base > WINDOW_ENTRIES + COMPACT_EVERY_ENTRIES:
             raft.compact(index - WINDOW_ENTRIES)
-        elif raft.window_bytes > (WINDOW_BYTES if raft.is_leader else FOLLOWER_WINDOW_BYTES) and index - base > 1:
+        elif raft.window_bytes > self._window_limit_bytes and index - base > 1:
             raft.compact(base + (index - base + 1) // 2)
 
     # -- old entries --------------------------------------------------------------------------------------------------

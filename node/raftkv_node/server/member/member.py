@@ -39,6 +39,7 @@ from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.replica import initial_state, raft_config
+from raftkv_node.server.consensus.storage_stall import StorageStall
 from raftkv_node.server.consensus.timestamps import Timestamps
 from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.datadir import identity as identities
@@ -224,6 +225,7 @@ class Member:
         self.changes = ConfigurationChanges(self.raft, tick, self.config.request_timeout_seconds)
         self.tickets = Tickets(self.raft, self.changes, lambda: self.admission.generations)
         self.transfers = LeaderTransfers(self.raft, tick)
+        self._stall = StorageStall(self.replica, self.store, self.config.election_timeout / 1000)
         self.levels = FeatureLevels(
             self.raft,
             self.changes,
@@ -253,6 +255,7 @@ class Member:
             config, self.identity.member_id, self.writes, write_limits, transport, self._workers, metrics, self._clock
         )
         self.memory = MemoryBudget.for_limit(config.memory_limit)
+        self.replica.max_backlog_bytes = self.memory.waiting_write_bytes
         jobs = self.scheduler.jobs
         self.writes.passed_index = store.applied_index
         copy_limits = CopyLimits(config, store, self.quota, self.writes)
@@ -501,8 +504,11 @@ class Member:
             self.levels.tick(now)
             if self._proposer.accepting:
                 self._timestamps.tick(now, self.feature_level)
+        self._stall.tick(now)
         move = self.transfers.tick(
-            self.peers.connected, lambda: not self.changes.changing and not self.tickets.held(now)
+            self.peers.connected,
+            lambda: not self.changes.changing and not self.tickets.held(now),
+            self._stall.blocks_writes,
         )
         if move is not None:
             self._logger.info("transferring leadership", to=format_id(move.target), cause=str(move.cause))
@@ -716,16 +722,16 @@ class Member:
     # -- shutdown ------------------------------------------------------------------------------------------------------
 
     def transfer_target(self) -> int:
-        """Returns the connected voter with the highest match index, or 0 if there is none or this is not the leader."""
+        """Returns the healthiest, most up-to-date connected voter, or 0 if there is none or this is not the leader."""
         if not self.raft.is_leader:
             return 0
         states = self.raft.status().members
         candidates = [
-            (states[peer].match, -peer)
+            (not states[peer].storage_stalled, states[peer].match, -peer)
             for peer in self.configuration.voters
             if peer != self.identity.member_id and peer in states and peer in self.peers.connected
         ]
-        return -max(candidates)[1] if candidates else 0
+        return -max(candidates)[2] if candidates else 0
 
     def stream_closed(self, call_id: int) -> bool:
         """Handles the end of a client stream. Returns True if `call_id` was one of this member's streams."""

@@ -6,7 +6,7 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftkv_node.adr import PRESSURE_FULL, PRESSURE_SHRINK
+from raftkv_node.adr import PRESSURE_SHRINK
 from raftkv_node.api.errors import NO_LEADER
 from raftkv_node.raft import (
     NotLeaderError,
@@ -56,8 +56,8 @@ class Proposer:
 
     @property
     def accepting(self) -> bool:
-        """Whether a proposal can be submitted now: the leader accepts proposals and the log buffer is not full."""
-        return self._leader_accepts and self._log.pressure() < PRESSURE_FULL
+        """Whether a proposal can be submitted now: the leader accepts proposals and this member has space for it."""
+        return self._leader_accepts and not self._replica.full
 
     @property
     def _leader_accepts(self) -> bool:
@@ -67,18 +67,15 @@ class Proposer:
     def propose(self, now: float, feature_level: int) -> None:
         """Batches queued writes into one entry, and appends it locally or forwards it to the leader."""
         writes = self._writes
-        if not writes.may_propose() or not self._leader_accepts:
+        if not writes.may_propose() or not self.accepting:
             return
-        pressure = self._log.pressure()
-        if pressure >= PRESSURE_FULL:
-            return
-        small = pressure >= PRESSURE_SHRINK
+        small = self._log.pressure() >= PRESSURE_SHRINK
         if writes.may_copy:
             proposal = self._copy_limits.take(now, small, feature_level, self.fail)
             if proposal is None:
                 return
         else:
-            proposal = writes.take(now, small)
+            proposal = writes.take(now, small=small)
         if feature_level < commands.HIGHEST_LEVEL:
             check_level(proposal.kinds, feature_level)
         if feature_level >= commands.COMPRESSION_LEVEL:

@@ -1,4 +1,4 @@
-"""Transfers leadership to the preferred member, which `preference.py` selects. Runs on each tick."""
+"""Transfers leadership to the preferred member, or away from stalled storage. `preference.py` selects the target."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from raftkv_node.server.membership.preference import (
     Transfer,
     TransferCause,
     desired_leader,
+    successor,
 )
 
 
@@ -34,11 +35,14 @@ class LeaderTransfers:
         self.moved: dict[TransferCause, int] = {}
         self.failed = 0
 
-    def tick(self, connected: Collection[int], is_stable: Callable[[], bool]) -> Transfer | None:
+    def tick(
+        self, connected: Collection[int], is_stable: Callable[[], bool], is_stalled: bool = False
+    ) -> Transfer | None:
         """Starts and returns a leadership transfer if one is desired, or returns None. Called once per heartbeat
         interval.
 
-        ``is_stable`` must return True, which means that no membership change and no restart is in progress.
+        ``is_stable`` must return True, which means that no membership change and no restart is in progress. A leader
+        that ``is_stalled`` blocks all clients, so it waits neither for that nor after a failed transfer.
         """
         raft = self._raft
         self.origins.tick(WINDOW_TIMEOUTS * raft.config.election_ticks)
@@ -48,16 +52,18 @@ class LeaderTransfers:
             return None
         self._pause_ticks = max(0, self._pause_ticks - 1)
         preference = leader_preference(raft.configuration.settings)
-        if not preference:
+        if not preference and not is_stalled:
             return None
         candidates = self._candidates(connected)
-        if raft.transferee != NO_MEMBER or self._pause_ticks:
+        if raft.transferee != NO_MEMBER or (self._pause_ticks and not is_stalled):
             return None
-        settle_seconds = SETTLE_TIMEOUTS * raft.config.election_ticks * self._tick_seconds
-        transfer = desired_leader(
-            preference, candidates, raft.id, self.origins.by_side(zones(raft.configuration)), settle_seconds
-        )
-        if transfer is None or not is_stable() or not raft.transfer_leader(transfer.target):
+        if is_stalled:
+            transfer = successor(preference, candidates, raft.id)
+        else:
+            settle_seconds = SETTLE_TIMEOUTS * raft.config.election_ticks * self._tick_seconds
+            windows = self.origins.by_side(zones(raft.configuration))
+            transfer = desired_leader(preference, candidates, raft.id, windows, settle_seconds)
+        if transfer is None or not (is_stalled or is_stable()) or not raft.transfer_leader(transfer.target):
             return None
         self._pending = transfer
         return transfer
@@ -78,7 +84,7 @@ class LeaderTransfers:
             self._pause_ticks = factor * SETTLE_TIMEOUTS * raft.config.election_ticks
 
     def _candidates(self, connected: Collection[int]) -> list[LeaderCandidate]:
-        """Returns the candidates for leadership, which are the voters that are not leaving."""
+        """Returns the candidates for leadership: the voters that are not leaving, except for stalled followers."""
         raft = self._raft
         configuration = raft.configuration
         states = raft.status().members
@@ -100,4 +106,5 @@ class LeaderTransfers:
                 entries_behind=states[voter].entries_behind if voter in states else 0,
             )
             for voter in sorted(staying)
+            if voter == raft.id or (voter in states and not states[voter].storage_stalled)
         ]

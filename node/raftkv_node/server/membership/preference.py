@@ -50,6 +50,7 @@ class TransferCause(StrEnum):
 
     ZONE = "zone"
     WRITERS = "writers"
+    STALL = "stall"
 
 
 class Transfer(NamedTuple):
@@ -146,6 +147,16 @@ def desired_leader(
     if side_of(first.member_id, first.zone) != writing:
         return None
     return Transfer(first.member_id, TransferCause.WRITERS)
+
+
+def successor(preference: LeaderPreference, candidates: Sequence[LeaderCandidate], leader_id: int) -> Transfer | None:
+    """Returns the transfer away from a leader whose storage is stalled, or None if no other voter is healthy."""
+    ranked = [
+        (candidate.entries_behind, preference.rank(candidate.zone), candidate.member_id)
+        for candidate in candidates
+        if candidate.member_id != leader_id and candidate.caught_up_seconds > 0
+    ]
+    return Transfer(min(ranked)[2], TransferCause.STALL) if ranked else None
 
 
 def dominant_side(windows: Sequence[Mapping[str, int]]) -> str | None:

@@ -151,8 +151,8 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _counter(
             "raftkv_leader_moves_total",
-            "Leadership transfers that this member made for `consensus.leaderPreference`, by cause: `zone` or "
-            "`writers`.",
+            "Leadership transfers that this member made, by cause: `zone` or `writers` for "
+            "`consensus.leaderPreference`, or `stall` if its storage was stalled.",
             "cause",
         ),
         _counter(

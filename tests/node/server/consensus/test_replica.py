@@ -178,3 +178,28 @@ def test_a_follower_keeps_little_of_what_it_has_applied(tmp_path: Path) -> None:
         assert FOLLOWER_WINDOW_BYTES / 4 < raft.window_bytes <= FOLLOWER_WINDOW_BYTES
     finally:
         log.close(clean=False)
+
+
+def test_a_burst_that_fills_the_log_buffer_does_not_silence_a_member(tmp_path: Path) -> None:
+    replica, log, sent = follower(tmp_path)
+    try:
+        replica.step([append(index, 1) for index in range(1, 41)])
+        replica.advance()
+        replica.step([Message(MessageType.HEARTBEAT, 1, 2, 1)])
+        replica.advance()
+        assert [message.type for message in sent[-1:]] == [MessageType.HEARTBEAT_RESPONSE]
+    finally:
+        log.close(clean=False)
+
+
+def test_a_stalled_member_queues_only_its_latest_heartbeat_response(tmp_path: Path) -> None:
+    replica, log, sent = follower(tmp_path)
+    try:
+        replica.step([append(1, 1)])
+        replica.advance()
+        replica.raft.storage_stalled = True
+        replica.step([Message(MessageType.HEARTBEAT, 1, 2, 1, sequence=number) for number in range(100)])
+        replica.advance()
+        assert [(message.sequence, message.reason) for message in sent[1:]] == [(99, 1)]
+    finally:
+        log.close(clean=False)

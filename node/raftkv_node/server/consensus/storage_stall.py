@@ -1,0 +1,56 @@
+"""Detects that a member's storage makes no progress.
+
+A member whose volume stalls still exchanges heartbeats, so no election replaces it. Followers therefore report a stall
+to the leader, and a leader that a stall blocks transfers leadership to a voter that reports none. A report comes
+earlier and lasts longer than the reason for a transfer, so leadership stays in place if all volumes are equally slow.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv_node.adr import PRESSURE_SHRINK
+from raftkv_node.server.consensus.replica import Replica
+from raftkv_node.store.store import Store
+
+MIN_TIMEOUT_SECONDS: Final = 1.0
+"""A stall is measured in election timeouts of at least this length, because a healthy backend commits in intervals."""
+TRANSFER_TIMEOUTS: Final = 2
+"""Duration of a stall after which a blocked leader transfers leadership. A stall is reported after one timeout."""
+RECOVERY_TIMEOUTS: Final = 3
+"""Time for which a stall is still reported after it has ended."""
+
+
+class StorageStall:
+    """Measures for how long a write to the log, the drain or the backend has been pending without progress."""
+
+    def __init__(self, replica: Replica, store: Store, election_seconds: float) -> None:
+        self._replica = replica
+        self._store = store
+        self._timeout_seconds = max(election_seconds, MIN_TIMEOUT_SECONDS)
+        self._pending_since: dict[tuple[str, int], float] = {}
+        self._reported_until = 0.0
+        self.blocks_writes = False
+        """Whether a lasting stall keeps this member from accepting or applying entries."""
+
+    def tick(self, now: float) -> None:
+        """Updates `blocks_writes`, and the stall that the Raft core reports to the leader."""
+        replica = self._replica
+        self._pending_since = {work: self._pending_since.get(work, now) for work in self._pending()}
+        timeouts = (now - min(self._pending_since.values(), default=now)) / self._timeout_seconds
+        if timeouts >= 1:
+            self._reported_until = now + RECOVERY_TIMEOUTS * self._timeout_seconds
+        replica.raft.storage_stalled = now < self._reported_until
+        self.blocks_writes = timeouts >= TRANSFER_TIMEOUTS and (replica.full or self._store.backpressure)
+
+    def _pending(self) -> list[tuple[str, int]]:
+        """Returns each writer that has work to do, with the position that it has reached."""
+        replica, store = self._replica, self._store
+        pending = []
+        if replica.raft.durable_index < replica.raft.last_index:
+            pending.append(("log", replica.raft.durable_index))
+        if replica.log.pressure() >= PRESSURE_SHRINK:  # An emptier buffer may be waiting for its drain interval.
+            pending.append(("drain", replica.log.stats()["drained_lsn"]))
+        if store.backend.buffered_bytes and store.committed_index < store.applied_index:
+            pending.append(("backend", store.committed_index))
+        return pending
