@@ -13,8 +13,8 @@ from raftkv_node.adr.files import Files
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.replica import Replica
+from raftkv_node.server.datadir import etcd_guard, newer_data
 from raftkv_node.server.datadir import identity as identities
-from raftkv_node.server.datadir import newer_data
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.datadir.wal_dir import configured_entries
 from raftkv_node.server.member.environment import MemberEnvironment
@@ -223,7 +223,7 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         minimum_durability=Level(config.minimum_durability),
         segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
         identity_files=configured_entries(config)
-        | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY},
+        | {identities.FILE_NAME, peer_generations.FILE_NAME, etcd_guard.FILE_NAME, AUTO_TLS_DIRECTORY},
         begun=identity.begun,
         begins_cluster=bool(identity.founding) and not identity.begun,
         committed_index=lambda: committed_index(config.data_dir),

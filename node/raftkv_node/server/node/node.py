@@ -17,13 +17,14 @@ from typing import TYPE_CHECKING, Any, Final
 from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
-from raftkv_node.adr import Newer
+from raftkv_node.adr import Newer, os_errors
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import ADMIN_METHODS, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
 from raftkv_node.server.auth.password_queue import PasswordQueue
 from raftkv_node.server.consensus.replica import EntriesUnavailable
+from raftkv_node.server.datadir import etcd_guard
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.fairness.jobs import CLIENT_THREADS
@@ -183,6 +184,10 @@ class Node:
             tls=self._peer_tls,
             environment=self._environment,
         )
+        try:
+            etcd_guard.create(self.config.data_dir)
+        except OSError as error:
+            self.logger.warn("etcd could start in the data directory", reason=os_errors.describe_error(error))
         if member.log.on_durable is None:
             member.log.on_durable = self._wake_for_flush
         self.member, self._member_since = member, monotonic()
