@@ -12,6 +12,7 @@ Any failed write or sync is fatal, because the kernel may have dropped the pages
 
 from __future__ import annotations
 
+import mmap
 import os
 import threading
 from collections.abc import Sequence
@@ -25,8 +26,20 @@ from raftkv_node.adr.records import Record, encode_pad, encoded_bytes
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
 from raftkv_node.adr.segments import Generation
 
-#: The unit that a write may tear. It is the page cache's write size, and the largest sector size of common disks.
+#: The unit that a write may tear. It is the usual page size, and the largest sector size of common disks.
 BLOCK_BYTES: Final = 4096
+_COPY_ON_WRITE_FILE_SYSTEMS: Final = frozenset({"btrfs", "zfs"})
+
+
+def rewrite_risk(directory: Path, file_system: str) -> str:
+    """Returns why a sync in `directory` may write acknowledged records again (D18), or "" if it does not."""
+    unit_bytes = max(os.statvfs(directory).f_frsize, mmap.PAGESIZE)
+    if unit_bytes <= BLOCK_BYTES or file_system in _COPY_ON_WRITE_FILE_SYSTEMS:
+        return ""
+    return (
+        f"{directory} ({file_system}) is written in units of {unit_bytes} bytes, so a sync may rewrite earlier "
+        f"records: use file system blocks and memory pages of {BLOCK_BYTES} bytes, or a disk with power-loss protection"
+    )
 
 
 def block_end(lsn: int) -> int:

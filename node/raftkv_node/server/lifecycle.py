@@ -46,6 +46,7 @@ from raftkv_node.adr import (
 from raftkv_node.adr import wipe as wipe_log
 from raftkv_node.adr.disk_durability import is_network
 from raftkv_node.adr.feature_level import read_feature_level
+from raftkv_node.adr.local_disk_ring import rewrite_risk
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
@@ -304,13 +305,7 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
     node.request_logs.request_reports(engine)
     engine.start()
     certificates.start(engine, logger, node.metrics)
-    kind = Environment().disks.mount_of(config.data_dir).kind
-    if is_network(kind):
-        logger.warn(
-            "the data directory is on a network file system",
-            file_system=kind,
-            reason="LMDB, the member's database, does not support this: replace the member with one on a local disk",
-        )
+    _warn_about_file_systems(config, logger)
     logger.info(
         "serving",
         clients=",".join(address.url for address in config.listen_client_urls),
@@ -320,6 +315,22 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
         memory_limit_bytes=memory.limit_bytes,
     )
     return node
+
+
+def _warn_about_file_systems(config: NodeConfig, logger: Logger) -> None:
+    """Logs the risks that do not stop a member, because existing members must keep running."""
+    disks, buffer = Environment().disks, config.adr_path
+    kind = disks.mount_of(config.data_dir).kind
+    if is_network(kind):
+        logger.warn(
+            "the data directory is on a network file system",
+            file_system=kind,
+            reason="LMDB, the member's database, does not support this: replace the member with one on a local disk",
+        )
+    if config.adr_medium != "local-disk" or buffer is None or not buffer.is_dir():
+        return
+    if reason := rewrite_risk(buffer, disks.mount_of(buffer).kind):
+        logger.warn("a power loss can damage acknowledged writes in the log buffer", reason=reason)
 
 
 def _clear_stale_log_buffers(node: Node, logger: Logger) -> None:

@@ -1,0 +1,31 @@
+"""A log buffer on a local disk whose file system writes more than the block that a sync is padded to."""
+
+from __future__ import annotations
+
+import io
+import mmap
+import os
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from raftkv_node.adr.disk_durability import Disks
+from raftkv_node.config import parse_arguments
+from raftkv_node.server import lifecycle
+from raftkv_node.server.runtime.log import Logger
+
+
+@pytest.mark.parametrize(
+    ("kind", "block_bytes", "page_bytes", "warns"),
+    [("xfs", 4096, 4096, False), ("xfs", 65536, 4096, True), ("xfs", 4096, 65536, True), ("zfs", 65536, 4096, False)],
+)
+def test_d18_a_member_warns_if_a_sync_may_rewrite_acknowledged_records(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, block_bytes: int, page_bytes: int, warns: bool
+) -> None:
+    config = parse_arguments([f"--adr-path={tmp_path}", "--adr-medium=local-disk", "--adr-survives-power-loss"], {})
+    monkeypatch.setattr(os, "statvfs", lambda _path: SimpleNamespace(f_frsize=block_bytes))
+    monkeypatch.setattr(mmap, "PAGESIZE", page_bytes)
+    monkeypatch.setattr(Disks, "mount_of", lambda _disks, _path: SimpleNamespace(kind=kind))
+    lines = io.StringIO()
+    lifecycle._warn_about_file_systems(config, Logger(stream=lines))
+    assert ("units of 65536 bytes" in lines.getvalue(), bool(lines.getvalue())) == (warns, warns)
