@@ -416,7 +416,7 @@ class Log(ABC):
                 found[ALARM_FAILING] = (
                     f"the log could not be written to {where}: {reason}; retrying with a new segment file"
                 )
-        if lag > limit:
+        if lag > limit + (self._options.drain_interval_seconds if self._options.adr_path is not None else 0.0):
             found[ALARM_STALLED] = f"no log records were written to disk in {where} for {lag:.0f} s"
         since = self._full_since
         if since is not None and now() - since > limit:

@@ -53,7 +53,7 @@ class LogOptions:
     - `drain_dir`: the directory for segments. Defaults to `wal` in the data directory.
     - `drain_interval_seconds`, `drain_size_bytes`: a drain starts this long after the previous drain, or as soon as
       this much data is waiting.
-    - `stalled_after_seconds`: `Log.alarms` reports a stall once the oldest record that is not on disk reaches this age.
+    - `stalled_after_seconds`: `Log.alarms` reports a stall once a write to disk is overdue by this time.
     - `zero_ahead_bytes`: in disk mode, the amount of zeros written ahead of the last record, so that a flush rarely has
       to extend the file. 0 disables this.
     - `identity_files`: names of files that do not mark the data directory as used.

@@ -104,6 +104,8 @@ GRPC_OVERHEAD_BYTES = 512 << 10
 """Amount by which a gRPC message may exceed the maximum request size, as in etcd."""
 TRANSFER_SECONDS = 2.0
 DRAIN_SECONDS = 3.0
+MAX_SHUTDOWN_STEP_SECONDS = 10.0
+"""Limit for each of those waits under a long election timeout. The log must still be drained within a grace period."""
 READY_WAIT_SECONDS = 10.0
 """Maximum wait for a leader before systemd is notified. The first member of a cluster must not time out alone."""
 SWITCH_SECONDS = 0.0005
@@ -526,6 +528,11 @@ def _crash(code: int) -> int:
     os._exit(code)
 
 
+def _shutdown_step_seconds(config: NodeConfig, minimum_seconds: float) -> float:
+    """Returns the timeout of a shutdown step that needs round trips to other members."""
+    return min(max(minimum_seconds, config.election_timeout / 1000), MAX_SHUTDOWN_STEP_SECONDS)
+
+
 def _shut_down(node: Node, logger: Logger) -> int:
     """Shuts down gracefully: transfers leadership, finishes calls, and closes the store and the log cleanly."""
     member = node.member
@@ -534,9 +541,9 @@ def _shut_down(node: Node, logger: Logger) -> int:
     if member is not None and node.retiring is None:
         target = member.transfer_target()
         if target and member.raft.transfer_leader(target):
-            deadline = monotonic() + TRANSFER_SECONDS
+            deadline = monotonic() + _shutdown_step_seconds(node.config, TRANSFER_SECONDS)
             node.run(until=lambda: not member.raft.is_leader or monotonic() >= deadline)
-        deadline = monotonic() + DRAIN_SECONDS
+        deadline = monotonic() + _shutdown_step_seconds(node.config, DRAIN_SECONDS)
         node.run(until=lambda: not member.busy or monotonic() >= deadline)
         member.abandon()
         if node.calls.large_txns is not None:

@@ -566,3 +566,11 @@ def test_a_drain_and_whoever_does_not_want_it_write_no_zeros(folder: Path, ring:
     until(lambda: drained(log))
     log.close()
     assert files.made and not any(zeros for made in files.made.values() for *_, zeros in made)
+
+
+def test_a_record_that_waits_for_the_drain_interval_raises_no_alarm(member: Member) -> None:
+    log, _ = member.open(drain_interval_seconds=3600.0, stalled_after_seconds=0.001)
+    durably(log, entries(1, 1, 1))
+    until(lambda: log.lag_seconds() > 0.01)
+    assert not log.alarms()
+    log.close()
