@@ -381,7 +381,7 @@ class MemberNode:
             self.world.setup.drain, 0.2 if log.pressure() > 0.5 else 0
         ):
             self.drain(log)
-        if rng.random() < 0.1:
+        if rng.random() < self.world.setup.backend_commit:
             self.commit_store()
         self.turn()
 

@@ -76,6 +76,8 @@ class Setup:
     window_entries: int = 60
     drain: float = 0.05
     """How likely a ring that is not half full is drained at a tick."""
+    backend_commit: float = 0.1
+    """Probability of a backend commit at a tick. With the default, members often report stalled storage."""
     faults: Faults = field(default_factory=Faults)
     timing: Timing = field(default_factory=Timing)
     zones: int = 0

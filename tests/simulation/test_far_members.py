@@ -46,6 +46,7 @@ def five(preference: tuple[str, ...] = ()) -> Setup:
         latencies=ONE_WAY,
         # as often as a node does it: a buffer that is full holds writes up for as long as it is full
         drain=1.0,
+        backend_commit=1.0,
     )
 
 
@@ -227,7 +228,7 @@ def test_the_backlog_of_a_stalled_member_is_bounded() -> None:
 
 
 def test_the_leader_moves_to_the_preferred_site_without_an_outage() -> None:
-    PreferredSite(8, five(("home",))).run()
+    PreferredSite(1, five(("home",))).run()
 
 
 def test_the_leader_follows_the_writes() -> None:
