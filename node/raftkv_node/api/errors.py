@@ -15,6 +15,8 @@ def _error(code: int, text: str) -> EtcdError:
     return EtcdError(code, "etcdserver: " + text)
 
 
+NOT_OPEN = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients yet")
+
 # Membership.
 MEMBER_NOT_FOUND = _error(NOT_FOUND, "member not found")
 MEMBER_EXISTS = _error(FAILED_PRECONDITION, "member ID already exist")

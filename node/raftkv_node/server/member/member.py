@@ -135,7 +135,6 @@ class Member:
             ID=identity.member_id, name=config.name, clientURLs=config.client_urls
         ).SerializeToString(deterministic=True)
         self._committed: Configuration | None = None
-        self._settings: bytes | None = None
         self._opened = False
         self._last_leader = 0
         self.had_leader = False
@@ -322,11 +321,15 @@ class Member:
 
     @property
     def opened(self) -> bool:
-        """Whether the cluster has been opened to clients (M2)."""
-        encoded = self.raft.configuration.settings
-        if encoded is not self._settings:  # cached, because this is read for every batch of calls
-            self._opened = settings(encoded).opened
-            self._settings = encoded
+        """Whether the cluster has been opened to clients, which is permanent (M2).
+
+        An operated member must have applied that change, and with it any earlier entry that enables authentication.
+        """
+        if not self._opened:
+            configuration = self.raft.configuration
+            if self.config.operated:
+                configuration = Configuration.decode(self.store.configuration or self._initial_configuration)
+            self._opened = settings(configuration.settings).opened
         return self._opened
 
     @property

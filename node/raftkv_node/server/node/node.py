@@ -18,7 +18,7 @@ from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.adr import Newer, os_errors
-from raftkv_node.api.errors import STOPPED
+from raftkv_node.api.errors import NOT_OPEN, STOPPED
 from raftkv_node.api.methods import ADMIN_METHODS, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
@@ -86,7 +86,6 @@ MAX_DEFERRED_FRAMES: Final = 1000
 """Maximum number of acknowledgements that are held back."""
 READ_BUDGET_SECONDS: Final = 0.001
 """Time budget for reads in one turn. The remaining reads wait for the next turn."""
-NOT_OPEN: Final = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients yet")
 INITIAL_CHECK_PENDING: Final = EtcdError(
     UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
 )

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from raftkv_node import _engine
-from raftkv_node.api.errors import NO_LEADER, learner_error
-from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
+from raftkv_node.api.errors import NO_LEADER, NOT_OPEN, learner_error
+from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, AUTH, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.consensus.writes import bytes_of
@@ -177,7 +177,15 @@ class UnaryDispatcher:
         """Serves, queues or rejects the calls to one method that arrived in a turn."""
         if method not in ALWAYS_SERVED:
             refusal = self._node.refusal()
-            if refusal is not None and not (refusal is REPLICA_LOADING and method == Method.AUTHENTICATE):
+            is_closed = refusal is NOT_OPEN and self._node.config.operated
+            if is_closed and metadata is not None and BY_NUMBER[method].service == AUTH:
+                # The operator enables authentication before it opens the cluster (M2).
+                token = self._node.admin.token
+                clients = [values is None or not token.has(values[AUTHORIZATION]) for values in metadata]
+                call_ids, messages, metadata = self._reject_flagged(
+                    clients, NOT_OPEN, method, call_ids, messages, metadata
+                )
+            elif refusal is not None and not (refusal is REPLICA_LOADING and method == Method.AUTHENTICATE):
                 calls = _WaitingCalls(method, call_ids, messages, metadata, now, awaits_start=True)
                 if not (self._node.is_about_to_serve() and self._wait(calls)):
                     self.reject(method, call_ids, refusal)
