@@ -33,6 +33,8 @@ _MEDIUM_FLAGS: Final = {LOCAL_DISK: "local-disk", MEMORY: "memory"}
 _MOVE_MARK: Final = "m"
 _SPARE_MEMORY_BYTES: Final = 1 << 20
 _FILE_SYSTEM_OVERHEAD_BYTES: Final = 64 << 20
+_MIN_DEFAULT_CLAIM_BYTES: Final = 320 << 20
+"""``mkfs.xfs`` rejects volumes below 300 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,9 +176,18 @@ class ClaimTemplate:
     """The parsed ``logBuffer.source.volumeClaimTemplate``."""
 
     spec: Object
-    """The complete spec of each member's buffer claim."""
+    """The claim's spec as release 0.3.0 computes it, which determines the claim's name."""
     labels: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
+    has_default_request: bool = field(default=False, compare=False)
+
+    @property
+    def claim_spec(self) -> Object:
+        """The spec of a new claim. A default request is raised to a size that XFS can format."""
+        request_bytes = whole_bytes(self.spec["resources"]["requests"]["storage"])
+        if not self.has_default_request or request_bytes >= _MIN_DEFAULT_CLAIM_BYTES:
+            return self.spec
+        return {**self.spec, "resources": {"requests": {"storage": mebibytes(_MIN_DEFAULT_CLAIM_BYTES)}}}
 
     @property
     def suffix(self) -> str:
@@ -186,7 +197,8 @@ class ClaimTemplate:
 
     def encode(self) -> str:
         """Encodes the template for an annotation on its claims, because Kubernetes completes a claim's own spec."""
-        return json.dumps(asdict(self), sort_keys=True)
+        # Release 0.3.0 rejects any other key.
+        return json.dumps({"spec": self.spec, "labels": self.labels, "annotations": self.annotations}, sort_keys=True)
 
     @classmethod
     def decode(cls, text: str, suffix: str) -> Self | None:
@@ -206,9 +218,10 @@ class ClaimTemplate:
         given, metadata = raw["spec"], raw.get("metadata", {})
         peak_bytes = LogBuffer(size=mebibytes(log_buffer.get("size", crd_defaults.LOG_BUFFER_SIZE))).peak_bytes
         default_request = mebibytes(peak_bytes + _FILE_SYSTEM_OVERHEAD_BYTES)
-        request = given.get("resources", {}).get("requests", {}).get("storage", default_request)
+        requests = given.get("resources", {}).get("requests", {})
+        request = requests.get("storage", default_request)
         spec = {"accessModes": [READ_WRITE_ONCE], **given, "resources": {"requests": {"storage": str(request)}}}
-        return cls(spec, metadata.get("labels", {}), metadata.get("annotations", {}))
+        return cls(spec, metadata.get("labels", {}), metadata.get("annotations", {}), "storage" not in requests)
 
 
 def claim_suffix(claim_name: str) -> str:

@@ -70,7 +70,7 @@ def buffer_claim(claim_template: ClaimTemplate, owner: common.Owner, number: int
             "labels": {**labels, **common.labels(owner), constants.LABEL_BUFFER_OF: str(number)},
             "annotations": {**annotations, **missing_protection(annotations)},
         },
-        "spec": claim_template.spec,
+        "spec": claim_template.claim_spec,
     }
 
 

@@ -90,3 +90,14 @@ def test_a_new_medium_outdates_a_pod_of_the_first_release(name: str) -> None:
 def test_a_request_must_fit_in_a_buffer_in_memory() -> None:
     spec = _spec({**MEMORY, "size": "8Mi"}, options={"maxRequestBytes": "4Mi"})
     assert "three eighths of the log buffer (8Mi)" in spec.options.validation_error
+
+
+def test_a_default_claim_fits_xfs_and_keeps_its_released_name_and_annotations() -> None:
+    def claim(claim_spec: Object) -> Object:
+        spec = _spec({**LOCAL_DISK, "source": {"volumeClaimTemplate": {"spec": claim_spec}}})
+        assert spec.buffer_claim_template is not None
+        return member.buffer_claim(spec.buffer_claim_template, OWNER, 2, spec.buffer_claim_suffix)
+
+    default, released = claim({}), claim({"resources": {"requests": {"storage": "192Mi"}}})
+    assert [item["spec"]["resources"]["requests"]["storage"] for item in (default, released)] == ["320Mi", "192Mi"]
+    assert default["metadata"] == released["metadata"]
