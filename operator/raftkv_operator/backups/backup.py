@@ -19,6 +19,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from raftkv_operator.api.last_backup import OPENS, opens
+from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import attempt, objects, record, removal
 from raftkv_operator.backups.attempt import (
@@ -85,6 +86,8 @@ def decide(observed: ObservedBackup) -> Decision:
         return _check(observed, spec)
     if observed.status.get("phase") in TERMINAL_PHASES:
         return remove_pod(observed, NEVER_SECONDS)
+    if invalid := next(invalid_references(observed.raw["spec"]), ""):
+        return _fail(observed, invalid)
     task = _task(observed, spec)
     has_outcome = observed.pod is not None and observed.task == task and attempt.finished(observed.pod)
     if _time_left(observed, spec, task) <= timedelta() and not has_outcome:

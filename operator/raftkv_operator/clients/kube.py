@@ -215,6 +215,9 @@ class KubeClient:
 
 
 def _path(resource: Resource, namespace: str, name: str = "", subresource: str = "") -> str:
+    if name in (".", "..") or "/" in name or "%" in name:
+        # Escaping is not enough, because clients and servers normalize paths. No object can have such a name.
+        raise KubeError(404, "NotFound", f"{name!r} is not a valid name for a {resource.kind}")
     parts = ["/apis", resource.group, resource.version] if resource.group else ["/api", resource.version]
     if namespace:
         parts += ["namespaces", quote(namespace, safe="")]
