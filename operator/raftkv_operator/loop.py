@@ -378,8 +378,7 @@ class ClusterLoop:
         observed = replace(observed, following=self._follower.found)
         if fresh:
             await self._observe_users(spec, observed, objects.cluster)
-        observed = replace(observed, pending_auth_steps=self._users.due, auth_problem=self._users.problem)
-        observed = replace(observed, auth_enabled=self._users.enabled, secrets=self._secrets.views)
+        observed = replace(observed, auth=self._users.found, secrets=self._secrets.views)
         if observed.configuration is not None and observed.leaderless_since is None:
             self._leader_seen_at = observed.now
         return spec, track_missing_since(spec, replace(observed, leader_seen_at=self._leader_seen_at))
@@ -401,27 +400,25 @@ class ClusterLoop:
     async def _observe_users(self, spec: ClusterSpec, observed: Observed, cluster: Object) -> None:
         """Compares users and roles with ``spec.auth``, provided that the cluster is active and has a leader.
 
-        Without ``spec.auth``, it only checks whether authentication is enabled.
+        Without ``spec.auth``, and in a replica cluster, it only checks whether authentication is enabled.
         """
-        cluster_identity, leader = observed.cluster_identity, _leader(spec, observed)
-        self._users.due, self._users.problem = (), ""
-        active = not spec.paused and not spec.hibernates and observed.deleting_since is None
+        cluster_identity, conf, leader = observed.cluster_identity, observed.configuration, _leader(spec, observed)
+        is_open = conf is not None and conf.settings.opened
+        self._users.begin_pass(forget=conf is not None and not is_open)
+        inactive = spec.paused or spec.hibernates or observed.deleting_since is not None
+        if inactive or cluster_identity is None or not leader:
+            return
         # A replica cluster has its source's users until it stops following the source.
-        active = active and (observed.following is None or not observed.following.in_progress)
-        active = active and cluster_identity is not None and cluster_identity.phase == "Opened" and bool(leader)
-        if spec.auth is None and active:
-            await self._users.probe(self._members(), leader)
-        elif spec.auth is not None and active:
-            owner = self._owner(observed)
-            by_tls = accepts_tls(spec, (cluster.get("status") or {}).get("members") or ())
-            try:
-                await self._users.observe(spec.auth, owner, self._members(), leader, by_tls=by_tls)
-            except (KubeError, MemberError) as error:
-                # This failure must not block the reconciliation of members.
-                self._users.due, self._users.problem = (
-                    (),
-                    f"cannot read the cluster's users and roles, retrying: {error}",
-                )
+        if spec.auth is None or (observed.following is not None and observed.following.in_progress):
+            if is_open:
+                await self._users.probe(self._members(), leader)
+            return
+        accepts_calls = is_open or ClusterView(spec, observed, cluster_identity).sets_up_auth_while_closed
+        if not accepts_calls and spec.follow is not None:
+            return
+        by_tls = accepts_tls(spec, (cluster.get("status") or {}).get("members") or ())
+        members = self._members() if accepts_calls else None
+        await self._users.observe(spec.auth, self._owner(observed), members, leader, by_tls=by_tls, tls=spec.tls)
 
     def _owner(self, observed: Observed) -> Owner:
         if observed.cluster_identity is None:

@@ -169,7 +169,7 @@ def update_cluster(
     _READY_REPLICAS.labels(namespace, name).set(status.get("readyReplicas", 0))
     _VOTERS.labels(namespace, name).set(status.get("votingMembers", 0))
     _QUORUM_MARGIN.labels(namespace, name).set(margin)
-    _GENERATION_LAG.labels(namespace, name).set(generation - status.get("observedGeneration", 0))
+    _GENERATION_LAG.labels(namespace, name).set(generation - max(0, status.get("observedGeneration", 0)))
     _CERTIFICATE.remove_by_labels({"namespace": namespace, "cluster": name})
     for entry in (status.get("tls") or {}).get("certificates", ()):
         expires = datetime.fromisoformat(entry["expires"].replace("Z", "+00:00")).timestamp()

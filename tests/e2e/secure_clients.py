@@ -22,9 +22,9 @@ def _data(kubectl: Kubectl, secret: str) -> dict[str, bytes]:
     return {name: base64.b64decode(text) for name, text in kubectl.get("secret", secret)["data"].items()}
 
 
-def by_tls(kubectl: Kubectl, name: str, *, anonymous: bool = False) -> Connect:
+def by_tls(kubectl: Kubectl, name: str, *, anonymous: bool = False, secret: str = "") -> Connect:
     """Returns a client that uses a copy of the current contents of the cluster's Secret, or only of its CA."""
-    data = _data(kubectl, f"{name}-tls-client")
+    data = _data(kubectl, secret or f"{name}-tls-client")
     options = [*CHANNEL_OPTIONS, ("grpc.ssl_target_name_override", f"{name}.{kubectl.namespace}.svc")]
     identity = () if anonymous else (data["tls.key"], data["tls.crt"])
     known = grpc.ssl_channel_credentials(data["ca.crt"], *identity)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable
+from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.e2e.kube import Kubectl
-from tests.e2e.secure_clients import client_of
+from tests.e2e.kube import CLIENT_PORT, Kubectl
+from tests.e2e.secure_clients import by_tls, client_of
 from tests.e2e.trials import Trial
 
 pytestmark = pytest.mark.slow
@@ -46,3 +47,47 @@ def _connect_with_nothing_but_the_secret(kubectl: Kubectl) -> str:
             with pytest.raises(grpc.RpcError):
                 store.Put(rpc_pb2.PutRequest(key=key, value=b"x"), metadata=metadata)
     return data["password"]
+
+
+def test_a_cluster_with_mistakes_in_its_spec_never_serves_an_anonymous_client(
+    kubectl: Kubectl, new_cluster: Callable[..., Trial]
+) -> None:
+    shop = {"name": "shop", "roles": ["shop"], "clientCertificate": True}
+    auth = {**AUTH, "rootPasswordSecretName": "../missing", "users": [{"name": "bad", "roles": ["typo"]}, shop]}
+    trial = new_cluster("closed", auth=auth, tls={"clientCertAuth": True})
+    trial.make()
+    trial.wait("voters", lambda: trial.status().get("votingMembers") == 3 and trial.says("not a valid object name"))
+    addresses = [f"{pod['status']['podIP']}:{CLIENT_PORT}" for pod in kubectl.pods("raftkv.dev/cluster=closed")]
+    without_user = by_tls(kubectl, "closed")
+
+    def all_are_rejected_with(text: str) -> bool:
+        errors = []
+        for address in addresses:
+            with without_user(address) as channel:
+                read, add = rpc_pb2_grpc.KVStub(channel).Range, rpc_pb2_grpc.AuthStub(channel).RoleAdd
+                errors.append(_error(read, rpc_pb2.RangeRequest(key=b"a", serializable=True)))
+                errors.append(_error(add, rpc_pb2.AuthRoleAddRequest(name="stranger")))
+        assert all(errors), "an anonymous call succeeded"
+        return all(text in error for error in errors)
+
+    assert all_are_rejected_with("not open to clients")
+    trial.patch({"auth": {"rootPasswordSecretName": None}})
+    trial.wait("authentication", lambda: all_are_rejected_with("etcdserver: "))
+    with by_tls(kubectl, "closed", secret="closed-user-shop")(addresses[0]) as channel:
+        put, own_key = rpc_pb2_grpc.KVStub(channel).Put, rpc_pb2.PutRequest(key=b"shop/1")
+        assert _error(put, own_key) == ""
+        assert "permission denied" in _error(put, rpc_pb2.PutRequest(key=b"stock/1"))
+        assert "token" in _error(admin_pb2_grpc.AdminStub(channel).Describe, admin_pb2.DescribeRequest())
+        trial.patch({"auth": {"roles": [], "users": [shop]}})
+        trial.wait("the role's deletion", lambda: "permission denied" in _error(put, own_key))
+    assert not kubectl.run("get", "secret", "closed-user-bad", "--ignore-not-found")
+    trial.patch({"auth": {"rootPasswordSecretName": "../missing"}})
+    trial.remove()
+
+
+def _error(call: Any, request: Any) -> str:
+    try:
+        call(request, timeout=30)
+    except grpc.RpcError as error:
+        return str(error.details())
+    return ""

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.resources import member, network_policy
+from raftkv_operator.resources import member, network_policy, shared
 
 from tests.chart.helm import render, why_not
 from tests.chart.values import EVERYTHING
@@ -150,3 +150,29 @@ def test_backups_and_schedules_are_taken_or_refused_with_their_sentence(served: 
         "RaftKVBackup", {**spec, "to": {"volume": {"claimName": "a", "path": ".."}}}
     )
     assert "at least one of schedule and archive" in said("RaftKVBackupSchedule", spec)
+
+
+@pytest.mark.parametrize("kind", ["RaftKVCluster", "RaftKVBackup", "RaftKVBackupSchedule"])
+def test_a_new_resource_is_not_current_for_helm_and_flux(served: ApiServer, kind: str) -> None:
+    backup = {"cluster": "demo", "to": {"volume": {"claimName": "backups"}}}
+    specs: dict[str, Any] = {"RaftKVBackup": backup, "RaftKVBackupSchedule": {**backup, "schedule": "@daily"}}
+    path = f"{CLUSTERS.rpartition('/')[0]}/{kind.lower()}s"
+    wait_until("the definition", lambda: served.call("GET", path)[0] == 200, _SECONDS)
+    assert not _refusal(served.call("POST", path, {**_cluster(specs.get(kind, {"replicas": 3}), "new"), "kind": kind}))
+    assert served.call("GET", f"{path}/new")[1]["status"] == {"observedGeneration": -1}
+    served.call("DELETE", f"{path}/new")
+
+
+def test_service_fields_are_stored_as_written_and_require_their_type(served: ApiServer) -> None:
+    fields = {"nodePort": 32379, "externalTrafficPolicy": "Local", "loadBalancerSourceRanges": ["10.0.0.0/8"]}
+    path = f"{CLUSTERS}?dryRun=All&fieldValidation=Strict"
+    for name, value in fields.items():
+        assert f"service.{name}" in _refusal(
+            served.call("POST", path, _cluster({"replicas": 3, "service": {name: value}}))
+        )
+    spec = {"replicas": 3, "service": {"type": "LoadBalancer", "internalTrafficPolicy": "Local", **fields}}
+    assert not _refusal(served.call("POST", path, _cluster(spec)))
+    service = shared.shared_objects(OWNER, "", ClusterSpec.parse(spec).service)[2]
+    service.body["metadata"]["namespace"] = "default"
+    stored = served.call("POST", "/api/v1/namespaces/default/services?dryRun=All", service.body)[1]
+    assert shared.in_place(stored, service), stored

@@ -189,6 +189,8 @@ spec:
             status:
               description: Observed state of the backup, as reported by the operator.
               type: object
+              # Helm and Flux would treat a resource without a status as ready.
+              default: {observedGeneration: -1}
               properties:
                 observedGeneration: {description: Generation of the spec that this status reflects., type: integer, format: int64}
                 phase: {description: "Phase of the backup. One of Pending, Running, Completed, Failed or Deleting.", type: string}
@@ -520,6 +522,8 @@ spec:
             status:
               description: Observed state of the schedule, as reported by the operator.
               type: object
+              # Helm and Flux would treat a resource without a status as ready.
+              default: {observedGeneration: -1}
               properties:
                 observedGeneration: {description: Generation of the spec that this status reflects., type: integer, format: int64}
                 message: {description: Human-readable summary of the current state., type: string}

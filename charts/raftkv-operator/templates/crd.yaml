@@ -707,7 +707,7 @@ spec:
                                       type: object
                                       properties:
                                         storage:
-                                          description: Size of each volume. If unset, twice logBuffer.size plus 64Mi is requested.
+                                          description: Size of each volume. If unset, twice logBuffer.size plus 64Mi is requested, but at least 320Mi.
                                           anyOf: [{type: integer}, {type: string}]
                                           x-kubernetes-int-or-string: true
                                           maxLength: 32
@@ -1077,8 +1077,8 @@ spec:
                   properties:
                     enabled:
                       description: >-
-                        If true, clients must authenticate. The operator enables authentication after it has created all
-                        users and roles. Defaults to true.
+                        If true, clients must authenticate. A new or restored cluster rejects clients until the operator
+                        has enabled authentication. Defaults to true.
                       type: boolean
                       default: true
                     rootPasswordSecretName:
@@ -1089,7 +1089,7 @@ spec:
                       minLength: 1
                       maxLength: 253
                     roles:
-                      description: Roles to create. Each role grants access to keys or key ranges.
+                      description: Roles to create. Each role grants access to keys or key ranges. Removing a role from the list deletes it.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: map
@@ -1120,7 +1120,7 @@ spec:
                       description: >-
                         Users to create in addition to root. For each user, the Secret CLUSTER-user-NAME holds the host,
                         port, uri, username, password and certificates that an application needs. Removing a user from
-                        the list deletes the user.
+                        the list deletes the user and that Secret.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: map
@@ -1139,6 +1139,26 @@ spec:
                             maxItems: 32
                             x-kubernetes-list-type: set
                             items: {type: string, maxLength: 63}
+                          clientCertificate:
+                            description: >-
+                              If true, the user's Secret holds a client certificate with the user's name as its common
+                              name, instead of the shared one. Requires tls.clientCertAuth and the cluster's own CA.
+                              Defaults to false.
+                            type: boolean
+                          secretTemplate:
+                            description: Metadata for the user's Secret, for example for a tool that copies it to other namespaces.
+                            type: object
+                            properties:
+                              labels:
+                                description: Labels added to the Secret, in addition to the operator's own.
+                                type: object
+                                maxProperties: 32
+                                additionalProperties: {type: string, maxLength: 63, pattern: '^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$'}
+                              annotations:
+                                description: Annotations added to the Secret.
+                                type: object
+                                maxProperties: 32
+                                additionalProperties: {type: string, maxLength: 4096}
                           passwordSecretName: {description: "Name of a Secret whose password key holds the user's password. If unset, a random password is generated.", type: string, minLength: 1, maxLength: 253}
                 quotas:
                   description: >-
@@ -1322,6 +1342,11 @@ spec:
                 service:
                   description: Settings of the client Service, which has the same name as the cluster.
                   type: object
+                  x-kubernetes-validations:
+                    - rule: "(!has(self.nodePort) && !has(self.externalTrafficPolicy)) || (has(self.type) && self.type != 'ClusterIP')"
+                      message: "service.nodePort and service.externalTrafficPolicy require the type NodePort or LoadBalancer"
+                    - rule: "!has(self.loadBalancerSourceRanges) || (has(self.type) && self.type == 'LoadBalancer')"
+                      message: "service.loadBalancerSourceRanges requires the type LoadBalancer"
                   properties:
                     type:
                       description: >-
@@ -1329,6 +1354,27 @@ spec:
                         Those clients can reach the Service but not individual members. Defaults to ClusterIP.
                       type: string
                       enum: [ClusterIP, NodePort, LoadBalancer]
+                    nodePort:
+                      description: Port of the client Service on each Kubernetes node. If unset, Kubernetes allocates a port or keeps the current one.
+                      type: integer
+                      format: int32
+                      minimum: 1
+                      maximum: 65535
+                    loadBalancerSourceRanges:
+                      description: CIDR ranges from which the load balancer accepts clients. If unset, it accepts all clients.
+                      type: array
+                      minItems: 1
+                      maxItems: 256
+                      x-kubernetes-list-type: atomic
+                      items: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}
+                    externalTrafficPolicy:
+                      description: With Local, a Kubernetes node routes external clients only to its own members, and preserves their addresses. Defaults to Cluster.
+                      type: string
+                      enum: [Cluster, Local]
+                    internalTrafficPolicy:
+                      description: With Local, a pod reaches only the members on its own Kubernetes node through the Service. This includes helper pods. Defaults to Cluster.
+                      type: string
+                      enum: [Cluster, Local]
                     labels:
                       description: Labels added to the client Service, in addition to the operator's own.
                       type: object
@@ -1600,6 +1646,8 @@ spec:
             status:
               description: Observed state of the cluster, as reported by the operator.
               type: object
+              # Helm and Flux would treat a resource without a status as ready.
+              default: {observedGeneration: -1}
               properties:
                 observedGeneration: {description: Generation of the spec that this status reflects., type: integer, format: int64}
                 phase:

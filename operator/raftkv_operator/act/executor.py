@@ -63,9 +63,9 @@ from raftkv_operator.observe.interfaces import (
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.resources import member as member_objects
-from raftkv_operator.resources.common import Owner, owner_reference
+from raftkv_operator.resources.common import Owner, metadata_patch, owner_reference
 from raftkv_operator.resources.node_request import node_request
-from raftkv_operator.resources.shared import Shared, in_place, removed_metadata, shared_objects
+from raftkv_operator.resources.shared import Shared, in_place, managed_service_fields, shared_objects
 
 BufferClaimAction = (
     buffer_claims.CreateBufferClaim | buffer_claims.AnnotateBufferClaim | buffer_claims.DeleteBufferClaim
@@ -429,6 +429,6 @@ def _correction(desired: Shared, actual: Object) -> Object:
     if desired.resource is DISRUPTION_BUDGETS:
         # The API server accepts only one of maxUnavailable and minAvailable, and a user may have set minAvailable.
         body["spec"] = {**body["spec"], "minAvailable": None}
-    meta, gone = desired.body["metadata"], removed_metadata(actual, desired)
-    parts = ("labels", "annotations")
-    return {**body, "metadata": {part: {**meta.get(part, {}), **gone.get(part, {})} for part in parts if part in meta}}
+    elif fields := managed_service_fields(actual):
+        body["spec"] = {**dict.fromkeys(fields), **body["spec"]}
+    return {**body, "metadata": metadata_patch(actual, desired.body)}

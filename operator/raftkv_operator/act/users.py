@@ -8,18 +8,21 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from raftkv_node.pb import auth_pb2, rpc_pb2
 
-from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, Permission, Step, User
+from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, AuthProgress, Permission, Step, User
+from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Object
+from raftkv_operator.certificates.secret_format import CertificateSecret
+from raftkv_operator.certificates.users import certificate_problem, user_certificate
 from raftkv_operator.decide.security.users import AuthState, steps
-from raftkv_operator.observe.interfaces import SECRETS, Kube, MemberError, Members
+from raftkv_operator.observe.interfaces import SECRETS, Kube, KubeError, MemberError, Members
 from raftkv_operator.observe.object_views import controller_uid
-from raftkv_operator.resources.common import Owner, covers
+from raftkv_operator.resources.common import Owner, covers, metadata_patch, selector
 from raftkv_operator.resources.connection_secret import connection, password_in
 
 NOT_ENABLED: Final = "authentication is not enabled"
@@ -38,69 +41,112 @@ class UserReconciler:
     """Observes one cluster's users and roles, holds the steps that the last observation found due, and runs them."""
 
     kube: Kube
-    due: tuple[Step, ...] = ()
-    problem: str = ""
-    """A problem that the user must fix before all steps can run, as one sentence. Empty if there is none."""
-    enabled: bool = False
-    """Whether the last probe found authentication enabled. Probed only while ``spec.auth`` is unset."""
+    found: AuthProgress = field(default_factory=AuthProgress)
     clock: Callable[[], float] = time.monotonic
     _passwords: dict[str, str] = field(default_factory=dict, repr=False)
     _writes: dict[str, tuple[Object | None, Object]] = field(default_factory=dict, repr=False)
     """Pending Secret writes by user name, as (existing Secret or None, desired Secret)."""
+    _deletions: dict[str, Object] = field(default_factory=dict, repr=False)
+    """Metadata of the generated Secrets of removed users, by user name."""
+    _certificates: dict[str, Object | None] = field(default_factory=dict, repr=False)
+    """The certificate Secrets that this pass has read, by name."""
     _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
     """Verified passwords by user name, as (cluster ID, password, time of the check)."""
 
-    async def observe(self, auth: Auth | None, owner: Owner, members: Members, leader: str, *, by_tls: bool) -> None:
-        """Compares the Secrets, users and roles with ``auth``, and stores the result in ``due`` and ``problem``.
+    def begin_pass(self, *, forget: bool = False) -> None:
+        """Discards the last pass's steps. ``forget`` also discards its findings, which may be about earlier data."""
+        self.found = AuthProgress() if forget else replace(self.found, due=(), problem="", complete=False)
+        self._writes, self._deletions, self._passwords, self._certificates = {}, {}, {}, {}
 
-        Steps that set a user's password wait until that user's Secret is up to date. All Auth calls wait for root's
-        Secret.
+    async def observe(
+        self, auth: Auth, owner: Owner, members: Members | None, leader: str, *, by_tls: bool, tls: Tls | None = None
+    ) -> None:
+        """Compares the Secrets, users and roles with ``auth``, and stores the result in ``found``.
+
+        Steps that set a user's password wait until that user's Secret holds it. All changes wait for root's Secret.
+        ``members`` is None while the members reject Auth calls.
         """
-        self.due, self.problem, self._writes = (), "", {}
-        if auth is None:
+        self.begin_pass()
+        try:
+            problems = [await self._secret(user, owner, by_tls, tls) for user in auth.users]
+            writes = tuple(Step("WriteSecret", name) for name in self._writes)
+            self.found = replace(self.found, due=writes, problem=next(filter(None, problems), ""))
+            if members is not None:
+                await self._compare(auth, owner, members, leader)
+        except (KubeError, MemberError) as error:
+            # This failure must not block the reconciliation of members.
+            self.found = replace(self.found, problem=f"cannot read the cluster's users and roles, retrying: {error}")
+
+    async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str) -> None:
+        ready = set(self._passwords)
+        if ROOT not in ready:
+            await self.probe(members, leader)
+            if self.found.enabled is not False:
+                return
+        state = await self._accounts(ready, owner.cluster_id, members, leader)
+        self.found = replace(self.found, enabled=state.enabled, undeclared_roots=state.undeclared_roots(auth))
+        if ROOT not in ready:
             return
-        self.enabled = False
-        tls: Mapping[str, str] | None = None
-        if by_tls:
-            found = await self.kube.get(SECRETS, owner.names.namespace, owner.names.client_tls_secret)
-            tls = (found or {}).get("data") or {}
-        problems = {user.name: await self._secret(user, owner, tls) for user in auth.users}
-        self.problem = next(filter(None, problems.values()), "")
-        self.due = tuple(Step("WriteSecret", name) for name in self._writes)
-        ready = {name for name, problem in problems.items() if not problem and name not in self._writes}
-        if ROOT in ready:
-            wanted = steps(auth, await self._accounts(ready, owner.cluster_id, members, leader))
-            self.due += tuple(step for step in wanted if step.kind not in _WITH_PASSWORD or step.name in ready)
+        for name in state.removed_users(auth):
+            secret = await self.kube.get(SECRETS, owner.names.namespace, owner.names.user_secret(name))
+            if secret is not None and _is_disposable(secret, auth, owner):
+                self._deletions[name] = secret["metadata"]
+        wanted = steps(auth, state, self._deletions)
+        due = (*self.found.due, *(step for step in wanted if step.kind not in _WITH_PASSWORD or step.name in ready))
+        self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords)
 
     async def probe(self, members: Members, leader: str) -> None:
-        """Detects without a password whether authentication is enabled, and stores the result in ``enabled``.
+        """Detects without a password whether authentication is enabled, and stores the result in ``found``.
 
         An error that is unrelated to authentication leaves the previous result unchanged.
         """
         try:
-            self.enabled = (await members.auth(leader, "AuthStatus", rpc_pb2.AuthStatusRequest(), "")).enabled
+            enabled = (await members.auth(leader, "AuthStatus", rpc_pb2.AuthStatusRequest(), "")).enabled
         except MemberError as error:
-            if any(text in error.message for text in _LOGIN_REQUIRED):
-                self.enabled = True
+            if not any(text in error.message for text in _LOGIN_REQUIRED):
+                return
+            enabled = True
+        self.found = replace(self.found, enabled=enabled)
 
-    async def _secret(self, user: User, owner: Owner, tls: Mapping[str, str] | None) -> str:
+    async def _secret(self, user: User, owner: Owner, by_tls: bool, tls: Tls | None) -> str:
+        """Plans the write of a user's Secret, and notes the password if it is stored. Returns any problem."""
         namespace, name = owner.names.namespace, owner.names.user_secret(user.name)
         present = await self.kube.get(SECRETS, namespace, name)
         if present is not None and controller_uid(present) != owner.uid:
             return f"Secret {name} for user {user.name} exists and belongs to another owner"
+        problem = certificate_problem(user.name, tls, owner.names) if user.client_certificate else ""
+        own_certificate = user.client_certificate and not problem
         password = password_in(present) or secrets.token_urlsafe(24)
         if user.password_secret:
             password = password_in(await self.kube.get(SECRETS, namespace, user.password_secret))
+        if not password:
+            problem = (
+                f"waiting for Secret {user.password_secret}, whose key 'password' must hold the password of "
+                f"user {user.name}"
+            )
+            password = password_in(present)  # root's last password keeps revocations working
             if not password:
-                return (
-                    f"waiting for Secret {user.password_secret}, whose key 'password' must hold the password of "
-                    f"user {user.name}"
-                )
-        desired: Object = connection(owner, user.name, password, tls)
-        if present is None or not covers(present.get("data"), desired["data"]):
+                return problem
+        tls_data = await self._tls_data(user.name, owner, present, own_certificate) if by_tls else None
+        desired = connection(owner, user, password, tls_data)
+        if present is None or not covers(present.get("data"), desired["data"]) or metadata_patch(present, desired):
             self._writes[user.name] = (present, desired)
-        self._passwords[user.name] = password
-        return ""
+        if password == password_in(present):
+            self._passwords[user.name] = password
+        return problem
+
+    async def _tls_data(self, user: str, owner: Owner, present: Object | None, own_certificate: bool) -> Object:
+        shared = await self._certificate_secret(owner, owner.names.client_tls_secret)
+        if shared is None or not own_certificate:
+            return (shared or {}).get("data") or {}
+        raw_ca = await self._certificate_secret(owner, owner.names.ca_secret)
+        stored, ca = (CertificateSecret.read(raw) if raw is not None else None for raw in (present, raw_ca))
+        return user_certificate(user, stored, CertificateSecret.read(shared), ca)
+
+    async def _certificate_secret(self, owner: Owner, name: str) -> Object | None:
+        if name not in self._certificates:
+            self._certificates[name] = await self.kube.get(SECRETS, owner.names.namespace, name)
+        return self._certificates[name]
 
     async def _login(self, members: Members, leader: str, name: str) -> str | None:
         """Authenticates as ``name`` and returns the auth token.
@@ -119,7 +165,7 @@ class UserReconciler:
         return token
 
     async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> AuthState:
-        token = await self._login(members, leader, ROOT)
+        token = await self._login(members, leader, ROOT) if ROOT in ready else ""
         if token is None:
             return AuthState(enabled=True, wrong_passwords=(ROOT,))
 
@@ -169,8 +215,12 @@ class UserReconciler:
             if present is None:
                 await self.kube.create(SECRETS, namespace, desired)
             else:
-                unchanged = {"uid": present["metadata"]["uid"]}
-                await self.kube.merge(SECRETS, namespace, name, {"metadata": unchanged, "data": desired["data"]})
+                meta = {"uid": present["metadata"]["uid"], **metadata_patch(present, desired)}
+                await self.kube.merge(SECRETS, namespace, name, {"metadata": meta, "data": desired["data"]})
+            return
+        if step.kind == "DeleteSecret":
+            meta = self._deletions[step.name]
+            await self.kube.delete(SECRETS, meta["namespace"], meta["name"], meta["uid"])
             return
         # Root's password is set with the admin token, because the old password may be unknown.
         token = "" if step == Step("SetPassword", ROOT) else await self._login(members, leader, ROOT)
@@ -178,11 +228,22 @@ class UserReconciler:
         await members.auth(leader, rpc, request, token or "")
 
 
+def _is_disposable(secret: Object, auth: Auth, owner: Owner) -> bool:
+    """Returns whether the operator generated a Secret for this cluster, and no user takes a password from it."""
+    meta = secret["metadata"]
+    # A Secret that was retained with the disks has no controller.
+    generated = covers(meta.get("labels"), selector(owner.names.cluster)) and controller_uid(secret) in ("", owner.uid)
+    supplied = any(user.password_secret == meta["name"] for user in auth.users)
+    return generated and not supplied and "deletionTimestamp" not in meta
+
+
 def _call(step: Step, password: str) -> tuple[str, Any]:
     name, role, permission = step.name, step.role, step.permission or Permission(b"", b"", "Read")
     match step.kind:
         case "AddRole":
             return "RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name)
+        case "DeleteRole":
+            return "RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role=name)
         case "Grant":
             kind: Any = ACCESSES.index(permission.access)
             granted = auth_pb2.Permission(permType=kind, key=permission.key, range_end=permission.end)
@@ -204,5 +265,5 @@ def _call(step: Step, password: str) -> tuple[str, Any]:
             return "AuthEnable", rpc_pb2.AuthEnableRequest()
         case "Disable":
             return "AuthDisable", rpc_pb2.AuthDisableRequest()
-        case "WriteSecret":
-            raise AssertionError("WriteSecret is not a call of the Auth service")
+        case "WriteSecret" | "DeleteSecret":
+            raise AssertionError(f"{step.kind} is not a call of the Auth service")

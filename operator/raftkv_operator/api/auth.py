@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Self
 
 from raftkv_operator.api import crd_defaults
 
 ROOT: Final = "root"
+CLOSED_SETUP_LEVEL: Final = 3
+"""Members that support this feature level accept the operator's Auth calls before the cluster is open."""
 ACCESSES: Final = ("Read", "Write", "ReadWrite")
 """Permission types. The index of each is its value in etcd's ``Permission.Type`` enum."""
 
@@ -36,7 +38,9 @@ class Permission:
 
 StepKind = Literal[
     "WriteSecret",
+    "DeleteSecret",
     "AddRole",
+    "DeleteRole",
     "Grant",
     "Revoke",
     "AddUser",
@@ -62,6 +66,21 @@ class Step:
     permission: Permission | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class AuthProgress:
+    """The result of comparing a cluster's users and roles with ``spec.auth``."""
+
+    due: tuple[Step, ...] = ()
+    problem: str = ""
+    """A problem that the user must fix before all steps can run, as one sentence. Empty if there is none."""
+    complete: bool = False
+    """Whether this pass compared all users and roles, so that ``due`` lacks no step that is possible now."""
+    enabled: bool | None = None
+    """Whether authentication was enabled at the last successful check. None before the first check."""
+    undeclared_roots: tuple[str, ...] = ()
+    """Manually created users that held the role root at the last successful check."""
+
+
 def _prefix_end(prefix: bytes) -> bytes:
     """Returns the range end for a prefix: the first key after all keys that start with it.
 
@@ -73,12 +92,29 @@ def _prefix_end(prefix: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A user who authenticates with a password."""
+    """A declared user, and the settings of the user's connection Secret."""
 
     name: str
     roles: frozenset[str] = frozenset()
     password_secret: str = ""
     """Name of a Secret whose ``password`` key holds the password. If empty, a random password is generated."""
+    client_certificate: bool = False
+    """Whether the Secret holds a certificate with the user's name as its CN, instead of the shared one."""
+    secret_labels: Mapping[str, str] = field(default_factory=dict)
+    secret_annotations: Mapping[str, str] = field(default_factory=dict)
+
+    @classmethod
+    def parse(cls, entry: Mapping[str, Any]) -> Self:
+        """Parses one entry of ``auth.users``."""
+        template = entry.get("secretTemplate", {})
+        return cls(
+            entry["name"],
+            frozenset(entry.get("roles", ())),
+            entry.get("passwordSecretName", ""),
+            entry.get("clientCertificate", False),
+            template.get("labels", {}),
+            template.get("annotations", {}),
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,10 +136,7 @@ class Auth:
             enabled=bool(group.get("enabled", crd_defaults.AUTH_ENABLED)),
             users=(
                 User(ROOT, frozenset({ROOT}), group.get("rootPasswordSecretName", "")),
-                *(
-                    User(entry["name"], frozenset(entry.get("roles", ())), entry.get("passwordSecretName", ""))
-                    for entry in group.get("users", ())
-                ),
+                *map(User.parse, group.get("users", ())),
             ),
             roles={
                 entry["name"]: frozenset(map(Permission.parse, entry.get("permissions", ())))

@@ -92,6 +92,8 @@ ANNOTATION_CLAIM_TEMPLATE: Final = f"{GROUP}/claim-template"
 ANNOTATION_DRAINED: Final = f"{GROUP}/drained"
 # Annotation of the client Service: the keys of the labels and annotations that come from ``spec.service``.
 ANNOTATION_SERVICE_KEYS: Final = f"{GROUP}/wishes"
+# Service annotation that lists the optional spec fields that the operator has set. Manually set fields are kept.
+ANNOTATION_SERVICE_FIELDS: Final = f"{GROUP}/service-fields"
 # Pod annotation that a user sets to have the pods re-created, as ``kubectl rollout restart`` does.
 ANNOTATION_RESTARTED: Final = f"{GROUP}/restarted-at"
 # Pod annotation: the preparation that runs on the pod's disk before the member starts (``api.preparation``).

@@ -98,6 +98,10 @@ class EvictionBudget:
     """Whether an unready pod may always be evicted."""
 
 
+SERVICE_TRAFFIC_FIELDS = ("externalTrafficPolicy", "internalTrafficPolicy", "loadBalancerSourceRanges")
+"""Fields of ``spec.service`` that are copied to the Service's spec."""
+
+
 @dataclass(frozen=True, slots=True)
 class ServiceSettings:
     """The parsed ``spec.service``, which configures the client Service."""
@@ -105,13 +109,20 @@ class ServiceSettings:
     type: str = "ClusterIP"
     labels: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
+    node_port: int = 0
+    traffic: Mapping[str, Any] = field(default_factory=dict)
+    """The ``SERVICE_TRAFFIC_FIELDS`` that are set."""
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
         """Parses ``service`` from a whole validated ``spec``."""
         service = spec.get("service", {})
         return cls(
-            service.get("type", "ClusterIP"), dict(service.get("labels", {})), dict(service.get("annotations", {}))
+            service.get("type", "ClusterIP"),
+            dict(service.get("labels", {})),
+            dict(service.get("annotations", {})),
+            service.get("nodePort", 0),
+            {name: service[name] for name in SERVICE_TRAFFIC_FIELDS if name in service},
         )
 
 

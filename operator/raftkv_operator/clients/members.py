@@ -268,9 +268,9 @@ class MemberClient:
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
         """Calls the method ``rpc`` of etcd's Auth service.
 
-        ``token`` is a user's auth token. If it is empty, the admin token is sent instead.
+        ``token`` is a user's auth token. The admin token is always sent, because a closed cluster requires it (M2).
         """
-        metadata = (("token", token),) if token else self._metadata
+        metadata = (("token", token), *self._metadata) if token else self._metadata
 
         async def invoke(channel: Channel) -> Any:
             return await getattr(_AUTH(channel.channel), rpc)(

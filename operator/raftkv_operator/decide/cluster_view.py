@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.auth import CLOSED_SETUP_LEVEL
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide.member_view import MemberView, configuration_of, is_caught_up, member_views, votes
@@ -195,16 +196,31 @@ class ClusterView:
         replicas = self.spec.replicas
         if replicas > conf.settings.replicas and any(m.state is None for m in self.staying):
             replicas = conf.settings.replicas
+        # An adopted identity is Opened even if its members have never served a client (M3).
+        awaits_auth = self.sets_up_auth_while_closed and not self.observed.auth.enabled
         return Settings(
             replicas=replicas,
             max_voters=self.spec.max_voters,
             promote_after_milliseconds=self.spec.promote_after_milliseconds,
             leaving=tuple(sorted(m.entry.member_id for m in self.leaving if m.state is not None)),
-            opened=self.cluster_identity.phase == "Opened",
+            opened=self.cluster_identity.phase == "Opened" and not awaits_auth,
             leader_preference=self.spec.leader_preference,
             zones=self._zones(conf),
             finalize_after_seconds=self._finalize_after_seconds(conf),
         )
+
+    @property
+    def sets_up_auth_while_closed(self) -> bool:
+        """Whether the members still reject clients, and must do so until authentication is enabled (M2).
+
+        A replica cluster cannot wait, because it has its source's users until the cutover.
+        """
+        auth, conf = self.spec.auth, self.configuration
+        if auth is None or not auth.enabled or conf is None or conf.settings.opened:
+            return False
+        if self.spec.follow is not None and not self.cluster_identity.restoring_in_place:
+            return False
+        return all(node.highest_feature_level >= CLOSED_SETUP_LEVEL for node in self.observed.nodes.values())
 
     def _zones(self, conf: Configuration) -> tuple[tuple[int, str], ...]:
         """Returns sorted pairs of member ID and zone.

@@ -54,6 +54,7 @@ RULES: Final[tuple[Rule, ...]] = (
     secret_owners.adopt,
     tls_modes.certificates,
     disruption_budget.hold,
+    users.revocations,
     new_cluster.numbers,
     quorum_loss.record_first_start,
     quorum_loss.record_outcome,

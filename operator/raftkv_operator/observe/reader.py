@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import EvictionBudget
+from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.admin_types import Configuration, NodeView
@@ -76,6 +77,7 @@ async def observe(
         resource_version=meta["resourceVersion"],
         cluster_identity=read_cluster_identity(status, claims.values()),
         has_status="status" in raw,
+        invalid_references=tuple(invalid_references(raw.get("spec"))),
         deleting_since=parse_time(meta.get("deletionTimestamp")),
         claims=claims,
         buffer_claims=tuple(sorted(filter(None, map(BufferClaimView.read, objects.claims)), key=lambda c: c.name)),

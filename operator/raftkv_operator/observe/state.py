@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
-from raftkv_operator.api.auth import Step
+from raftkv_operator.api.auth import AuthProgress
 from raftkv_operator.api.cluster_defaults import Defaults
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
@@ -44,6 +44,8 @@ class Observed:
     resource_version: str
     cluster_identity: ClusterIdentity | None
     has_status: bool = True
+    invalid_references: tuple[str, ...] = ()
+    """One message for each name in the spec that no object can have."""
     deleting_since: datetime | None = None
     claims: Mapping[int, ClaimView] = field(default_factory=dict)
     buffer_claims: tuple[BufferClaimView, ...] = ()
@@ -95,12 +97,7 @@ class Observed:
     """The oldest version that can still start in this cluster. Empty if it is unknown."""
     defaults: Defaults = field(default_factory=dict)
     """Defaults for unset spec fields, to be written into the identity of a new cluster."""
-    pending_auth_steps: tuple[Step, ...] = ()
-    """Pending steps that reconcile users and roles."""
-    auth_problem: str = ""
-    """A problem that blocks reconciling users and roles, in one sentence. Empty if there is none."""
-    auth_enabled: bool = False
-    """Whether authentication is enabled. Determined only while ``spec.auth`` is unset."""
+    auth: AuthProgress = field(default_factory=AuthProgress)
     secrets: Mapping[str, SecretView] = field(default_factory=dict)
     """The existing Secrets with the cluster's certificates and passwords, by name."""
     following: Following | None = None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -41,6 +43,32 @@ def labels(owner: Owner, number: int | None = None) -> dict[str, str]:
     if number is not None:
         found[constants.LABEL_NUMBER] = str(number)
     return found
+
+
+def custom_metadata(owner: Owner, extra_labels: Mapping[str, str], annotations: Mapping[str, str]) -> Object:
+    """Returns the labels and annotations of an object to which the spec adds its own.
+
+    One more annotation lists the added keys, so that their removal from the spec can be detected.
+    """
+    keys = {part: sorted(values) for part, values in (("labels", extra_labels), ("annotations", annotations)) if values}
+    record = {constants.ANNOTATION_SERVICE_KEYS: json.dumps(keys)} if keys else {}
+    return {"labels": {**extra_labels, **labels(owner)}, "annotations": {**annotations, **record}}
+
+
+def metadata_patch(actual: Object, desired: Object) -> Object:
+    """Returns the merge patch that corrects an object's labels and annotations. Keys that others added are kept."""
+    found, patch = actual["metadata"], {}
+    record = (found.get("annotations") or {}).get(constants.ANNOTATION_SERVICE_KEYS)
+    try:
+        keys = {**json.loads(record)} if record else {}
+    except (TypeError, ValueError):
+        keys = {}  # The annotation is malformed, from a manual edit.
+    keys["annotations"] = [*keys.get("annotations", ()), constants.ANNOTATION_SERVICE_KEYS]
+    for part in ("labels", "annotations"):
+        wanted = {**dict.fromkeys(keys.get(part, ())), **desired["metadata"].get(part, {})}
+        if changed := {key: value for key, value in wanted.items() if (found.get(part) or {}).get(key) != value}:
+            patch[part] = changed
+    return patch
 
 
 def owner_reference(owner: Owner) -> Object:

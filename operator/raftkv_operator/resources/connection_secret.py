@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.auth import User
 from raftkv_operator.api.types import Object
 from raftkv_operator.resources import common
 
@@ -17,10 +18,10 @@ PASSWORD: Final = "password"
 TLS_KEYS: Final = ("ca.crt", "tls.crt", "tls.key")
 
 
-def connection(owner: common.Owner, user: str, password: str, tls: Mapping[str, str] | None) -> Object:
+def connection(owner: common.Owner, user: User, password: str, tls: Mapping[str, str] | None) -> Object:
     """Builds the connection Secret for a user.
 
-    ``tls`` is the data of the client certificate Secret, or None if clients connect without TLS.
+    ``tls`` holds the Secret's certificate keys. It is None if clients connect without TLS.
     """
     names = owner.names
     scheme = "http" if tls is None else "https"
@@ -30,16 +31,16 @@ def connection(owner: common.Owner, user: str, password: str, tls: Mapping[str, 
         "host": names.service_host,
         "port": str(constants.CLIENT_PORT),
         "uri": f"{scheme}://{names.service_host}:{constants.CLIENT_PORT}",
-        "username": user,
+        "username": user.name,
         PASSWORD: password,
     }
     return {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {
-            "name": names.user_secret(user),
+            "name": names.user_secret(user.name),
             "namespace": names.namespace,
-            "labels": common.labels(owner),
+            **common.custom_metadata(owner, user.secret_labels, user.secret_annotations),
             "ownerReferences": [common.owner_reference(owner)],
         },
         "type": "servicebinding.io/etcd",

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import base64
-import json
 from dataclasses import dataclass
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.pods import EvictionBudget, ServiceSettings
+from raftkv_operator.api.pods import SERVICE_TRAFFIC_FIELDS, EvictionBudget, ServiceSettings
 from raftkv_operator.api.types import Object, hex_id
 from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, SECRETS, SERVICES, Resource
 from raftkv_operator.resources import common
@@ -68,18 +67,20 @@ def shared_objects(owner: common.Owner, token: str, service: ServiceSettings | N
             ],
         },
     }
+    fields = {constants.ANNOTATION_SERVICE_FIELDS: ",".join(settings.traffic)} if settings.traffic else {}
+    node_port = {"nodePort": settings.node_port} if settings.node_port else {}
     client: Object = {
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {
             **meta(names.client_service),
-            "labels": {**settings.labels, **common.labels(owner)},
-            "annotations": {**settings.annotations, **_keys_annotation(settings)},
+            **common.custom_metadata(owner, settings.labels, {**settings.annotations, **fields}),
         },
         "spec": {
             "type": settings.type,
             "selector": pods_of_this_id,
-            "ports": [_port("client", constants.CLIENT_PORT)],
+            "ports": [{**_port("client", constants.CLIENT_PORT), **node_port}],
+            **settings.traffic,
         },
     }
     budget: Object = {
@@ -96,33 +97,10 @@ def shared_objects(owner: common.Owner, token: str, service: ServiceSettings | N
     )
 
 
-def _keys_annotation(settings: ServiceSettings) -> Object:
-    """Returns the annotation that lists the user's label and annotation keys, so that removed keys can be detected."""
-    keys = {
-        part: sorted(values)
-        for part, values in (("labels", settings.labels), ("annotations", settings.annotations))
-        if values
-    }
-    return {constants.ANNOTATION_SERVICE_KEYS: json.dumps(keys)} if keys else {}
-
-
-def removed_metadata(actual: Object, desired: Shared) -> dict[str, dict[str, None]]:
-    """Returns a metadata merge patch that deletes the labels and annotations removed from ``spec.service``."""
-    meta, found = desired.body["metadata"], actual["metadata"]
-    annotation = (found.get("annotations") or {}).get(constants.ANNOTATION_SERVICE_KEYS)
-    try:
-        keys = {**json.loads(annotation)} if annotation else {}
-    except (TypeError, ValueError):
-        keys = {}  # The annotation is malformed, from a manual edit.
-    if annotation:
-        keys["annotations"] = [*keys.get("annotations", ()), constants.ANNOTATION_SERVICE_KEYS]
-    removed = {
-        part: {
-            key: None for key in keys.get(part, ()) if key in (found.get(part) or {}) and key not in meta.get(part, {})
-        }
-        for part in ("labels", "annotations")
-    }
-    return {part: values for part, values in removed.items() if values}
+def managed_service_fields(service: Object) -> list[str]:
+    """Returns the optional fields of a Service's spec that the operator has set."""
+    recorded = (service["metadata"].get("annotations") or {}).get(constants.ANNOTATION_SERVICE_FIELDS, "").split(",")
+    return [name for name in SERVICE_TRAFFIC_FIELDS if name in recorded]
 
 
 def in_place(actual: Object | None, desired: Shared) -> bool:
@@ -138,12 +116,7 @@ def in_place(actual: Object | None, desired: Shared) -> bool:
     spec = desired.body["spec"]
     if desired.resource is DISRUPTION_BUDGETS and (allowed := evictions(actual)) is not None:
         spec = {**spec, "maxUnavailable": allowed.max_unavailable}
-    found, meta = actual["metadata"], desired.body["metadata"]
-    if removed_metadata(actual, desired):
-        return False
-    return common.covers(actual.get("spec"), spec) and all(
-        common.covers(found.get(part) or {}, meta.get(part, {})) for part in ("labels", "annotations")
-    )
+    return common.covers(actual.get("spec"), spec) and not common.metadata_patch(actual, desired.body)
 
 
 def evictions(budget: Object | None) -> EvictionBudget | None:

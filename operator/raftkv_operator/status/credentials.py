@@ -1,4 +1,4 @@
-"""Reports deleted credential Secrets, and authentication that the spec does not declare."""
+"""Reports deleted credential Secrets, and authentication that differs from the spec."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ from typing import Any, Final
 from raftkv_operator.api.auth import ROOT
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates.plan import OLD_CA_TRUSTED_FOR
+from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.secrets import generated
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.status.condition import Condition
 
 AUTH_MANAGED: Final = "AuthManaged"
+AUTH_ENFORCED: Final = "AuthEnforced"
+MAX_NAMED_USERS: Final = 10
+MAX_NAME_CHARACTERS: Final = 63
 SECRETS_INTACT: Final = "SecretsIntact"
 USER_SECRET_REPORTED_FOR: Final = timedelta(days=1)
 
@@ -58,9 +62,30 @@ def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[Object]
             yield f"Secret {name} was deleted and has been created again with {effect}"
 
 
+def unenforced_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
+    """Returns the condition for a cluster that serves anonymous clients although ``spec.auth`` forbids that."""
+    is_open = any(node.phase is NodePhase.OPENED for node in observed.nodes.values())
+    if spec.auth is None or not spec.auth.enabled or observed.auth.enabled is not False or not is_open:
+        return None
+    text = "the cluster is open to anonymous clients until authentication is enabled"
+    if observed.following is not None and observed.following.in_progress:
+        text += " in its source, or until the cutover is done"
+    return Condition(AUTH_ENFORCED, "False", "AuthNotEnforced", text)
+
+
+def _undeclared_roots(users: tuple[str, ...]) -> Condition:
+    # An anonymous client may have chosen the names and their number.
+    named = ", ".join(repr(name[:MAX_NAME_CHARACTERS]) for name in users[:MAX_NAMED_USERS])
+    more = f" and {len(users) - MAX_NAMED_USERS} more" if len(users) > MAX_NAMED_USERS else ""
+    text = f"users that spec.auth does not declare hold the role root: {named}{more}. Declare them or revoke the role"
+    return Condition(AUTH_MANAGED, "False", "UndeclaredRootUsers", text)
+
+
 def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
-    """Returns the condition for a cluster that requires a login although ``spec.auth`` is unset, otherwise None."""
-    if spec.auth is not None or not observed.auth_enabled or observed.cluster_identity is None:
+    """Returns the condition for root users or enabled authentication that the spec does not declare, otherwise None."""
+    if spec.auth is not None:
+        return _undeclared_roots(observed.auth.undeclared_roots) if observed.auth.undeclared_roots else None
+    if not observed.auth.enabled or observed.cluster_identity is None:
         return None
     root = observed.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
     if root is not None and root.controlled:

@@ -12,10 +12,18 @@ from typing import Any, Final
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
-from raftkv_operator.status.credentials import AUTH_MANAGED, SECRETS_INTACT, deleted_secrets, unmanaged_auth
+from raftkv_operator.status.credentials import (
+    AUTH_ENFORCED,
+    AUTH_MANAGED,
+    SECRETS_INTACT,
+    deleted_secrets,
+    unenforced_auth,
+    unmanaged_auth,
+)
 from raftkv_operator.status.ignored import ignored_requests
 
 SPEC_APPLIED: Final = "SpecApplied"
+_TYPES: Final = (SPEC_APPLIED, AUTH_ENFORCED, AUTH_MANAGED, SECRETS_INTACT)
 _NOT_APPLICABLE: Final = "RequestNotApplicable"
 """Reason while every ignored request is an expected one. It causes no event."""
 _SEPARATOR: Final = "; "
@@ -26,11 +34,12 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[Object] 
     if spec is None or observed.deleting_since is not None:
         return []
     found = []
-    if ignored := list(ignored_requests(spec, observed)):
+    ignored = list(ignored_requests(spec, observed))
+    if messages := [*observed.invalid_references, *(item.message for item in ignored)]:
         reason = _NOT_APPLICABLE if all(item.expected for item in ignored) else "RequestIgnored"
-        found.append(Condition(SPEC_APPLIED, "False", reason, _SEPARATOR.join(item.message for item in ignored)))
-    if auth := unmanaged_auth(spec, observed):
-        found.append(auth)
+        reason = "InvalidName" if observed.invalid_references else reason
+        found.append(Condition(SPEC_APPLIED, "False", reason, _SEPARATOR.join(messages)))
+    found += filter(None, (unenforced_auth(spec, observed), unmanaged_auth(spec, observed)))
     if deleted := list(deleted_secrets(spec, observed, secrets or [])):
         found.append(Condition(SECRETS_INTACT, "False", "SecretDeleted", _SEPARATOR.join(deleted)))
     return found
@@ -49,5 +58,5 @@ def new_notices(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[t
 
 def _warnings(status: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for condition in status.get("conditions", ()):
-        if condition["type"] in (SPEC_APPLIED, AUTH_MANAGED, SECRETS_INTACT) and condition["reason"] != _NOT_APPLICABLE:
+        if condition["type"] in _TYPES and condition["reason"] != _NOT_APPLICABLE:
             yield from ((condition["reason"], part) for part in condition["message"].split(_SEPARATOR))

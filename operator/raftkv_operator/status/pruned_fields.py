@@ -37,7 +37,7 @@ class PrunedFields:
     def restore(self, cluster: Object) -> Object:
         """Returns the custom resource with the written values in place of the status fields that were not stored."""
         status: Mapping[str, Any] = cluster.get("status") or {}
-        if not status:
+        if status.keys() <= {"observedGeneration"}:  # the CRD supplies this field by default
             return cluster  # the status was lost, so it must be written again
         lost = {name: written for name, (stored, written) in self._pruned.items() if status.get(name) == stored}
         return {**cluster, "status": {**status, **lost}} if lost else cluster

@@ -78,10 +78,10 @@ def test_a_real_node_gets_them_and_the_secret_lets_an_application_in(node: Clust
         try:
             for _ in range(40):
                 await keeper.observe(declared(group), OWNER, members, address, by_tls=False)
-                if not keeper.due:
+                if not keeper.found.due:
                     return
-                said.append(keeper.due[0].kind)
-                await keeper.run(keeper.due[0], members, address)
+                said.append(keeper.found.due[0].kind)
+                await keeper.run(keeper.found.due[0], members, address)
             raise AssertionError(f"never done: {said[-5:]}")
         finally:
             await channels.close()
@@ -110,7 +110,7 @@ def test_a_real_node_gets_them_and_the_secret_lets_an_application_in(node: Clust
     assert said == ["WriteSecret", "SetPassword"]
     said.clear()
     asyncio.run(settle({**SHOP, "users": []}))
-    assert said == ["DeleteUser"]
+    assert said == ["RevokeRole", "DeleteSecret", "DeleteUser"]
     said.clear()
     world.objects.pop((SECRETS.plural, "demo-user-root"))  # nobody knows its password any more
     asyncio.run(settle({**SHOP, "users": []}))
@@ -150,7 +150,7 @@ def test_what_is_refused_keeps_nobody_else_waiting() -> None:
         world.step(loop)
     assert accounts.roles["shop"] == {(b"shop/", b"shop0"): 2} and set(accounts.users["shop"]) == {"shop", MARKER_ROLE}
     assert set(accounts.users["early"]) == {MARKER_ROLE} and "later" not in accounts.users
-    assert not accounts.enabled, "clients are asked to log in when all are there"
+    assert accounts.enabled, "a bad entry must not leave the cluster open"
     told = str(world.status["conditions"])
     assert "permission is invalid" in told and "role name not found" in told
     world.apply({**spec, "auth": SHOP})
@@ -192,7 +192,7 @@ def test_a_password_that_somebody_has_changed_is_put_right() -> None:
 
     def due(owner: Owner = OWNER) -> list[Step]:
         asyncio.run(keeper.observe(wish, owner, members, "", by_tls=False))
-        return list(keeper.due)
+        return list(keeper.found.due)
 
     while found := due():
         asyncio.run(keeper.run(found[0], members, ""))
@@ -208,7 +208,9 @@ def test_a_password_that_somebody_has_changed_is_put_right() -> None:
     assert not due()
     # A cluster that goes on with an older backup has the passwords of that time.
     node.accounts.passwords[names[0]] = "of old"
-    assert due(replace(OWNER, cluster_id=2)) == [Step("SetPassword", names[0])]
+    assert [step for step in due(replace(OWNER, cluster_id=2)) if step.kind != "WriteSecret"] == [
+        Step("SetPassword", names[0])
+    ]
 
 
 def test_a_password_that_is_not_there_is_waited_for() -> None:
@@ -217,4 +219,4 @@ def test_a_password_that_is_not_there_is_waited_for() -> None:
     group = {"rootPasswordSecretName": "missing"}
     members = Channels().for_cluster("")
     asyncio.run(keeper.observe(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))
-    assert "Secret missing, whose key 'password' must hold the password of user root" in keeper.problem
+    assert "Secret missing, whose key 'password' must hold the password of user root" in keeper.found.problem

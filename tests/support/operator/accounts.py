@@ -73,6 +73,13 @@ class FakeAccounts:
             raise MemberError("FAILED_PRECONDITION", "etcdserver: role name not found")
         self.users[request.user].append(request.role)
 
+    def _UserRevokeRole(self, request: Any) -> None:
+        self.users[request.name].remove(request.role)
+
+    def _RoleDelete(self, request: Any) -> None:
+        del self.roles[request.role]
+        self.users = {name: [role for role in roles if role != request.role] for name, roles in self.users.items()}
+
     def _UserDelete(self, request: Any) -> None:
         del self.users[request.name], self.passwords[request.name]
 
@@ -80,5 +87,6 @@ class FakeAccounts:
         self.passwords[request.name] = request.password
 
     def _AuthEnable(self, _: Any) -> None:
-        assert "root" in self.users["root"]
+        if "root" not in self.users.get("root", ()):
+            raise MemberError("FAILED_PRECONDITION", "etcdserver: root user does not have root role")
         self.enabled = True

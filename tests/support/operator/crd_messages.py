@@ -11,6 +11,10 @@ MESSAGE_SOURCE: Final = (
     "logBuffer.source is required for the media PersistentMemory and LocalDisk, and not allowed otherwise"
 )
 MESSAGE_ONE_BUFFER_SOURCE: Final = "logBuffer.source must set exactly one of hostPath and volumeClaimTemplate"
+MESSAGE_NODE_PORT: Final = (
+    "service.nodePort and service.externalTrafficPolicy require the type NodePort or LoadBalancer"
+)
+MESSAGE_SOURCE_RANGES: Final = "service.loadBalancerSourceRanges requires the type LoadBalancer"
 MESSAGE_CLAIM_SIZE: Final = "the storage request of logBuffer.source.volumeClaimTemplate must be a size above 4Mi"
 MESSAGE_MEMORY_LEVEL: Final = (
     "logBuffer.medium Memory loses entries when a host fails: set logBuffer.minimumDurability to process to accept that"

@@ -336,7 +336,9 @@ class FakeMembers:
         return raft
 
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
-        self._disk(address)
+        node = await self.describe(address)
+        if node.phase is not NodePhase.OPENED and node.highest_feature_level < 3:
+            raise MemberError("UNAVAILABLE", "raftkv: the cluster is not open to clients yet")
         if rpc in (*READS, "Authenticate"):
             return self.world.accounts.call(rpc, request, token)
         return self.world.side_effect(f"auth {rpc}", lambda: self.world.accounts.call(rpc, request, token))

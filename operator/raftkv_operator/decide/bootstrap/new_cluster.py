@@ -16,6 +16,7 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import host_lost, replacement_cause
+from raftkv_operator.decide.security.users import allows_opening
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.object_views import ClaimView
 
@@ -201,13 +202,13 @@ def _is_lost(view: ClusterView, member: MemberView) -> bool:
 
 
 def open_cluster(view: ClusterView) -> Action | None:
-    """Opens the cluster to clients when it has the desired number of voters (M2). This is irreversible."""
+    """Opens the cluster to clients when it has the desired voters and enforces ``spec.auth`` (M2), irreversibly."""
     conf, cluster_identity = view.configuration, view.cluster_identity
     if cluster_identity.phase != "Latched" or conf is None or conf.changing:
         return None
     # A recovered cluster opens with one voter, because its clients are waiting and hosts may be lost.
     desired = 1 if cluster_identity.abandoned else view.spec.desired_voters
-    if len(conf.voters) < desired or conf.live_voters < len(conf.voters):
+    if len(conf.voters) < desired or conf.live_voters < len(conf.voters) or not allows_opening(view):
         return None
     message = f"opening the cluster to clients with {len(conf.voters)} voters"
     return WriteIdentity("OpenCluster", replace(cluster_identity, phase="Opened", restoring_in_place=False), message)

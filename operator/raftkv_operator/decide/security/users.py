@@ -1,11 +1,11 @@
 """Computes the steps that reconcile a cluster's users and roles with ``spec.auth``.
 
-Authentication is enabled last.
+Authentication is enabled last, but a rejected step does not prevent it. One bad entry therefore affects only its user.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,6 +18,15 @@ MARKER_ROLE: Final = "declared-by-operator"
 
 It lets the operator recognize and delete its own users after they are removed from the spec.
 """
+ROLE_INDEX: Final = "roles-declared-by-operator"
+"""Role, granted to no user, with one permission for each role that ``spec.auth`` has declared.
+
+Roles have no metadata. Unlike the status, this record stays with the roles through backups and adoption.
+"""
+_INDEX_PREFIX: Final = b"\0role/"
+_RESERVED_ROLES: Final = frozenset({ROOT, MARKER_ROLE, ROLE_INDEX})
+_RESTRICTING: Final = ("Revoke", "RevokeRole", "DeleteRole", "DeleteUser", "SetPassword", "Enable", "Grant")
+"""Kinds of step that can reduce access. A grant does so when it replaces ReadWrite with Read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,16 +39,38 @@ class AuthState:
     wrong_passwords: tuple[str, ...] = ()
     """Users that cannot log in with the password in their Secret."""
 
+    def removed_users(self, auth: Auth) -> list[str]:
+        """Returns the users that the operator created and that ``auth`` no longer declares."""
+        return [name for name in self._undeclared(auth) if MARKER_ROLE in self.users[name]]
 
-def steps(auth: Auth, found: AuthState) -> Iterator[Step]:
+    def undeclared_roots(self, auth: Auth) -> tuple[str, ...]:
+        """Returns the manually created users that hold the role root."""
+        return tuple(name for name in self._undeclared(auth) if self.users[name] & {ROOT, MARKER_ROLE} == {ROOT})
+
+    def _undeclared(self, auth: Auth) -> list[str]:
+        return sorted(self.users.keys() - {user.name for user in auth.users})
+
+
+def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = ()) -> Iterator[Step]:
     """Yields, in order, every step toward ``auth`` that is possible now.
 
     Steps that depend on a missing role or user are yielded by a later call, after that role or user exists.
+    ``with_secret`` names the removed users whose generated Secret still exists.
     """
     if ROOT in found.wrong_passwords:
         yield Step("SetPassword", ROOT)  # nothing else can be read without root's password
         return
+    for name in found.removed_users(auth):
+        if name not in with_secret:
+            yield Step("DeleteUser", name)
+            continue
+        # Secrets cannot be listed, so the user is the only record of its Secret and must outlive it.
+        yield from (Step("RevokeRole", name, role) for role in sorted(found.users[name] - {MARKER_ROLE}))
+        yield Step("DeleteSecret", name)
+    yield from _record_roles(auth, found)
     for role, desired in {MARKER_ROLE: frozenset[Permission](), **auth.roles}.items():
+        if role == ROLE_INDEX:
+            continue
         if role not in found.roles:
             yield Step("AddRole", role)
             continue
@@ -56,18 +87,36 @@ def steps(auth: Auth, found: AuthState) -> Iterator[Step]:
         roles, present_roles = user.roles | {MARKER_ROLE}, found.users[user.name]
         yield from (Step("GrantRole", user.name, role) for role in sorted(roles - present_roles))
         yield from (Step("RevokeRole", user.name, role) for role in sorted(present_roles - roles))
-    declared = {user.name for user in auth.users}
-    for name, present_roles in sorted(found.users.items()):
-        if MARKER_ROLE in present_roles and name not in declared:
-            yield Step("DeleteUser", name)
+    yield from _delete_roles(auth, found)
     yield from (Step("SetPassword", name) for name in found.wrong_passwords)
     if auth.enabled != found.enabled:
         yield Step("Enable" if auth.enabled else "Disable")
 
 
+def _index_entry(role: str) -> Permission:
+    return Permission(_INDEX_PREFIX + role.encode(), b"", "Read")
+
+
+def _record_roles(auth: Auth, found: AuthState) -> Iterator[Step]:
+    missing = set(map(_index_entry, auth.roles.keys() - _RESERVED_ROLES)) - found.roles.get(ROLE_INDEX, frozenset())
+    if ROLE_INDEX in found.roles:
+        yield from (Step("Grant", ROLE_INDEX, permission=entry) for entry in sorted(missing))
+    elif missing:
+        yield Step("AddRole", ROLE_INDEX)
+
+
+def _delete_roles(auth: Auth, found: AuthState) -> Iterator[Step]:
+    """Deletes each recorded role that is no longer declared, and afterwards its record."""
+    existing = {_index_entry(role): role for role in found.roles.keys() - _RESERVED_ROLES}
+    for entry in sorted(found.roles.get(ROLE_INDEX, frozenset()) - set(map(_index_entry, auth.roles))):
+        yield Step("DeleteRole", existing[entry]) if entry in existing else Step("Revoke", ROLE_INDEX, permission=entry)
+
+
 _DESCRIPTIONS: Final[Mapping[StepKind, str]] = {
     "WriteSecret": "writing the connection Secret of user {0.name}",
+    "DeleteSecret": "deleting the connection Secret of the removed user {0.name}",
     "AddRole": "adding role {0.name}",
+    "DeleteRole": "deleting role {0.name}",
     "Grant": "granting a permission to role {0.name}",
     "Revoke": "revoking a permission from role {0.name}",
     "AddUser": "adding user {0.name}",
@@ -97,13 +146,29 @@ class ChangeAccounts(Action):
         return _DESCRIPTIONS[self.step.kind].format(self.step)
 
 
-def accounts(view: ClusterView) -> Iterator[Action | Wait]:
-    """Yields the pending changes to users and roles, which are due only after the cluster serves clients.
+def revocations(view: ClusterView) -> Iterator[Action]:
+    """Yields the steps that reduce access to an open cluster, and the steps before them, ahead of any scaling."""
+    due, conf = view.observed.auth.due, view.configuration
+    # A Secret write precedes each password change.
+    if conf is not None and conf.settings.opened and any(step.kind in (*_RESTRICTING, "WriteSecret") for step in due):
+        yield from map(ChangeAccounts, due)
 
-    Authentication is enabled only when no other step or problem remains. Enabling it earlier would lock out users that
-    have not been created yet.
-    """
-    due, problem = view.observed.pending_auth_steps, view.observed.auth_problem
-    if problem:
-        yield Wait("Users", problem)
-    yield from (ChangeAccounts(step) for step in due if step.kind != "Enable" or (len(due) == 1 and not problem))
+
+def accounts(view: ClusterView) -> Iterator[Action | Wait]:
+    """Yields the pending changes to users and roles. A step that is backing off does not delay the later ones."""
+    if view.observed.auth.problem:
+        yield Wait("Users", view.observed.auth.problem)
+    yield from map(ChangeAccounts, view.observed.auth.due)
+
+
+def allows_opening(view: ClusterView) -> bool:
+    """Returns whether a new or restored cluster may open to clients, as far as ``spec.auth`` is concerned (M2)."""
+    progress, auth = view.observed.auth, view.spec.auth
+    if view.sets_up_auth_while_closed:
+        # A backup may enable authentication with users and passwords that have since been revoked.
+        attempted = all(ChangeAccounts(step).task in view.observed.deferred_actions for step in progress.due)
+        return bool(progress.enabled) and progress.complete and attempted
+    if auth is None or not auth.enabled or view.spec.follow is not None:
+        return True
+    # Older members must open first. With root's password at hand, no mistake in the spec can keep them open.
+    return view.leader is not None and view.names.user_secret(ROOT) in view.observed.secrets

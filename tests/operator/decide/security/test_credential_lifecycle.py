@@ -272,15 +272,15 @@ def test_the_probe_detects_auth_on_a_real_member_without_a_password(tmp_path):
     )
 
     async def probe_before_and_after(address):
-        keeper, channels = UserReconciler(World().kube, enabled=True), Channels()
+        keeper, channels = UserReconciler(World().kube), Channels()
         members = channels.for_cluster("admin")
         try:
             await keeper.probe(members, address)
-            before = keeper.enabled
+            before = keeper.found.enabled
             for rpc, request in enable:
                 await members.auth(address, rpc, request, "")
             await keeper.probe(members, address)
-            return before, keeper.enabled
+            return before, keeper.found.enabled
         finally:
             await channels.close()
 

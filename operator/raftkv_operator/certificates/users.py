@@ -1,0 +1,46 @@
+"""Client certificates that identify one user.
+
+Such a certificate is valid only for client authentication, so the peer port rejects it. It has the validity period and
+the CA of the shared client certificate. It therefore follows every renewal and CA rotation, and the status covers its
+expiry.
+"""
+
+from __future__ import annotations
+
+from raftkv_operator.api.tls import Tls
+from raftkv_operator.api.types import Names
+from raftkv_operator.certificates import pem
+from raftkv_operator.certificates.plan import LEAVES, DesiredTls
+from raftkv_operator.certificates.secret_format import CertificateSecret, data
+
+
+def certificate_problem(user: str, tls: Tls | None, names: Names) -> str:
+    """Returns the reason why a user cannot have a client certificate. Empty if the user can."""
+    prefix = f"user {user} gets no client certificate"
+    if tls is None or not tls.client_cert_auth:
+        return f"{prefix}, because members would not check it. Set spec.tls.clientCertAuth"
+    desired = DesiredTls(tls, names)
+    if desired.external("members"):
+        return f"{prefix}, because the CA is external. Remove clientCertificate, and issue the certificate from that CA"
+    if user in map(desired.common_name, LEAVES):
+        return f"{prefix}, because the cluster's own certificates use that common name. Rename the user"
+    return ""
+
+
+def user_certificate(
+    user: str, stored: CertificateSecret | None, shared: CertificateSecret, ca: CertificateSecret | None
+) -> dict[str, str]:
+    """Returns the TLS keys to write to a user's Secret. Keys that are omitted keep their ``stored`` value."""
+    only_cas = data((), b"", shared.authorities)
+    if ca is None or not shared.chain or not pem.signed_by(shared.chain[0], ca.chain[:1]):
+        return only_cas  # during a rotation, the members may not trust the new CA yet
+    if not pem.fits(ca.chain[0], ca.key):
+        return only_cas  # the CA is about to be replaced
+    since = shared.chain[0].not_valid_before_utc
+    if stored is not None and stored.chain:
+        leaf = stored.chain[0]
+        current = leaf.not_valid_before_utc == since and pem.signed_by(leaf, ca.chain[:1])
+        if current and leaf.subject.rfc4514_string() == f"CN={user}" and pem.fits(leaf, stored.key):
+            return only_cas
+    leaf, key = pem.issue(ca.chain[0], ca.key, user, (), since + pem.CLOCK_SKEW)
+    return data((leaf, *ca.cross_signed), key, shared.authorities)
