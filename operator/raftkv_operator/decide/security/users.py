@@ -170,5 +170,5 @@ def allows_opening(view: ClusterView) -> bool:
         return bool(progress.enabled) and progress.complete and attempted
     if auth is None or not auth.enabled or view.spec.follow is not None:
         return True
-    # Older members must open first. With root's password at hand, no mistake in the spec can keep them open.
+    # Older members must open first. They wait for root's password, without which they would stay open.
     return view.leader is not None and view.names.user_secret(ROOT) in view.observed.secrets
