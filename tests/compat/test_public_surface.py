@@ -18,6 +18,11 @@ CHOSEN_WHEN_MADE = frozenset(
 )
 """What a new cluster has where its user says nothing is fixed by the operator (``status.identity.defaults``). Clusters
 that are there were stored with the defaults of their time."""
+DEFAULT_STATUS = frozenset(
+    f"{resource} status had no default and has {{'observedGeneration': -1}}"
+    for resource in ("custom resource", "backup resource RaftKVBackup", "backup resource RaftKVBackupSchedule")
+)
+"""This default corrects a wrong result: Helm and Flux reported a resource without a status as ready."""
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +35,7 @@ def test_nothing_has_gone_or_means_something_else(release: Path, today: Surface)
     frozen = json.loads(release.read_text())
     assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
     found = [sentence for part, names in frozen.items() for sentence in broken(part, names, today[part])]
-    found = [sentence for sentence in found if sentence not in CHOSEN_WHEN_MADE]
+    found = [sentence for sentence in found if sentence not in CHOSEN_WHEN_MADE | DEFAULT_STATUS]
     assert not found, "since " + release.stem + ":\n" + "\n".join(found)
 
 
