@@ -100,7 +100,8 @@ class Checks:
             previous = node.raft.term_at(entry.index - 1)
             seen = Seen(previous, entry.type, entry.data)
             known = self.entries.setdefault((entry.term, entry.index), seen)
-            self.demand("LOG_MATCHING", known == seen, f"({entry.term},{entry.index}): {known} and {seen} at {node.id}")
+            if known != seen:
+                raise Violation("LOG_MATCHING", f"({entry.term},{entry.index}): {known} and {seen} at {node.id}")
 
     def changes_follow_own_term(self, node: SimNode, entries: Iterable[Entry]) -> None:
         """M8: a leader appends a configuration only after an entry of its own term is committed."""

@@ -49,12 +49,11 @@ class SimPeers:
             node.world.reach(node, f"after {MessageType(message.type).name}")
 
     def forward(self, to: int, request_id: int, method: int, message: bytes, user: str = "") -> bool:
-        """Ask another member on a client's behalf. Nobody has to log in here."""
-        assert not user
+        """Ask another member on a client's behalf."""
         node = self._node
         if to not in self.connected:
             return False
-        node.world.post(node.id, to, "asked", node.id, node.incarnation, request_id, method, message)
+        node.world.post(node.id, to, "asked", node.id, node.incarnation, request_id, method, message, user)
         return True
 
     def respond(self, connection: tuple[int, int], request_id: int, status: int, message: bytes) -> None:
@@ -142,9 +141,16 @@ class SimStore(Store):
     node: MemberNode
 
     def apply(self, index: int, term: int, batch: Batch, *arguments: Any, **options: Any) -> ApplyResult:
-        result = super().apply(index, term, batch, *arguments, **options)
-        self.node.world.checks.was_applied(self.node, index, term, batch, result)
-        self.node.world.reach(self.node, "after apply")
+        self._entry = index, term, batch
+        return self._checked(super().apply(index, term, batch, *arguments, **options))
+
+    def resume(self) -> ApplyResult:
+        return self._checked(super().resume())
+
+    def _checked(self, result: ApplyResult) -> ApplyResult:
+        if not self.paused:
+            self.node.world.checks.was_applied(self.node, *self._entry, result)
+        self.node.world.reach(self.node, "in a paused entry" if self.paused else "after apply")
         return result
 
     def replace(self, other: Store) -> Any:

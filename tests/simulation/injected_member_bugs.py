@@ -204,9 +204,10 @@ class InjectedBug:
     found_by: frozenset[str]
     shape: Callable[[random.Random], Setup] = everything
     classes: Mapping[str, Any] = field(default_factory=dict)
+    world_class: type[MemberWorld] = MemberWorld
 
     def world(self, seed: int) -> MemberWorld:
-        return MemberWorld(seed, self.shape(random.Random(seed)), **self.classes)
+        return self.world_class(seed, self.shape(random.Random(seed)), **self.classes)
 
 
 def bug(name: str, *found_by: str, shape: Callable[[random.Random], Setup] = everything, **classes: Any) -> InjectedBug:

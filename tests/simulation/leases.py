@@ -48,10 +48,10 @@ class LeaseNode(MemberNode):
         keep_alives.half_closed(call_id)
         self.turn()
 
-    def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes) -> None:
+    def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
         """Another member believes that this one leads."""
         connection: Any = (sender, life)
-        call = PeerCall(connection, request_id, method, self.member.peers)
+        call = PeerCall(connection, request_id, method, self.member.peers, user)
         self.member.keep_alives.renew_forwarded(call, message, self.now_seconds())
         self.turn()
 

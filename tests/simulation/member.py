@@ -20,7 +20,7 @@ from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.local_disk_log import LocalDiskLog
 from raftkv_node.adr.records import MARK_SNAPSHOT
 from raftkv_node.adr.ring_log import DrainedLog
-from raftkv_node.config import parse_arguments
+from raftkv_node.config import NodeConfig, parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Message, Raft, Ready
 from raftkv_node.server.consensus.replica import EntriesUnavailable, Replica
@@ -127,15 +127,20 @@ class MemberNode:
         self._open: list[Any] = []
         self._flush_due = False
         self._disk_mode = world.setup.slow_disks
+        self._config = self.configure()
+
+    def configure(self) -> NodeConfig:
+        """Returns the member's settings."""
+        world, folder = self.world, self.place.folder
         arguments = [
-            *("--name", f"n{member_id}", "--data-dir", str(folder / "data")),
+            *("--name", f"n{self.id}", "--data-dir", str(folder / "data")),
             *("--heartbeat-interval", "100", "--election-timeout", "1000"),
             *("--log-retention-entries", str(world.setup.retention_entries)),
             *("--newest-disk-patience", "500ms"),
             *(() if self._disk_mode else ("--adr-path", str(folder / "pmem"))),
             *(("--adr-medium=local-disk", "--adr-survives-power-loss") if world.setup.local_disks else ()),
         ]
-        self._config = parse_arguments(arguments, {})
+        return parse_arguments(arguments, {})
 
     def _identity(self) -> Identity:
         """The identity on the disk; an empty disk is formatted, and issued the member's ids."""
@@ -170,6 +175,13 @@ class MemberNode:
         self._promotions = 0
         self.world.starting = self
         self.files = self.make_files()
+        self.create_member()
+        self._watch_snapshots()
+        self.world.checks.opened(self)
+        self.up = True
+
+    def create_member(self) -> None:
+        """Creates `member` and the components around it."""
         engine: Any = SimEngine(self)
         answers = Responses(engine)
         self.workers = SimWorkers(self)
@@ -186,25 +198,26 @@ class MemberNode:
             logger=Logger("error", stream=io.StringIO()),
             environment=SimEnvironment(self, SMALL_LIMITS),
         )
-        self._watch_snapshots()
         self.answers = answers
         self.key_space = KVService(self._config, self.member, answers, workers, metrics)
-        self.world.checks.opened(self)
-        self.up = True
+
+    def log_buffer_bytes(self, options: adr.LogOptions) -> int:
+        """Returns the size of the log buffer. In disk mode it limits the data that waits for a flush."""
+        if self._disk_mode:
+            return 1 << 20
+        return LOCAL_DISK_BYTES if options.on_local_disk else RING_BYTES
 
     def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
         """The production opening, on the simulated disk."""
-        ring_bytes = LOCAL_DISK_BYTES if options.on_local_disk else RING_BYTES
         log, found = adr.Log.open(
             dataclasses.replace(
                 options,
                 files=self.files,
                 environment=self.machine,
-                adr_size_bytes=ring_bytes if not self._disk_mode else 1 << 20,
+                adr_size_bytes=self.log_buffer_bytes(options),
                 adr_size_limits_bytes=(1 << 10, 1 << 20),
                 segment_size_bytes=self.world.setup.segment_bytes,
                 zero_ahead_bytes=ZERO_AHEAD_BYTES,
-                minimum_durability=adr.Level.POWER,
             )
         )
         self._open.append(lambda: log.close(clean=False))
@@ -261,6 +274,10 @@ class MemberNode:
         self._count_promotions()
         if more or self.member.history_purge.due_at is not None:
             self.world.later(self, 1, 1, self.turn)
+        self.schedule_flush()
+
+    def schedule_flush(self) -> None:
+        """Schedules a pass of the thread that makes the log durable, if records wait for it."""
         log = self.member.log
         if isinstance(log, DiskLog) and log.durable_lsn < log._lsn and not self._flush_due:
             self._flush_due = True

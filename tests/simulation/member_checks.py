@@ -14,7 +14,7 @@ from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.raft import Configuration, Entry, EntryType, Message, MessageType, Ready
 from raftkv_node.store import ApplyResult, Batch, EtcdError, commands
 
-from tests.simulation.checks import Checks
+from tests.simulation.checks import Checks, Violation
 from tests.simulation.member import MemberNode
 from tests.support.adr.invariants import ACKNOWLEDGED_IMPLIES_DURABLE
 from tests.support.store.model import Model
@@ -145,7 +145,8 @@ class MemberChecks(Checks):
         for kind, answer, expected in zip(batch.kinds, results, self.expected[index], strict=False):
             if isinstance(answer, bytes) and kind in REQUESTS:
                 found = plain(REQUESTS[kind][1].FromString(answer))
-                self.demand("STATE_MACHINE_SAFETY", found == expected, f"{node.id} at {index}: {found} not {expected}")
+                if found != expected:
+                    raise Violation("STATE_MACHINE_SAFETY", f"{node.id} at {index}: {found} not {expected}")
             elif isinstance(answer, EtcdError):
                 self.demand("STATE_MACHINE_SAFETY", answer == expected, f"{node.id} at {index}: {answer}")
 

@@ -93,6 +93,8 @@ class Setup:
     """One-way delays between zones (and within one), in units; where there is none it is 1 to 3."""
     local_disks: bool = False
     """Whether log buffers are on local disks. Requires that `slow_disks` is false."""
+    features_seed: int = 0
+    """Seed from which the combined test draws its features, thresholds and the settings of each member."""
     skip: tuple[str, ...] = ()
     """Single faults of the run (`World.struck`) that are left out: a failure is shrunk to those that it needs."""
 

@@ -3,6 +3,7 @@
     make soak SEEDS=200              seeds 0 to 199
     make soak SEEDS=5000:6000        these seeds
     make soak SOAK_SECONDS=600       fresh seeds, until the time is up
+    make soak WORLD=combined         only the combined test
     make soak REPLAY='...'           one run, as a failure has printed it
 
 What counts is not the number of steps but what happened in them: the table says how often each event occurred.
@@ -27,14 +28,20 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from tests.simulation.combined.world import COMBINED_RUNS, MECHANISMS
 from tests.simulation.soak_record import NotAdded, Record, commit, ranges_of
-from tests.simulation.soak_runs import GOALS, RUN_SECONDS, WEATHER, Outcome, Run, play, play_in_time, run_of
+from tests.simulation.soak_runs import GOALS, RUN_SECONDS, WEATHER, WORLDS, Outcome, Run, play, play_in_time, run_of
 from tests.simulation.soak_shrink import shrink
+from tests.support.combined import coverage
 
 MAX_FAILURES = 5
 UNSHRUNK = ("LOST", "HANGS")
 """Failures that would take this process along, or for ever."""
 PROGRESS_SECONDS = 30
+COMBINED_EVERY = 3
+"""Every third seed runs the combined test. The number is coprime with `len(TURNS)`, so every shape keeps its share."""
+LONG_FORM_RUNS = 60
+"""A soak with this many combined runs fails if a mechanism never ran."""
 SEEDS_PER_PROCESS = 200
 """Then a new process takes its place: what leaks is bounded."""
 
@@ -51,8 +58,8 @@ def seeds_of(text: str) -> Iterable[int]:
 class Supply:
     """Runs for the processes: only one more waits than there are, so that the runs end when the time does."""
 
-    def __init__(self, seeds: Iterable[int], deadline: float, processes: int) -> None:
-        self._seeds, self._deadline = seeds, deadline
+    def __init__(self, seeds: Iterable[int], deadline: float, processes: int, world: str = "") -> None:
+        self._seeds, self._deadline, self._world = seeds, deadline, world
         self._room = threading.Semaphore(processes + 1)
         self.over = False
         self.under_way: dict[int, Run] = {}
@@ -69,7 +76,7 @@ class Supply:
                     return
             if self.over or time.monotonic() >= self._deadline:
                 return
-            self.under_way[seed] = run_of(seed)
+            self.under_way[seed] = run_of(seed, self._world or ("" if seed % COMBINED_EVERY else "combined"))
             yield self.under_way[seed]
 
 
@@ -89,14 +96,14 @@ def outcomes(results: Any, supply: Supply, patience_seconds: float) -> Iterator[
 
 
 def soak(
-    seeds: Iterable[int], seconds: float, processes: int, patience_seconds: float = RUN_SECONDS + 60
+    seeds: Iterable[int], seconds: float, processes: int, patience_seconds: float = RUN_SECONDS + 60, world: str = ""
 ) -> tuple[Counter[str], list[int], list[Outcome]]:
     """Plays the seeds: the counts of all of them, which they were, and the failures."""
     began = told = time.monotonic()
     counts: Counter[str] = Counter()
     played: list[int] = []
     failures: list[Outcome] = []
-    supply = Supply(seeds, began + seconds, processes)
+    supply = Supply(seeds, began + seconds, processes, world)
     with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=SEEDS_PER_PROCESS) as pool:
         for outcome in outcomes(pool.imap_unordered(play_in_time, supply), supply, patience_seconds):
             counts.update(outcome.counts)
@@ -135,6 +142,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--seeds", default="")
     parser.add_argument("--seconds", type=float, default=0.0)
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--world", default="", choices=WORLDS, help="run only this world")
     parser.add_argument("--into", type=Path)
     parser.add_argument("--mix", action="store_true", help="add to the file whatever commit and seeds it has")
     parser.add_argument(
@@ -161,7 +169,7 @@ def main() -> int:
         print(f"nothing is added to {chosen.into}: {reason} (MIX=1 adds it all the same)")
         return 2
     seconds = chosen.seconds or (float("inf") if chosen.seeds else 60.0)
-    counts, played, failures = soak(seeds, seconds, chosen.processes)
+    counts, played, failures = soak(seeds, seconds, chosen.processes, world=chosen.world)
     lines = tuple(f"{one.text}: {one.run.line()}" for one in failures)
     record = Record(counts, (version,), ranges_of(played), lines)
     if before is not None:
@@ -175,6 +183,8 @@ def main() -> int:
         print(f"  make soak REPLAY='{small.run.line()}'")
     missed = [name for name in GOALS if record.counts[name] < chosen.goal]
     never = [name for name in WEATHER if chosen.goal and not record.counts[name]]
+    if chosen.goal or record.counts[COMBINED_RUNS] >= LONG_FORM_RUNS:
+        never += coverage.never_ran(record.counts, MECHANISMS)
     if missed:
         print(f"fewer than {chosen.goal} of: {', '.join(missed)}")
     if never:

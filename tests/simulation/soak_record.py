@@ -15,11 +15,13 @@ from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
+from tests.simulation.combined.world import COMBINED_RUNS, MECHANISMS
 from tests.simulation.soak_runs import GOALS, WEATHER
+from tests.support.combined import coverage
 
 Ranges = tuple[tuple[int, int], ...]
 """First seeds and last ones, ascending, all inclusive."""
-WATCHED = ("node", "tests/simulation", "tests/support/adr", "tests/support/store", "tests/support/histories")
+WATCHED = ("node", "tests/simulation", *(f"tests/support/{name}" for name in ("adr", "store", "histories", "combined")))
 """What decides how a seed plays."""
 
 
@@ -96,11 +98,13 @@ class Record:
     def table(self) -> str:
         """What happened, for people: the goals, the weather, the rest; in the end the violations."""
         counts = self.counts
-        rest = sorted(counts.keys() - {*GOALS, *WEATHER})
+        rest = sorted(name for name in counts.keys() - {*GOALS, *WEATHER} if not name.startswith(coverage.PREFIX))
         width = max(map(len, (*GOALS, *WEATHER, *rest)))
         rule = "-" * (width + 14)
         parts = [[f"{name:<{width}}  {counts[name]:>12,}" for name in names] for names in (GOALS, WEATHER, rest)]
         lines = [line for part in parts for line in (*part, rule)]
+        if counts[COMBINED_RUNS]:
+            lines += [coverage.report(counts, MECHANISMS), rule]
         lines += [f"{'violations':<{width}}  {len(self.failures):>12,}", rule]
         lines += [f"commit {', '.join(self.commits)}; seeds {text_of(self.seeds)}"]
         if self.played_again:

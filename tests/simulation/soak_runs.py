@@ -14,6 +14,8 @@ from typing import Any
 
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import SHAPES, MemberWorld
+from tests.simulation.combined.configuration import combined
+from tests.simulation.combined.world import CombinedWorld
 from tests.simulation.hard import HardWorld, failing_disks, losses, zones
 from tests.simulation.node import Timing
 from tests.simulation.setup import Faults, Setup
@@ -21,7 +23,7 @@ from tests.simulation.setup import Faults, Setup
 SHOWN_TRACE_LINES = 60
 RUN_SECONDS = 600
 """A run that takes so long hangs; most take two."""
-WORLDS: dict[str, type[MemberWorld]] = {"member": MemberWorld, "hard": HardWorld}
+WORLDS: dict[str, type[MemberWorld]] = {"member": MemberWorld, "hard": HardWorld, "combined": CombinedWorld}
 TURNS: tuple[tuple[str, Callable[[random.Random], Setup]], ...] = (
     *(("hard", shape) for shape in (losses, losses, losses, failing_disks, failing_disks, zones)),
     *(("member", shape) for shape in SHAPES),
@@ -111,9 +113,10 @@ class Outcome:
     """The single faults that happened, for the shrinking of a failure."""
 
 
-def run_of(seed: int) -> Run:
-    """The run of a seed: worlds and shapes by turns."""
-    world, shape = TURNS[seed % len(TURNS)]
+def run_of(seed: int, only_world: str = "") -> Run:
+    """Returns the run of a seed. Consecutive seeds alternate between the shapes of `only_world`, or of `TURNS`."""
+    turns = [turn for turn in (*TURNS, ("combined", combined)) if turn[0] == only_world] or TURNS
+    world, shape = turns[seed % len(turns)]
     return Run(world, seed, shape(random.Random(seed ^ 0x50AC)))
 
 

@@ -471,8 +471,8 @@ class World:
 
     # -- liveness --------------------------------------------------------------------------------------------
 
-    def liveness(self) -> None:
-        """No more faults, no more requests: the members of the final configuration must elect, serve, and converge."""
+    def end_faults(self) -> None:
+        """Heals the network, stops scheduling clients and starts all members."""
         self.faulty = False
         self.groups, self.cuts, self.asleep = [], set(), {}
         self.events = [event for event in self.events if event[2] != self.client]
@@ -480,6 +480,10 @@ class World:
         self.note("faults end")
         for member in sorted(self.nodes.keys() - self.gone):
             self.start(self.nodes[member])
+
+    def liveness(self) -> None:
+        """No more faults, no more requests: the members of the final configuration must elect, serve, and converge."""
+        self.end_faults()
         self.wait_for("leader that commits", self.settled)
         self.wait_for("write", self.written)
         self.wait_for("convergence", self.converged)

@@ -26,7 +26,7 @@ THRESHOLDS: Mapping[str, Mapping[str, tuple[float, ...]]] = {
     "paused entries": {
         "store.budget.SLICE_KEYS": (1, 2, 8),
         "store.budget.BYTES_PER_KEY": (256, 4 * KIB),
-        "server.member.member.APPLY_BUDGET_SECONDS": (0.0002, 0.0005),
+        "server.member.member.APPLY_BUDGET_SECONDS": (0.0, 0.0002),
         "store.mvcc.state.MAX_PAUSED_EVENTS": (2, 20),
         "store.apply.state_machine.MAX_PAUSED_CHUNK_RECORDS": (2, 20),
         "store.mvcc.quotas.COUNTED_KEYS": (2, 20),

@@ -1,0 +1,205 @@
+"""A simulated member that runs the production `Node`: its event loop, its dispatchers and all services."""
+
+from __future__ import annotations
+
+import errno
+import io
+import math
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
+
+from raftkv_node import adr
+from raftkv_node.adr.disk_log import DiskLog
+from raftkv_node.adr.ring_log import DrainedLog
+from raftkv_node.adr.segments import SEGMENT_SUFFIX
+from raftkv_node.config import NodeConfig
+from raftkv_node.raft import Message
+from raftkv_node.server.member.environment import MemberEnvironment
+from raftkv_node.server.node import node as node_module
+from raftkv_node.server.peers.links import ForwardedRequest
+from raftkv_node.server.runtime.log import Logger
+
+from tests.simulation.checks import Violation
+from tests.simulation.combined.calls import Call
+from tests.simulation.combined.engine import AuditOutput, LoopEngine, LoopWorkers
+from tests.simulation.combined.scale import INTERPRETER_BYTES, MIB, peak_bytes, reachable_bytes
+from tests.simulation.disk import Place, SimFiles
+from tests.simulation.environment import SimEnvironment
+from tests.simulation.faulty_disk import DiskErrors, FailingFiles
+from tests.simulation.leases import LeaseNode
+from tests.simulation.world import World
+
+if TYPE_CHECKING:
+    from tests.simulation.combined.world import CombinedWorld
+
+MEASURED_TICK_SHARE = 0.02
+"""Share of the ticks at which the memory is measured without a sign that it is high."""
+UNIX_EPOCH_SECONDS = 1_800_000_000
+
+
+class StrictNode(node_module.Node):
+    """A `Node` on which an internal error fails the run instead of one request."""
+
+    def log_fault(self, error: Exception, number: int) -> None:
+        raise Violation("INTERNAL_ERROR", f"{error!r} in method or event {number}") from error
+
+
+class CombinedNode(LeaseNode):
+    """A member with drawn settings, whose data volume may stall and whose log may run out of space."""
+
+    world: CombinedWorld
+    is_stalled = False
+    is_full = False
+    crowded_at = 0
+    """The latest time at which open calls may have filled a queue that the memory limit bounds."""
+    reloaded_at = 0
+    """The latest restart or snapshot transfer. Both lose tokens and the pins of running reads."""
+
+    def configure(self) -> NodeConfig:
+        self.medium = self.world.features.medium_of(self.id)
+        return self.world.features.config_of(self.id, self.place.folder)
+
+    def log_buffer_bytes(self, options: adr.LogOptions) -> int:
+        return options.adr_size_bytes
+
+    def create_member(self) -> None:
+        self._wake_times: set[int] = set()
+        self.used_bytes, self.reloaded_at = INTERPRETER_BYTES, self.world.now
+        self._measured_buffer_bytes = 0
+        self.engine: Any = LoopEngine(self)
+        self.workers: Any = LoopWorkers(self)
+        config, logger = self._config, Logger("error", stream=io.StringIO())
+        environment = SimEnvironment(self, MemberEnvironment().write_limits(config))
+        environment.unix_milliseconds = lambda: round(1000 * (UNIX_EPOCH_SECONDS + self.now_seconds()))
+        audit: Any = AuditOutput() if config.audit_log_path else None
+        with patch.object(node_module, "Workers", lambda *_: self.workers):
+            self.node = StrictNode(
+                config,
+                self._identity(),
+                self._founding,
+                self.engine,
+                logger,
+                audit_output=audit,
+                environment=environment,
+            )
+        self.node.request_logs.request_reports(self.engine)
+        assert self.node.member is not None
+        self.member = self.node.member
+
+    # -- the event loop ------------------------------------------------------------------------------------------------
+
+    def begin(self, call: Call, token: bytes | None) -> None:
+        """Receives a client's call."""
+        self.engine.begin(call, token)
+        self.wake_after(0)
+        if self.engine.request_bytes() > self.member.memory.waiting_write_bytes // 2:
+            self.crowded_at = self.world.now
+
+    def turn(self) -> None:
+        """Runs a turn, and schedules the next one for the time at which the node's poll would time out."""
+        self.world.starting = self
+        self.node.turn()
+        self.schedule_flush()
+        if self.member.snapshot_receiver.in_progress:
+            self.reloaded_at = self.world.now
+        if self.member.store.exceeds_quota(self.member.store.quota_bytes // 2):
+            self.world.was_near_quota = True
+        self.engine.inbox = self.node._poll()
+        if self.engine.inbox or self.workers.done or not self.engine.timeout_seconds:
+            self.wake_after(int(self.rng.random() < 0.1))  # Time must pass, so that input arrives during a pause.
+        else:
+            self.wake_after(math.ceil(1000 * self.engine.timeout_seconds / self.world.setup.unit_milliseconds))
+
+    def wake_after(self, delay: int) -> None:
+        """Schedules a turn, unless an earlier one is scheduled."""
+        due = self.world.now + delay
+        if due < min(self._wake_times, default=math.inf):
+            self._wake_times.add(due)
+            self.world.later(self, delay, delay, self._wake, due)
+
+    def _wake(self, due: int) -> None:
+        self._wake_times.remove(due)
+        self.turn()
+
+    def receive(self, message: Message) -> None:
+        """Lets the messages that arrive together share a turn."""
+        if message.sender in self._peers.judged:
+            self.member.step((message,))
+            self.wake_after(0)
+
+    def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
+        connection: Any = (sender, life)
+        self.member.peers.requests.append(ForwardedRequest(connection, request_id, method, message, user))
+        self.turn()
+
+    # -- the other threads ---------------------------------------------------------------------------------------------
+
+    def work(self, job: Callable[[], None]) -> None:
+        super().work((lambda: self._run_measured(job)) if self._config.memory_limit else job)
+
+    def tick(self) -> None:
+        """Runs the drain thread and the backend thread. The node schedules its own ticks."""
+        log, store = self.member.log, self.member.store
+        has_grown = store.backend.buffered_bytes > max(self._measured_buffer_bytes, self._config.memory_limit // 4)
+        if self._config.memory_limit and (has_grown or self.rng.random() < MEASURED_TICK_SHARE):
+            self._check_memory()
+        if store.backpressure:
+            self.world.coverage.ran("backpressure")
+        if self.is_stalled:
+            return
+        if isinstance(log, DrainedLog) and (log.pressure() > 0.25 or self.rng.random() < 0.2):
+            self.drain(log)
+        while store.backend.step_task() and self.rng.random() < 0.8:
+            pass
+        if store.backend.chunks:
+            self.commit_store()
+            while store.backpressure and store.backend.commit_now():
+                pass
+
+    def flush(self) -> None:
+        if self.is_stalled and self.medium == "disk":
+            self.world.later(self, 10, 10, self.flush)
+        else:
+            super().flush()
+
+    def make_files(self) -> SimFiles:
+        self._errors, self._is_in_pass = DiskErrors(ring=self._config.adr_path is not None), False
+        return FailingFiles(self.place, self._errors, self._error_number, self.id)
+
+    def _error_number(self, operation: str, path: Path, _rarity: float) -> int:
+        is_refused = self.is_full and self._is_in_pass and operation == "write" and path.suffix == SEGMENT_SUFFIX
+        return errno.ENOSPC if is_refused else 0
+
+    def _pass(self, log: DrainedLog[Any] | DiskLog) -> None:
+        self._is_in_pass = True
+        super()._pass(log)
+        self._is_in_pass = False
+
+    def disk_complained(self, error: Exception) -> None:
+        if self._errors.tied(error) is None:
+            raise error
+        self._errors.given.clear()
+        self.world.coverage.ran("full volume")
+
+    # -- memory --------------------------------------------------------------------------------------------------------
+
+    def _run_measured(self, job: Callable[[], None]) -> None:
+        job_bytes = peak_bytes(job)
+        if self.used_bytes + job_bytes > self._config.memory_limit:
+            self._check_memory(job_bytes, f"during {job}")
+
+    def _check_memory(self, job_bytes: int = 0, when: str = "between turns") -> None:
+        held_bytes = reachable_bytes(self.node, (World, CombinedNode, LoopEngine, Place, SimFiles))
+        unread_bytes = self.engine.streams_queued_bytes() + self.engine.answers_queued_bytes()
+        self.used_bytes = INTERPRETER_BYTES + held_bytes + unread_bytes
+        self._measured_buffer_bytes = self.member.store.backend.buffered_bytes
+        self.world.checks.count("memory measurements")
+        self.world.checks.demand(
+            "MEMORY_LIMIT",
+            self.used_bytes + job_bytes <= self._config.memory_limit,
+            f"{self.id} exceeds its limit of {self._config.memory_limit // MIB} scaled MiB {when}: it holds "
+            f"{held_bytes // MIB} ({self._measured_buffer_bytes // MIB} for the backend), "
+            f"{unread_bytes // MIB} are unread, and a job takes {job_bytes // MIB}",
+        )

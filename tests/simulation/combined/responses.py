@@ -1,0 +1,204 @@
+"""Checks each finished call. A response must equal the model's, and an error must have a cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from raftkv_node.api import errors as api
+from raftkv_node.api.methods import UNARY, Method
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
+from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
+from raftkv_node.server.member.member import WAS_REMOVED
+from raftkv_node.server.node.node import INITIAL_CHECK_PENDING
+from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
+from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
+from raftkv_node.server.services.locks import SESSION_EXPIRED
+from raftkv_node.store import EtcdError, errors
+from raftkv_node.store.validate import is_read_only
+
+from tests.simulation.checks import Violation
+from tests.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call, brief
+from tests.simulation.combined.configuration import GUEST
+from tests.simulation.combined.model import MODELLED, key_of
+from tests.simulation.member_checks import plain
+
+if TYPE_CHECKING:
+    from tests.simulation.combined.world import CombinedWorld
+
+
+def _texts(*known: EtcdError) -> set[str]:
+    return {error.message for error in known}
+
+
+TIMEOUTS = {CONNECTION_LOST, DEADLINE_EXCEEDED} | _texts(
+    api.TIMEOUT, api.TIMEOUT_LEADER_FAILURE, api.TIMEOUT_CONNECTION_LOST, api.TIMEOUT_WAITING_FOR_APPLIED_INDEX
+)
+MAY_HAVE_APPLIED = TIMEOUTS | _texts(APPLIED_BUT_EXCEEDS_MEMORY)
+"""Every other error is a definite refusal."""
+UNAVAILABLE = TIMEOUTS | _texts(
+    api.NO_LEADER, api.LEADER_CHANGED, api.STOPPED, api.NOT_SUPPORTED_FOR_LEARNER, WAS_REMOVED, errors.TOO_MANY_REQUESTS
+)
+"""The errors that a fault explains."""
+ALREADY_DONE = _texts(errors.USER_EXISTS, errors.ROLE_EXISTS, errors.PERMISSION_NOT_GRANTED)
+
+
+def is_read(call: Call) -> bool:
+    """Whether a call reads keys without a log entry."""
+    return call.method.request is rpc_pb2.RangeRequest or (call.method == Method.TXN and is_read_only(call.request))
+
+
+def ranges_in(request: Any) -> Iterator[rpc_pb2.RangeRequest]:
+    """Yields a range itself, or the ranges in all branches of a transaction."""
+    if isinstance(request, rpc_pb2.RangeRequest):
+        yield request
+    elif isinstance(request, rpc_pb2.TxnRequest):
+        for operation in (*request.success, *request.failure):
+            yield from ranges_in(getattr(operation, operation.WhichOneof("request")))
+
+
+def _is_linearizable(call: Call) -> bool:
+    return not all(request.serializable for request in ranges_in(call.request))
+
+
+class ResponseChecks:
+    """Compares finished calls with the model and with the faults and limits of their world."""
+
+    def __init__(self, world: CombinedWorld) -> None:
+        self._world = world
+        self._checks = world.checks
+        self._model = world.checks.model
+        self._hashes: dict[tuple[int, int], int] = {}
+
+    def check(self, call: Call) -> None:
+        """Raises `Violation` if the call's result is wrong."""
+        if not call.error:
+            self._check_response(call)
+            return
+        if call.error not in MAY_HAVE_APPLIED:
+            self._checks.write_settled(call.request)
+        cause = self._limit_behind(call) or self._state_behind(call)
+        if not cause:
+            # Clients retry a rejected stream. A unary call must wait while its member starts.
+            may_fail = call.method.kind != UNARY or self._world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND
+            is_starting = may_fail and call.error == INITIAL_CHECK_PENDING.message
+            self._require("UNEXPLAINED_ERROR", call.error in UNAVAILABLE or is_starting, call)
+            self._require("AVAILABLE", not self._world.must_serve(call), call)
+        self._checks.count(f"errors explained by {cause or 'a fault'}")
+
+    def _require(self, rule: str, holds: bool, call: Call, expected: object = None) -> None:
+        if not holds:
+            detail = "" if expected is None else f", expected {brief(expected)}"
+            raise Violation(rule, f"{call} returned {call.error or brief(call.responses)} at {self._world.now}{detail}")
+
+    # -- responses -----------------------------------------------------------------------------------------------------
+
+    def _check_response(self, call: Call) -> None:
+        method, response = call.method, call.response
+        if call.user == GUEST:
+            self._require("PERMITTED", True in self._guest_permissions(call), call)
+        if is_read(call):
+            self._check_read(call)
+        elif method in (Method.LEASE_GRANT, Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE):
+            self._check_lease(call)
+        elif method.request in MODELLED.values():
+            logged = self._logged_results(call)
+            self._require("ACKNOWLEDGED", plain(response) in logged, call, logged)
+            self._world.acknowledged += 1
+        elif method == Method.LOCK:
+            name = call.request.name
+            queues = ([kv for kv in state.values() if kv.key.startswith(name)] for state in self._states_during(call))
+            holders = {min(queue, key=lambda kv: kv.create_revision).key for queue in queues if queue}
+            self._require("LOCK_EXCLUSIVE", response.key in holders, call, holders)
+        elif method == Method.HASH_KV:
+            known = self._hashes.setdefault((response.hash_revision, response.compact_revision), response.hash)
+            self._require("STATE_MACHINE_SAFETY", known == response.hash, call, known)
+
+    def _check_read(self, call: Call) -> None:
+        response = call.response
+        if call.method == Method.RANGE_STREAM:
+            response = rpc_pb2.RangeResponse()
+            for piece in call.responses:
+                response.MergeFrom(piece.range_response)
+        expected = self._checks.read_at(response.header.revision, call.request)
+        self._require("STATE_MACHINE_SAFETY", plain(response) == expected, call, expected)
+        if _is_linearizable(call):
+            is_compacted = call.method != Method.TXN and 0 < call.request.revision < call.compacted
+            self._require("LINEARIZABLE", response.header.revision >= call.revision and not is_compacted, call)
+            self._world.reads_served += 1
+
+    def _check_lease(self, call: Call) -> None:
+        response, is_query = call.response, call.method == Method.LEASE_TIME_TO_LIVE
+        if (-1 if is_query else 0) == response.TTL:
+            self._require("E2_ENDED_BY_THE_LOG", response.ID not in self._model.leases, call)
+        elif is_query:
+            keys = ({kv.key for kv in state.values() if kv.lease == response.ID} for state in self._states_during(call))
+            self._require("LINEARIZABLE", set(response.keys) in keys, call)
+        else:
+            sent_seconds = call.sent_at * self._world.setup.unit_milliseconds / 1000
+            self._world.promise(response.ID, sent_seconds + response.TTL)
+
+    def _states_during(self, call: Call) -> list[dict[bytes, Any]]:
+        return self._model.history[call.revision :]
+
+    def _logged_results(self, call: Call) -> list[Any]:
+        return [result for index, result in self._checks.results.get(key_of(call.request), ()) if index > call.index]
+
+    def _guest_permissions(self, call: Call) -> set[bool]:
+        """Returns whether the guest had its permission, for each moment of the call."""
+        changes = self._checks.guest_permitted
+        at_start = [permitted for index, permitted in changes if index <= call.index][-1]
+        return {at_start, *(permitted for index, permitted in changes if index > call.index)}
+
+    # -- errors --------------------------------------------------------------------------------------------------------
+
+    def _limit_behind(self, call: Call) -> str:
+        """Returns the configured limit that explains the call's error, or "" if there is none."""
+        node = self._world.nodes[call.member]
+        config = node.member.config
+        limits = (
+            ("the database quota", self._world.was_near_quota, [errors.NO_SPACE]),
+            (
+                "the memory limit",
+                config.memory_limit,
+                [EXCEEDS_MEMORY, COPIES_EXCEED_MEMORY, APPLIED_BUT_EXCEEDS_MEMORY],
+            ),
+            ("a full queue", node.crowded_at >= call.sent_at, [errors.TOO_MANY_REQUESTS, INITIAL_CHECK_PENDING]),
+            ("a rate limit", config.user_rate_limits and call.user == GUEST, [RATE_LIMITED]),
+            ("the request size", call.request.ByteSize() > config.max_request_bytes, [errors.REQUEST_TOO_LARGE]),
+        )
+        return next((name for name, applies, known in limits if applies and call.error in _texts(*known)), "")
+
+    def _state_behind(self, call: Call) -> str:
+        """Returns the state or the client's behaviour that explains the call's error, or "" if there is none."""
+        logged = [result for result in self._logged_results(call) if isinstance(result, EtcdError)]
+        if call.error in _texts(*logged) or self._is_revision_unavailable(call):
+            return "the data"
+        if call.method == Method.LOCK and call.error in _texts(SESSION_EXPIRED, errors.LEASE_NOT_FOUND):
+            return "the data"
+        if call.error == DEADLINE_EXCEEDED and call.timeout:
+            return "a cancellation"
+        return "the users" if self._world.features.has_users and self._is_auth_outcome(call) else ""
+
+    def _is_revision_unavailable(self, call: Call) -> bool:
+        revisions = [request.revision for request in ranges_in(call.request)] if is_read(call) else []
+        if call.error == errors.FUTURE_REVISION.message:
+            return any(revision > (call.revision if _is_linearizable(call) else 0) for revision in revisions)
+        if call.error not in _texts(errors.COMPACTED, errors.HISTORY_COMPACTED):
+            return False
+        if call.method.kind != UNARY or self._world.nodes[call.member].reloaded_at >= call.sent_at:
+            # As in etcd, a compaction may overtake a stream. Only a snapshot takes the revision of a unary call away.
+            revisions.append(call.revision if _is_linearizable(call) else 1)
+        return any(revision and revision < self._model.compacted for revision in revisions)
+
+    def _is_auth_outcome(self, call: Call) -> bool:
+        if call.error == errors.PERMISSION.message:
+            return call.user == GUEST and False in self._guest_permissions(call)
+        if call.error == errors.INVALID_AUTH_TOKEN.message:
+            return call.logged_in_at <= self._world.nodes[call.member].reloaded_at
+        if call.error == errors.USER_EMPTY.message:
+            return not call.logged_in_at
+        if call.error == errors.AUTH_OLD_REVISION.message:
+            return call.auth_revision < self._checks.reference.accounts.revision
+        return call.error in ALREADY_DONE

@@ -1,0 +1,292 @@
+"""The world of the combined test. It runs the clients, stalls and fills volumes, and checks the cluster's progress.
+
+A member is *healthy* if it is a running voter with working volumes that reaches a majority of such voters. A fault
+excuses errors at healthy members only for `SETTLE_TIMEOUTS` after it begins or ends. After that, even if it continues:
+
+- `AVAILABLE`: every call succeeds before its deadline, unless the data or a configured limit rejects it.
+- `LEASES_EXPIRE`: a lease that no client renews expires.
+- `WATCH_EVENTS`: a watch receives every event.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any
+
+from google.protobuf import descriptor_pool, message_factory
+from raftkv_node.api.methods import Method
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft.quorum import has_majority
+from raftkv_node.server.runtime.gil import GilSwitching
+from raftkv_node.server.snapshots import receiver, sender
+from raftkv_node.store import Store
+from raftkv_node.store.backend import snapshot
+
+from tests.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call
+from tests.simulation.combined.configuration import MEDIA, Features
+from tests.simulation.combined.load import Load, Steps
+from tests.simulation.combined.model import CombinedChecks
+from tests.simulation.combined.node import CombinedNode
+from tests.simulation.combined.responses import ResponseChecks, is_read
+from tests.simulation.combined.scale import MIB, scaled
+from tests.simulation.combined.watches import WatchCheck
+from tests.simulation.leases import LeaseWorld
+from tests.simulation.setup import Setup
+from tests.support.combined import coverage, thresholds
+
+SETTLE_TIMEOUTS = 8
+"""Election timeouts within which the healthy members must have adapted to a fault."""
+DEADLINE_TIMEOUTS = 10
+"""A client's deadline, in election timeouts. It exceeds the members' request timeout."""
+LATE_TIMEOUTS = 4
+"""Election timeouts by which a lease's expiry or a watch's event may be late."""
+VOLUME_FAULT_TIMEOUTS = (2, 15, 30, 30)
+CHUNK_BYTES = 2 * MIB
+PATCHES: Mapping[Any, Mapping[str, Any]] = {
+    # The transfers of the other worlds are too slow for this much data.
+    sender: {"CHUNK_BYTES": CHUNK_BYTES, "WINDOW_BYTES": 8 * CHUNK_BYTES, "BASE_TIMEOUT_SECONDS": 600.0},
+    receiver: {"CHUNK_BYTES": CHUNK_BYTES, "QUEUE_BYTES": 12 * CHUNK_BYTES},
+    snapshot: {"SINK_BYTES": 2 * CHUNK_BYTES},
+    GilSwitching: {"set_urgent": lambda *_: None},  # It would change the interpreter for later runs.
+}
+CLOCK_STEP_SECONDS = 0.00002
+"""Each reading advances the clock, so that the time budgets of a turn run out."""
+COMBINED_RUNS = "combined runs"
+MECHANISMS = (
+    *coverage.PROBES,
+    *(f"medium {medium}" for medium in MEDIA),
+    *("backpressure", "lock", "prefix quota", "stalled client", "stalled volume", "full volume", "long round trip"),
+)
+"""The mechanisms that a long soak must have run."""
+
+
+class CombinedWorld(LeaseWorld):
+    """One run of the combined test."""
+
+    checks: CombinedChecks
+    nodes: dict[int, Any]
+    starting: CombinedNode
+
+    def __init__(
+        self, seed: int, setup: Setup, injected: Mapping[Any, Mapping[str, Any]] = MappingProxyType({})
+    ) -> None:
+        super().__init__(seed, setup, {**PATCHES, **injected})
+        self.member_class, self.checks = CombinedNode, CombinedChecks(self.lease_ended)
+        self.clock: Any = self._read_clock
+        self.features = Features(setup)
+        self.coverage = coverage.Coverage()
+        self.election_timeout = setup.timing.election_ticks * SECOND // 10
+        self.was_near_quota = False
+        self._load = Load(self)
+        self._responses = ResponseChecks(self)
+        self._is_loading = True
+        self._clock_seconds = 0.0
+        self._open_calls: dict[int, Call] = {}
+        self._watches: dict[int, WatchCheck] = {}
+        self._renewed_at: dict[int, int] = {}
+        self._settled_at = 0
+        """Time from which the latest change of the faults excuses no error."""
+
+    def _run(self) -> None:
+        with (
+            thresholds.shrunk(self.features.thresholds),
+            scaled(self.clock, lambda: self.starting.used_bytes),
+            coverage.probed(self.coverage.ran),
+            contextlib.closing(Store.open(self.folder / "reference", start_thread=False)) as self.checks.reference,
+        ):
+            self.at(SECOND, self._each_second)
+            super()._run()
+        self.checks.counts.update(self.coverage.counts)
+        self.checks.count(COMBINED_RUNS)
+
+    def seconds(self) -> float:
+        return max(super().seconds(), self._clock_seconds)
+
+    def _read_clock(self) -> float:
+        self._clock_seconds = self.seconds() + CLOCK_STEP_SECONDS
+        return self._clock_seconds
+
+    # -- clients -------------------------------------------------------------------------------------------------------
+
+    def client(self, client: int) -> None:
+        for steps in self._load.activities(client):
+            self._advance(client, steps)
+
+    def _advance(self, client: int, steps: Steps) -> None:
+        """Runs a client's next step, which is a pause, or calls that arrive together at one member."""
+        if not self._is_loading:
+            return
+        serving = [node for node in self.nodes.values() if node.up and node.member.is_voter]
+        step = next(steps, None) if serving else SECOND
+        if isinstance(step, int):
+            self.at(step, self._advance, client, steps)
+        elif step is not None:
+            calls = [step] if isinstance(step, Call) else step
+
+            def on_end() -> None:
+                if all(call.error is not None for call in calls):
+                    self.at(1, self._advance, client, steps)
+
+            # Like a load balancer, clients mostly avoid unhealthy members. They would otherwise all wait there.
+            healthy = [node for node in serving if self._is_healthy(node.id)]
+            node = self.rng.choice(healthy if healthy and self.rng.random() < 0.95 else serving)
+            for call in calls:
+                call.client, call.on_end = client, on_end
+                self._begin(node, call)
+
+    def _begin(self, node: CombinedNode, call: Call) -> None:
+        self.next_request += 1
+        model, accounts = self.checks.model, node.member.store.accounts
+        call.number, call.member, call.sent_at = self.next_request, node.id, self.now
+        call.revision, call.compacted, call.index = model.revision, model.compacted, self.checks.index
+        token, logged_in_at = self._load.tokens.get(call.user, (None, 0))
+        call.logged_in_at, call.auth_revision = logged_in_at if accounts.enabled else 0, accounts.revision
+        self._open_calls[call.number] = call
+        if call.method == Method.WATCH:
+            self._watches[call.number] = WatchCheck(call, model)
+        elif call.method == Method.LEASE_KEEP_ALIVE:
+            self._renewed_at[call.request.ID] = self.now + DEADLINE_TIMEOUTS * self.election_timeout
+        elif call.method in (Method.PUT, Method.DELETE_RANGE, Method.TXN, Method.LEASE_REVOKE) and not is_read(call):
+            self.checks.write_sent(call.request)
+        node.begin(call, token)
+        self.at(call.timeout or call.stalls_for + DEADLINE_TIMEOUTS * self.election_timeout, self._cancel, call)
+
+    def _cancel(self, call: Call) -> None:
+        if call.error is None:
+            self.nodes[call.member].engine.cancel(call)
+            self.finish(call, DEADLINE_EXCEEDED)
+
+    def received(self, call: Call, message: bytes) -> None:
+        """Handles a message that the call's client has read."""
+        descriptor = descriptor_pool.Default().FindMethodByName(f"{call.method.service}.{call.method.rpc}")
+        response = message_factory.GetMessageClass(descriptor.output_type).FromString(message)
+        if call.method == Method.WATCH:
+            self._watches[call.number].receive(response)
+            self.checks.count("watch events compared", len(response.events))
+        else:
+            call.responses.append(response)
+
+    def finish(self, call: Call, error: str) -> None:
+        """Checks a call that has ended, and resumes its client."""
+        call.error = error
+        del self._open_calls[call.number]
+        self._watches.pop(call.number, None)
+        if call.method == Method.LEASE_KEEP_ALIVE:
+            self._renewed_at[call.request.ID] = self.now
+        self.checks.count("calls that had to be served", self.must_serve(call))
+        self.coverage.ran("lock", call.method == Method.LOCK and not error)
+        self.coverage.ran("prefix quota", "quota exceeded" in error)
+        self._responses.check(call)
+        self._load.finished(call)
+        call.on_end()
+
+    def forgotten(self, node: Any) -> None:
+        super().forgotten(node)
+        for call in [call for call in self._open_calls.values() if call.member == node.id]:
+            self.finish(call, CONNECTION_LOST)
+
+    # -- faults --------------------------------------------------------------------------------------------------------
+
+    def faults(self) -> None:
+        for fault, chance in (("is_stalled", self.setup.faults.stall), ("is_full", self.setup.faults.full)):
+            if not any(node.is_stalled or node.is_full for node in self.nodes.values()) and self.strikes(fault, chance):
+                node = self.rng.choice([*self.nodes.values(), *self.leaders() * len(self.nodes)])
+                self._set_volume(node, fault, True)
+                self.at(
+                    self.rng.choice(VOLUME_FAULT_TIMEOUTS) * self.election_timeout, self._set_volume, node, fault, False
+                )
+        super().faults()
+
+    def _set_volume(self, node: CombinedNode, fault: str, is_active: bool) -> None:
+        if self.faulty:
+            self.note(f"{node.id} ({node.medium}): {fault} = {is_active}")
+            setattr(node, fault, is_active)
+
+    def transfer_now(self, node: Any, target: int) -> None:
+        self.note(f"{node.id} transfers the leadership to {target}")
+        super().transfer_now(node, target)
+
+    def note(self, text: str) -> None:
+        """Adds a line to the trace. Each line is the beginning or the end of a fault."""
+        super().note(text)
+        self._disturb()
+
+    def _disturb(self) -> None:
+        awake_at = max((self.now, *self.asleep.values()))
+        self._settled_at = max(self._settled_at, awake_at + SETTLE_TIMEOUTS * self.election_timeout)
+
+    def _is_healthy(self, member: int) -> bool:
+        configuration = self.nodes[member].member.configuration
+        reached = {
+            other
+            for other, node in self.nodes.items()
+            if node.up and not (node.is_stalled or node.is_full or node.member.removed_from_cluster)
+            if self.connected(member, other)
+        }
+        is_voter = not self.checks.members or member in self.checks.members[0]
+        return is_voter and member in reached and has_majority(configuration.voters, reached)
+
+    def must_serve(self, call: Call) -> bool:
+        """Whether no fault excuses a failure of the call."""
+        return call.sent_at >= self._settled_at and self._is_healthy(call.member)
+
+    # -- progress ------------------------------------------------------------------------------------------------------
+
+    def _each_second(self) -> None:
+        self.at(SECOND, self._each_second)
+        running = [node for node in self.nodes.values() if node.up]
+        is_lossy = self.faulty and (self.setup.faults.lose or self.setup.faults.late)
+        is_bridged = self.groups and set.intersection(*self.groups)
+        is_catching_up = any(
+            node.member.snapshot_receiver.in_progress and self._is_healthy(node.id) for node in running
+        )
+        if is_lossy or is_bridged or self.cuts or is_catching_up or not any(map(self._is_healthy, self.nodes)):
+            self._disturb()
+        self._check_leases()
+        for number in self._watches:
+            self._probe_watch(self._open_calls[number])
+        for node in running:
+            self.coverage.ran(f"medium {node.medium}")
+            self.coverage.ran("stalled volume", node.is_stalled)
+        self.coverage.ran("long round trip", len(running) > 1 and max(self.setup.latencies.values()) > 1)
+        self.coverage.ran(
+            "stalled client", sum(call.sent_at + call.stalls_for > self.now for call in self._open_calls.values())
+        )
+        self.coverage.close_window()
+
+    def _check_leases(self) -> None:
+        for lease, ttl in self.checks.model.leases.items():
+            since = max(self._renewed_at.setdefault(lease, self.now), self._settled_at)
+            in_time = self.now <= since + ttl * SECOND + LATE_TIMEOUTS * self.election_timeout
+            detail = f"lease {lease:x} of {ttl} s exists at {self.now}, without a renewal or a new fault since {since}"
+            self.checks.demand("LEASES_EXPIRE", in_time, detail)
+
+    def _probe_watch(self, call: Call) -> None:
+        """Sometimes requests progress, and requires that the events committed so far arrive in time."""
+        if self.rng.random() < 0.3:
+            self.nodes[call.member].engine.send(call, rpc_pb2.WatchRequest(progress_request={}))
+        watch, revision = self._watches[call.number], self.checks.model.revision
+
+        def require_delivered() -> None:
+            if call.error is None and watch.is_active and self.must_serve(call):
+                watch.require_delivered(revision)
+
+        self.at(call.stalls_for + LATE_TIMEOUTS * self.election_timeout, require_delivered)
+
+    def liveness(self) -> None:
+        """Ends the faults, and continues the load until every member must have served it."""
+        self.end_faults()
+        for node in self.nodes.values():
+            node.is_stalled = node.is_full = False
+        self.wait_for("recovery from the faults", lambda: self.now >= self._settled_at + 3 * self.election_timeout)
+        self._is_loading = False
+        self.wait_for("end of the calls", lambda: all(call.timeout for call in self._open_calls.values()))
+        for call in list(self._open_calls.values()):
+            self._cancel(call)
+        super().liveness()
+
+    def written(self) -> bool:
+        """`AVAILABLE` has already checked the writes."""
+        return True
