@@ -37,7 +37,7 @@ def test_a_member_leaves_a_listed_host_with_one_eviction_and_can_move_again() ->
         world.settle()
         _check_moved(world, host)
         ends = [write for write in world.writes[before:] if write.startswith(("evict", "delete Pod"))]
-        assert ends == [f"evict {MEMBER}-0"]
+        assert ends == [f"evict {MEMBER}-0", f"delete Pod {MEMBER}-node-request"]
 
 
 def test_a_member_leaves_a_drained_host() -> None:
