@@ -54,11 +54,17 @@ def scaled(clock: Callable[[], float], used_bytes: Callable[[], int]) -> Iterato
         for module, _, value in members:
             for function in vars(value).values() if isinstance(value, type) else (value,):
                 if isinstance(function, FunctionType) and function.__module__ == module.__name__:
-                    defaults = function.__defaults__ or ()
-                    if any(id(default) in replacements for default in defaults):
-                        stack.callback(setattr, function, "__defaults__", defaults)
-                        function.__defaults__ = tuple(replacements.get(id(default), default) for default in defaults)
+                    _replace_defaults(function, replacements, stack)
         yield
+
+
+def _replace_defaults(function: FunctionType, replacements: dict[int, Any], stack: contextlib.ExitStack) -> None:
+    if positional := function.__defaults__:
+        stack.callback(setattr, function, "__defaults__", positional)
+        function.__defaults__ = tuple(replacements.get(id(value), value) for value in positional)
+    if keywords := function.__kwdefaults__:
+        stack.callback(setattr, function, "__kwdefaults__", keywords)
+        function.__kwdefaults__ = {name: replacements.get(id(value), value) for name, value in keywords.items()}
 
 
 def _is_limit(name: str, value: object) -> bool:
@@ -66,7 +72,10 @@ def _is_limit(name: str, value: object) -> bool:
 
 
 def reachable_bytes(root: object, boundary: tuple[type, ...]) -> int:
-    """Returns the size of the byte strings that `root` keeps alive. Instances of `boundary` are not entered."""
+    """Returns the size of the byte strings that `root` keeps alive. Instances of `boundary` are not entered.
+
+    Neither is the Raft core, because its compiled form hides references and would change the run of a seed.
+    """
     skipped = (int, float, str, type, ModuleType, FunctionType, FrameType, *boundary)
     is_entered: dict[type, bool] = {}
     seen: set[int] = set()
@@ -76,7 +85,7 @@ def reachable_bytes(root: object, boundary: tuple[type, ...]) -> int:
         for item in found:
             kind = type(item)
             if kind not in is_entered:
-                is_entered[kind] = not issubclass(kind, skipped)
+                is_entered[kind] = not (issubclass(kind, skipped) or kind.__module__.startswith("raftkv_node.raft"))
             if is_entered[kind] and id(item) not in seen:
                 seen.add(id(item))
                 if kind is not bytes and kind is not bytearray:
