@@ -191,7 +191,9 @@ class CombinedNode(LeaseNode):
             self._check_memory(job_bytes, f"during {job}")
 
     def _check_memory(self, job_bytes: int = 0, when: str = "between turns") -> None:
-        held_bytes = self.raft.window_bytes + reachable_bytes(self.node, (World, CombinedNode, LoopEngine, Place, SimFiles))
+        held_bytes = self.raft.window_bytes + reachable_bytes(
+            self.node, (World, CombinedNode, LoopEngine, Place, SimFiles)
+        )
         unread_bytes = self.engine.streams_queued_bytes() + self.engine.answers_queued_bytes()
         self.used_bytes = INTERPRETER_BYTES + held_bytes + unread_bytes
         self._measured_buffer_bytes = self.member.store.backend.buffered_bytes

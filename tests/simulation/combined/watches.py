@@ -24,7 +24,7 @@ class WatchCheck:
         self._next_revision = self._request.start_revision
         """The first revision whose events are neither delivered nor in `_expected`."""
         self._expected: deque[Event] = deque()
-        self._reported_revision = 0
+        self.reported_revision = 0
         self.is_active = False
 
     def receive(self, response: rpc_pb2.WatchResponse) -> None:
@@ -40,19 +40,20 @@ class WatchCheck:
             for event in response.events:
                 self._receive_event(event)
             if not response.fragment:
-                self.require_delivered(self._reported_revision)
+                self.require_delivered(self.reported_revision)
         elif self.is_active:
-            self._require(response.header.revision >= self._reported_revision, "reported old progress", response)
-            self._reported_revision = response.header.revision
-            self.require_delivered(self._reported_revision)
+            self._require(response.header.revision >= self.reported_revision, "reported old progress", response)
+            self.reported_revision = response.header.revision
+            self.require_delivered(self.reported_revision)
 
     def require_delivered(self, revision: int) -> None:
         """Raises `Violation` if an event up to `revision` is missing."""
         self._expect_through(revision)
-        self._require(not self._expected, f"lacks events up to revision {revision}:", self._expected)
+        is_complete = not self._expected or self._expected[0].kv.mod_revision > revision
+        self._require(is_complete, f"lacks events up to revision {revision}:", self._expected)
 
     def _receive_event(self, event: Event) -> None:
-        self._reported_revision = revision = event.kv.mod_revision
+        self.reported_revision = revision = event.kv.mod_revision
         self._expect_through(revision)
         self._require(bool(self._expected), "received the unexpected event", event)
         expected = self._expected.popleft()

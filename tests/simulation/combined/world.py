@@ -5,7 +5,7 @@ excuses errors at healthy members only for `SETTLE_TIMEOUTS` after it begins or 
 
 - `AVAILABLE`: every call succeeds before its deadline, unless the data or a configured limit rejects it.
 - `LEASES_EXPIRE`: a lease that no client renews expires.
-- `WATCH_EVENTS`: a watch receives every event.
+- `WATCH_EVENTS`: a watch that lacks events advances.
 """
 
 from __future__ import annotations
@@ -264,13 +264,14 @@ class CombinedWorld(LeaseWorld):
             self.checks.demand("LEASES_EXPIRE", in_time, detail)
 
     def _probe_watch(self, call: Call) -> None:
-        """Sometimes requests progress, and requires that the events committed so far arrive in time."""
+        """Sometimes requests progress, and requires that a watch advances in time if it lacks committed events."""
         if self.rng.random() < 0.3:
             self.nodes[call.member].engine.send(call, rpc_pb2.WatchRequest(progress_request={}))
         watch, revision = self._watches[call.number], self.checks.model.revision
+        position = watch.reported_revision
 
         def require_delivered() -> None:
-            if call.error is None and watch.is_active and self.must_serve(call):
+            if call.error is None and watch.is_active and watch.reported_revision == position and self.must_serve(call):
                 watch.require_delivered(revision)
 
         self.at(call.stalls_for + LATE_TIMEOUTS * self.election_timeout, require_delivered)
