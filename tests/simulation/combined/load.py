@@ -60,6 +60,7 @@ class Load:
             self._maintain: 0.5,
             self._change_quota: 0.1,
             self._act_as_guest: 2 * world.features.has_users,
+            self._get: 1,
         }
         weights = random.Random(f"{world.setup.features_seed} weights")
         self._weights = {self._single: 10, **{one: w * weights.choice((0, 1, 3)) for one, w in optional.items()}}
@@ -119,6 +120,9 @@ class Load:
         if keys:
             request = rpc_pb2.TxnRequest(success=[{"request_put": {"key": key, "ignore_value": True}} for key in keys])
             yield [call_of(request) for _ in range(rng.choice((1, 1, 1, 8, 8, 60)))]
+
+    def _get(self) -> Steps:
+        yield [call_of(rpc_pb2.RangeRequest(key=key)) for key in self._rng.sample(KEYS, 4)]
 
     def _all_keys(self) -> rpc_pb2.RangeRequest:
         return rpc_pb2.RangeRequest(key=PREFIX, range_end=PREFIX_END, serializable=self._rng.random() < 0.2)
