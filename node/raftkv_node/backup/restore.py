@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
@@ -42,8 +42,8 @@ from raftkv_node.backup.builder import BackendBuilder
 from raftkv_node.config import EXIT_USAGE, Address, check_founders
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.server.datadir import etcd_guard, unfinished_restore
 from raftkv_node.server.datadir import identity as identities
-from raftkv_node.server.datadir import unfinished_restore
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, Identity, IdentityError
 from raftkv_node.server.membership.members import (
     bootstrap_configuration,
@@ -202,6 +202,8 @@ def _create_data_dir(
         files.rename(work / install.BACKEND, data_dir / install.BACKEND)
         files.sync_folder(data_dir)
         identities.save(data_dir, identity)
+    with suppress(OSError):  # The restore is complete. The member retries this at its start, and logs a failure.
+        etcd_guard.create(data_dir)
     return identity
 
 

@@ -81,6 +81,11 @@ def test_a_member_that_the_cluster_does_not_name_is_refused(held: Content, tmp_p
     assert not (tmp_path / "a").exists()
 
 
+def test_a_restored_directory_has_the_file_that_stops_etcd(held: Content, tmp_path: Path) -> None:
+    restore(held, member(tmp_path))
+    assert (tmp_path / "a" / "member").is_file()
+
+
 def test_only_one_restore_works_in_a_folder(held: Content, tmp_path: Path) -> None:
     (tmp_path / "a" / RESTORING).mkdir(parents=True)
     other = lock(tmp_path / "a" / RESTORING, "test")
