@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -56,7 +57,7 @@ def test_a_member_seed_replays_to_the_letter() -> None:
 
 
 def test_the_members_world_is_bad_enough() -> None:
-    """Over a few seeds all must have happened: deaths at each point of persistence, power cuts, torn tails, full rings,
+    """Over a few seeds all must have happened: deaths at each point of persistence, power cuts, torn tails,
     recoveries in every form, old reads and refusals."""
     died_at: set[str] = set()
     counts: dict[str, int] = {}
@@ -90,9 +91,16 @@ def test_the_members_world_is_bad_enough() -> None:
         "recovered by row 13",
         "torn tails",
         "recovered without released segments",
-        "ring full",
     ):
         assert counts.get(name), counts
+
+
+def test_no_rule_is_broken_if_entries_overflow_the_log_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only an append that is larger than the buffer's reserve can overflow it, so the buffers are smaller here."""
+    monkeypatch.setattr("tests.simulation.member.RING_BYTES", 8192 + (6 << 10))
+    setups = [replace(freezes(random.Random(seed)), slow_disks=False) for seed in range(3)]
+    worlds = [MemberWorld(seed, setup).run() for seed, setup in enumerate(setups)]
+    assert sum(world.checks.counts.get("ring full", 0) for world in worlds) > 10
 
 
 def test_members_die_at_every_step_of_a_snapshot() -> None:
