@@ -556,7 +556,7 @@ class Member:
         more = bool(self.replica.committed) and self.applier.run(self._clock() + APPLY_BUDGET_SECONDS)
         if self.store.follows and self.store.following.loading:
             self._abandon_streams(REPLICA_LOADING)
-        if self.raft.has_ready():
+        if self.raft.has_ready() and not self.replica.blocked:  # A blocked write is retried on a timer.
             for ready in self.replica.advance():
                 self._handle_ready(ready, now)
             more = more or bool(self.replica.committed) or self.raft.has_ready()

@@ -106,3 +106,13 @@ def test_the_figures_of_the_drain_are_there(lone: Lone) -> None:
     assert figures["adr_drain_fsync_duration_seconds"].count > 0
     assert figures["adr_log_fence_total"] > 0
     assert set(figures["adr_drain_errors_total"]) == {("space",), ("io",), ("sync",)}
+
+
+def test_the_event_loop_does_not_spin_while_an_entry_waits_for_space(lone: Lone, disk: FaultyDisk) -> None:
+    disk.flowing.clear()
+    member = lone.member
+    lone.fill(PRESSURE_SHRINK)
+    for _ in range(2):  # The second entry stays in the Raft core as pending output.
+        member.raft.propose(bytes(3 << 19))
+        assert not member.advance(lone.now)
+        assert member.replica.blocked
