@@ -67,6 +67,7 @@ class Features:
         self.quota_bytes = rng.choice((0, 0, 0, 64 * MIB, 256 * MIB))
         self.auto_compacts = rng.random() < 0.2
         self.large_value_share = rng.choice((0.02, 0.2, 0.6))
+        self.value_cache_bytes = rng.choice((MIB // 8, 2 * MIB, 128 * MIB))
 
     def medium_of(self, member: int) -> str:
         """Returns a member's medium. A log buffer in memory promises nothing in runs with power cuts."""

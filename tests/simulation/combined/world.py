@@ -14,12 +14,14 @@ import contextlib
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
+from unittest.mock import patch
 
 from google.protobuf import descriptor_pool, message_factory
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.runtime.gil import GilSwitching
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.snapshots import receiver, sender
 from raftkv_node.store import Store
 from raftkv_node.store.backend import snapshot
@@ -93,6 +95,7 @@ class CombinedWorld(LeaseWorld):
         with (
             thresholds.shrunk(self.features.thresholds),
             scaled(self.clock, lambda: self.starting.used_bytes),
+            patch.object(DEFAULT_BUDGET, "value_cache_bytes", self.features.value_cache_bytes),
             coverage.probed(self.coverage.ran),
             contextlib.closing(Store.open(self.folder / "reference", start_thread=False)) as self.checks.reference,
         ):
