@@ -29,8 +29,8 @@ from raftkv_node.server.runtime.workers import Job, Workers
 from raftkv_node.server.services.cold_reads import SMALL_RESPONSE_BYTES, cold_job
 from raftkv_node.server.streams.chunked_ranges import ChunkedRanges
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.ranges import needs_all
 from raftkv_node.store.reads.views import UNLIMITED, ColdRead
-from raftkv_node.store.validate import check_range_stream
 
 COPIES: Final = 3
 """A response needs this multiple of its size: for the records, the encoded message and the engine's copy."""
@@ -97,7 +97,7 @@ class LargeReads:
 
     def send_in_parts(self, call_id: int, request: ReadRequest, user: str) -> bool:
         """Answers a read in parts, from the current state. Returns False if that is impossible for this read."""
-        if call_id < 0 or not isinstance(request, rpc_pb2.RangeRequest) or check_range_stream(request) is not None:
+        if call_id < 0 or not isinstance(request, rpc_pb2.RangeRequest) or needs_all(request):
             return False
         clients = self._jobs.clients
         clients.count_delayed(clients.of(call_id, user), MEMORY)

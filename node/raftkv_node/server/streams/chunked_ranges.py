@@ -31,10 +31,10 @@ from raftkv_node.server.streams.range_streams import STALL_SECONDS, RangeStreams
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES
 from raftkv_node.store.auth.checks import authorize_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.ranges import needs_all
 from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.reads.views import ColdRead
 from raftkv_node.store.store import Store
-from raftkv_node.store.validate import check_range_stream
 
 MAX_CHUNKED_RESPONSES = 64
 """Number of responses that are sent in parts concurrently. Further ones wait, except that a client without a slot may
@@ -85,7 +85,7 @@ class ChunkedRanges(RangeStreams):
         self, read: Callable[[], None], cold: ColdRead, call_id: int, request: rpc_pb2.RangeRequest, user: str = ""
     ) -> Callable[[], None]:
         """Returns a worker job that runs `read`, or switches to a response in parts if too much data is unread."""
-        if not request.range_end or check_range_stream(request) is not None:
+        if not request.range_end or needs_all(request):
             return read
 
         def job() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import cold_job
+from raftkv_node.server.services.large_reads import LargeReads
 from raftkv_node.server.streams import chunked_ranges, range_streams
 from raftkv_node.server.streams.chunked_ranges import (
     MAX_CHUNKED_RESPONSES,
@@ -136,6 +138,17 @@ def test_what_cannot_be_read_in_pieces_is_answered_as_a_whole(server: Server) ->
     server.ask(1, rpc_pb2.RangeRequest(key=b"k", range_end=b"l", sort_order=rpc_pb2.RangeRequest.DESCEND))
     server.work()
     assert set(server.engine.whole) == {1} and not server.engine.in_parts
+
+
+def test_a_sort_target_without_an_order_is_sorted_and_not_sent_in_parts(server: Server) -> None:
+    server.engine.answers_bytes = UNREAD_RESPONSE_BYTES
+    request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", sort_target="VALUE", limit=2)
+    server.ask(1, request)
+    server.work()
+    assert [kv.key for kv in rpc_pb2.RangeResponse.FromString(server.engine.whole[1]).kvs] == [b"k0000", b"k0100"]
+    jobs: Any = SimpleNamespace(clients=SimpleNamespace(weights={}))
+    large_reads = LargeReads(DEFAULT_BUDGET, jobs, server.workers, Responses(server.engine), server.answers)
+    assert not large_reads.send_in_parts(2, request, "")
 
 
 def test_a_slow_client_is_waited_for_and_others_wait_in_line(server: Server) -> None:
