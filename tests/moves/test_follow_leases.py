@@ -13,12 +13,14 @@ DAY_SECONDS = 86_400
 
 
 def grant_with_keys(client, count):
-    for page in in_pages(range(1, count + 1), 100):
+    for page in in_pages(range(1, count + 1), 500):
         grants = [rpc_pb2.LeaseGrantRequest(ID=lease, TTL=DAY_SECONDS) for lease in page]
         for call in [client.lease.LeaseGrant.future(grant, timeout=60) for grant in grants]:
             call.result()
         puts = [{"request_put": {"key": b"%d" % lease, "lease": lease}} for lease in page]
-        client.kv.Txn(rpc_pb2.TxnRequest(success=puts), timeout=60)
+        # etcd replays 1,000 revisions in one response, and needs minutes to split 100,000 events into fragments.
+        for call in [client.kv.Txn.future(rpc_pb2.TxnRequest(success=ops), timeout=60) for ops in in_pages(puts, 10)]:
+            call.result()
 
 
 @pytest.mark.long

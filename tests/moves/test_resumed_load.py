@@ -1,11 +1,15 @@
 """Records of another history never reach a replica cluster, wherever `raftkv follow` is killed."""
 
+import random
+from contextlib import closing, suppress
+
 import pytest
 from raftkv_node.follow.continuity import Diverged
 from raftkv_node.follow.cutover import promote
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.snapshot_loader import SNAPSHOT
-from raftkv_node.follow.target import FOLLOWING, LOADING
+from raftkv_node.follow.target import FOLLOWING, LOADING, Target
+from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.encoding import record, record_id
 
 from tests.moves.harness import assert_same, move
@@ -59,3 +63,30 @@ def test_a_staged_record_of_another_history_is_detected_after_a_compaction(tmp_p
         with pytest.raises(Diverged):
             sides.catch_up()
         assert (target.fetch_state().phase, target.state.revision) == (FOLLOWING, 2)
+
+
+def test_interruptions_and_compactions_are_not_mistaken_for_another_history(tmp_path, monkeypatch):
+    rng, step = random.Random(1), Target.step
+
+    def interrupted_step(*arguments, **fields):
+        step(*arguments, **fields)
+        if rng.random() < 0.1:
+            raise InterruptedError
+
+    monkeypatch.setattr("raftkv_node.follow.target.STEP_BYTES", 100)
+    monkeypatch.setattr(Target, "step", interrupted_step)
+    with move(tmp_path) as sides:
+        for _ in range(40):
+            for _ in range(3):
+                deleted, *written = (b"%d" % number for number in rng.sample(range(15), 4))
+                ops = [{"request_put": {"key": key, "value": rng.randbytes(4)}} for key in written]
+                txn = rpc_pb2.TxnRequest(success=[*ops, {"request_delete_range": {"key": deleted}}])
+                revision = sides.source.kv.Txn(txn, timeout=20).header.revision
+            if rng.random() < 0.4:
+                sides.source.compact(revision - rng.randrange(3))
+            with suppress(InterruptedError), closing(sides.replicator()) as replicator:
+                sides.catch_up(replicator)
+                assert_same(sides.source, sides.replica)
+        monkeypatch.undo()
+        sides.catch_up()
+        assert_same(sides.source, sides.replica)
