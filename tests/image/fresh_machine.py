@@ -41,14 +41,17 @@ class Machine:
 @contextmanager
 def fresh_machine() -> Iterator[Machine]:
     options = ("--detach", "--rm", "--init", "--network=host", "--shm-size=4g", "--env=DEBIAN_FRONTEND=noninteractive")
-    command = ["docker", "run", *options, base_image(), "sleep", str(_LIFETIME_SECONDS)]
+    volumes = ("--volume=/home", "--volume=/tmp")  # Members do not count an overlay file system as a disk.
+    command = ["docker", "run", *options, *volumes, base_image(), "sleep", str(_LIFETIME_SECONDS)]
     machine = Machine(subprocess.check_output(command, text=True).strip())
     try:
         machine.run(f"useradd --create-home {_USER}; apt-get -qq update; apt-get -qq install make >/dev/null", "root")
         machine.run("tar -x", stdin=subprocess.check_output(["git", "archive", "--prefix=raftkv/", "HEAD"], cwd=ROOT))
         yield machine
     finally:
-        subprocess.run(["docker", "rm", "--force", machine.container], stdout=subprocess.DEVNULL, check=False)
+        subprocess.run(
+            ["docker", "rm", "--force", "--volumes", machine.container], stdout=subprocess.DEVNULL, check=False
+        )
 
 
 def install_prerequisites(machine: Machine) -> None:
