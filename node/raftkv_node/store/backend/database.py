@@ -177,7 +177,8 @@ class Database:
         file = path / "data.mdb" if subdir else path
         self.env = lmdb.open(
             str(path),
-            lib_version=None if _file_bytes(file) else LMDB_LIB_VERSION,  # None detects the format.
+            # None detects the format. The binding documents that value, but its type stub omits it.
+            lib_version=None if _file_bytes(file) else LMDB_LIB_VERSION,  # type: ignore[arg-type]
             subdir=subdir,
             map_size=map_bytes,
             max_dbs=MAX_TABLES,
