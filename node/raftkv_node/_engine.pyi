@@ -75,6 +75,7 @@ class TlsConfig:
         max_version: str = "",
         cipher_suites: Sequence[str] = (),
         trust_any_server: bool = False,
+        check_source_address: bool = False,
     ) -> None:
         """Loads the certificates and keys.
 
@@ -91,6 +92,8 @@ class TlsConfig:
         cipher_suites: IANA names of the TLS 1.2 suites. Unavailable suites are skipped. If none remains, only TLS 1.3
             is used. Defaults to ECDHE with AES-GCM or ChaCha20.
         trust_any_server: without `ca_file`, links do not verify the server.
+        check_source_address: a peer listener requires the source address to match the certificate, directly or through
+            DNS. Requires `require_client_cert`.
         """
 
     def named(self, server_name: str) -> TlsConfig:
@@ -393,11 +396,11 @@ class Engine:
         keep polling and replying during that time. It then closes all connections and joins the I/O thread.
         """
 
-    def failed_handshakes(self) -> tuple[list[tuple[str, str, str, int]], int]:
-        """Returns the TLS handshake failures since the last call, and the number of further failures not itemized.
+    def connection_failures(self) -> tuple[list[tuple[str, str, str, int]], int]:
+        """Returns the TLS and protocol errors since the last call, and the number of further failures not itemized.
 
         Each entry is (kind, last remote address, reason in etcd's wording, count). The kind is "client", "peer" for an
-        inbound peer connection, or "link" for an outgoing one.
+        inbound peer connection, "link" for an outgoing one, or "request" if the client's connection stays open.
         """
 
     def stats(self) -> dict[str, int]:

@@ -90,9 +90,9 @@ def host_whitelist(hosts: Sequence[str], config: NodeConfig) -> Verdict | None:
 
 
 def skip_san_verification(skip: bool, config: NodeConfig) -> Verdict | None:
-    if skip or config.peer_trusted_ca_file is None:
-        return Treatment.IGNORED, "A member's source address is never compared with its certificate."
-    return None
+    if not skip and config.peer_trusted_ca_file is None:
+        return Treatment.IGNORED, "Without --peer-trusted-ca-file, members present no certificate."
+    return peer_certificate_check(not skip, config)
 
 
 def _uses_tls(mode: str, url: Address) -> bool:

@@ -61,6 +61,7 @@ class NodeConfig:
     client_cert_allowed_hostname: tuple[str, ...]
     peer_cert_allowed_cn: tuple[str, ...]
     peer_cert_allowed_hostname: tuple[str, ...]
+    peer_skip_client_san_verification: bool | None
     cipher_suites: tuple[str, ...]
     tls_min_version: str
     tls_max_version: str

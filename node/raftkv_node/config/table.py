@@ -330,6 +330,17 @@ SETTINGS: tuple[Flag, ...] = (
         exception=conditions.peer_certificate_check,
     ),
     _etcd(
+        "peer-skip-client-san-verification",
+        values.boolean,
+        None,
+        "If false, the source address of a connecting member must match its certificate. If unset, the address is not "
+        "checked, unlike in etcd, and a member without allowed peer names logs a warning.",
+        switch=True,
+        former="experimental-peer-skip-client-san-verification",
+        keys=("peer-transport-security.skip-client-san-verification",),
+        exception=conditions.skip_san_verification,
+    ),
+    _etcd(
         "cipher-suites",
         values.cipher_suites,
         "",
@@ -786,16 +797,6 @@ SETTINGS: tuple[Flag, ...] = (
         "The Host header is not checked, so client URLs without TLS would be open to DNS rebinding. "
         "Use https for all client URLs, or remove the setting.",
         conditions.host_whitelist,
-    ),
-    _refused(
-        "peer-skip-client-san-verification",
-        values.boolean,
-        "A member's source address is never compared with its certificate, so false cannot be enforced. "
-        "Remove the setting, and restrict members with --peer-cert-allowed-cn or --peer-cert-allowed-hostname.",
-        conditions.skip_san_verification,
-        switch=True,
-        former="experimental-peer-skip-client-san-verification",
-        keys=("peer-transport-security.skip-client-san-verification",),
     ),
 )
 """Every setting of ``raftkv node``, in the order of the reference."""

@@ -153,7 +153,6 @@ def test_security_settings_in_the_undocumented_fields_of_the_file_are_refused():
         ("--listen-client-http-urls=http://localhost:2379", "is also in --listen-client-urls"),
         ("--listen-peer-urls=unix://peer:1", "is not a URL"),
         ("--host-whitelist=etcd.example", "--host-whitelist is refused. The Host header is not checked"),
-        ("--peer-trusted-ca-file=pem --peer-skip-client-san-verification=false", "false cannot be enforced"),
     ],
 )
 def test_a_restriction_that_cannot_be_enforced_is_refused(arguments, message):
@@ -166,7 +165,8 @@ def test_a_restriction_that_cannot_be_enforced_is_refused(arguments, message):
     [
         "--host-whitelist=*",
         "--host-whitelist=etcd.example --auto-tls --listen-client-urls=https://localhost:2379",
-        "--peer-trusted-ca-file=pem --experimental-peer-skip-client-san-verification",
+        "--peer-trusted-ca-file=pem --experimental-peer-skip-client-san-verification=false",
+        "--peer-skip-client-san-verification=false",
         "--proxy=off",
         f"--discovery-srv=example.com {THREE}",
         "--trusted-ca-file=pem",

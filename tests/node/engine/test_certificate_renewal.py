@@ -110,7 +110,7 @@ def test_validity_is_what_the_certificate_says(authority: Authority, tmp_path: P
     assert native.TlsConfig(ca_file=authority.file).validity is None
 
 
-def test_failed_handshakes_are_told_with_address_and_reason(
+def test_connection_failures_are_told_with_address_and_reason(
     launch: Callable[..., Harness], authority: Authority, successor: Authority
 ) -> None:
     pair = authority.pair("server")
@@ -118,7 +118,7 @@ def test_failed_handshakes_are_told_with_address_and_reason(
     told: dict[str, int] = {}
 
     def tell() -> int:
-        failures, others = server.engine.failed_handshakes()
+        failures, others = server.engine.connection_failures()
         assert not others
         for side, remote, reason, times in failures:
             assert (side, remote.split(":")[0]) == ("client", "127.0.0.1")
@@ -158,11 +158,11 @@ def test_both_members_tell_why_a_link_fails(
     caller.start(grpc=False)
     tls = native.TlsConfig(other.cert, other.key, authority.file, server_name="localhost")
     caller.engine.peer_connect(1, "127.0.0.1", port, b"", tls)
-    ((side, _, reason, _),) = wait_for(lambda: listener.engine.failed_handshakes()[0], "the listener's word")
+    ((side, _, reason, _),) = wait_for(lambda: listener.engine.connection_failures()[0], "the listener's word")
     assert (side, reason) == (
         "peer",
         "tls: failed to verify certificate: x509: certificate signed by unknown authority",
     )
-    ((side, remote, reason, _),) = wait_for(lambda: caller.engine.failed_handshakes()[0], "the caller's word")
+    ((side, remote, reason, _),) = wait_for(lambda: caller.engine.connection_failures()[0], "the caller's word")
     assert (side, remote) == ("link", f"127.0.0.1:{port}")
     assert reason == "remote error: tls: unknown certificate authority"

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 
 import h2.config
 import h2.connection
+import h2.errors
 import h2.events
 import h2.settings
 import pytest
@@ -228,6 +229,60 @@ def test_broken_frames_end_the_connection_only(server: Harness, garbage: bytes) 
     assert good.answer(good.request(ECHO, message(b"fine")))[0] == message(b"fine")
     good.sock.close()
     wait_for(lambda: server.stat("connections") == 0, "all are gone")
+    ((side, remote, reason, times),), _ = server.engine.connection_failures()
+    assert (side, times) == ("client", 1) and remote.startswith("127.0.0.1:") and reason.startswith("http")
+
+
+METHOD, SCHEME, PATH = HEAD = [(":method", "POST"), (":scheme", "http"), (":path", ECHO)]
+GRPC = ("content-type", "application/grpc")
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ([SCHEME, PATH], "is missing"),
+        ([METHOD, PATH], "is missing"),
+        ([METHOD, SCHEME], "is missing"),
+        ([(":method", "PO ST"), SCHEME, PATH], "invalid :method"),
+        ([METHOD, (":scheme", "1"), PATH], "invalid :scheme"),
+        *(([METHOD, SCHEME, (":path", path)], "invalid :path") for path in ("", "*", "a", "/a b", "/a\n")),
+        ([*HEAD, PATH], "repeated"),
+        *(([*HEAD, (name, "6"), (name, "6")], "repeated") for name in (":authority", "host", "content-length")),
+        ([*HEAD, (":authority", "a\r\n")], "control character"),
+        ([*HEAD, (":common-name", "root")], "unknown pseudo-header"),
+        ([METHOD, SCHEME, ("a", "b"), PATH], "follows other headers"),
+        ([*HEAD, ("Token", "a")], "upper-case"),
+        ([*HEAD, ("transfer-encoding", "chunked")], "connection-specific"),
+        ([*HEAD, ("te", "gzip")], "other than trailers"),
+        *(([*HEAD, ("content-length", text)], "invalid content-length") for text in ("", "+6", "-1", "9" * 30)),
+        *(([*HEAD, ("content-length", text)], "differs from content-length") for text in ("5", "7")),
+    ],
+)
+def test_a_malformed_request_is_reset_and_reported(server: Harness, fields: list[tuple[str, str]], reason: str) -> None:
+    raw = Raw(server.port, normalize_outbound_headers=False)
+    with raw.sock:
+        raw.h2.send_headers(1, [*fields, GRPC])
+        raw.h2.send_data(1, message(b"x"), end_stream=True)
+        assert raw.answer(raw.request(ECHO, message(b"fine")))[0] == message(b"fine")
+    assert [reset.error_code for reset in raw.of(h2.events.StreamReset, 1)] == [h2.errors.ErrorCodes.PROTOCOL_ERROR]
+    assert [call[2] for call in server.unary] == [b"fine"]
+    (failure,), _ = server.engine.connection_failures()
+    assert failure[0] == "request" and reason in failure[2]
+
+
+def test_trailers_do_not_change_a_call(raw: Raw) -> None:
+    stream = raw.request(ECHO, message(b"x"), end=False)
+    raw.h2.send_headers(stream, [("content-type", "text/plain")], end_stream=True)
+    raw.flush()
+    assert raw.answer(stream)[0] == message(b"x")
+
+
+def test_malformed_trailers_cancel_a_stream(server: Harness, raw: Raw) -> None:
+    stream = raw.request(MUTE, end=False)
+    raw.h2.send_headers(stream, [PATH], end_stream=True)
+    raw.flush()
+    assert server.event(native.EV_CANCELLED)[1] == server.event(native.EV_STREAM_OPEN)[1]
+    assert not server.of(native.EV_STREAM_HALF_CLOSE)
 
 
 def test_random_damage_never_breaks_the_engine(server: Harness) -> None:

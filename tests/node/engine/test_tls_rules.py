@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import socket
 import ssl
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509 import DNSName, IPAddress
 from raftkv_node import _engine as native
 
 from tests.support.engine.certificates import Authority
@@ -37,7 +39,7 @@ def mutual(ca):
 
 def refusals(member, side):
     """Waits for a failed handshake on one side, and returns the reasons."""
-    return wait_for(lambda: [one[2] for one in member.engine.failed_handshakes()[0] if one[0] == side], "a refusal")
+    return wait_for(lambda: [one[2] for one in member.engine.connection_failures()[0] if one[0] == side], "a refusal")
 
 
 def connect_to_self(member, listener, link):
@@ -106,6 +108,51 @@ def test_a_link_applies_the_rules_to_the_server(member, ca, mutual, rule):
     connect_to_self(member, native.TlsConfig(other.cert, other.key), mutual(**{rule: value}))
     assert 'certificate of "other"' in refusals(member, "link")[0]
     assert not member.of(native.EV_PEER_INBOUND)
+
+
+@pytest.mark.parametrize(
+    ("listed", "host", "accepted"),
+    [
+        ("*.etcd", "n1.etcd", True),
+        ("*.ETCD", "n_1.etcd", True),
+        ("*.example.org", "n_1.example.org", True),
+        ("*.my_net.example", "n1.my_net.example", True),
+        ("*.etcd", "etcd", False),
+        ("*.etcd", "a.b.etcd", False),
+        ("*.etcd", "a.other", False),
+        ("n2.etcd", "n1.etcd", False),
+        ("n*.etcd", "n1.etcd", False),
+        ("*", "n1", False),
+    ],
+)
+def test_a_wildcard_covers_exactly_one_label(member, ca, mutual, listed, host, accepted):
+    other = ca.pair("other", hosts=(listed,))
+    connect_to_self(member, native.TlsConfig(other.cert, other.key), mutual().named(host))
+    if accepted:
+        member.event(native.EV_PEER_UP)
+    else:
+        assert "hostname mismatch" in refusals(member, "link")[0]
+
+
+@pytest.mark.parametrize(
+    ("names", "accepted"),
+    [
+        ([IPAddress(ip_address("127.0.0.1"))], True),
+        ([IPAddress(ip_address("127.0.0.9")), DNSName("localhost")], True),
+        ([DNSName("127.0.0.1")], True),  # only a forward lookup matches, and it needs no name server
+        ([], True),
+        ([IPAddress(ip_address("127.0.0.9"))], False),
+        ([DNSName("127.0.0.9"), DNSName("*.etcd")], False),
+    ],
+)
+def test_the_source_address_of_a_peer_must_match_its_certificate(member, ca, mutual, names, accepted):
+    peer = ca.pair("peer", names=names)
+    connect_to_self(member, mutual(check_source_address=True), native.TlsConfig(peer.cert, peer.key, ca.file))
+    if accepted:
+        member.event(native.EV_PEER_UP)
+    else:
+        assert "source address matches no" in refusals(member, "peer")[0]
+        assert not member.of(native.EV_PEER_INBOUND)
 
 
 def test_a_link_presents_its_separate_client_certificate(member, ca, mutual):

@@ -61,19 +61,23 @@ class Authority:
         subject: str | None = None,
         *,
         serves: bool = True,
+        names: list[x509.GeneralName] | None = None,
     ) -> Pair:
         """Issues a server and client certificate for `localhost`, 127.0.0.1 and `hosts`.
 
         `days` is the validity period, relative to now. Reusing a `name` renews the certificate: a new certificate and
         key overwrite the same files. `subject` sets a common name that is not a valid file name. If `serves` is False,
-        the certificate is valid only for clients.
+        the certificate is valid only for clients. `names` replaces all subject alternative names.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         common_name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject or name)])
-        names = [x509.DNSName(host) for host in ("localhost", *hosts)]
-        names.append(x509.IPAddress(ipaddress.ip_address("127.0.0.1")))
+        if names is None:
+            names = [x509.DNSName(host) for host in ("localhost", *hosts)]
+            names.append(x509.IPAddress(ipaddress.ip_address("127.0.0.1")))
         usage = x509.ExtendedKeyUsage([*[ExtendedKeyUsageOID.SERVER_AUTH] * serves, ExtendedKeyUsageOID.CLIENT_AUTH])
-        builder = self._builder(common_name, key, days).add_extension(x509.SubjectAlternativeName(names), False)
+        builder = self._builder(common_name, key, days)
+        if names:
+            builder = builder.add_extension(x509.SubjectAlternativeName(names), False)
         cert = builder.add_extension(usage, False).sign(self._key, hashes.SHA256())
         pair = Pair(str(self._folder / f"{name}.crt"), str(self._folder / f"{name}.key"))
         Path(pair.cert).write_bytes(cert.public_bytes(serialization.Encoding.PEM))

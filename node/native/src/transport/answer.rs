@@ -23,13 +23,19 @@ impl Server<'_> {
         if call.finished {
             return;
         }
+        self.note_failed(slot);
+        self.finish(ops, slot, status, text);
+    }
+
+    /// Counts a call that the engine fails, and notifies Python if it knows about the call.
+    pub(super) fn note_failed(&mut self, slot: usize) {
+        let call = self.w.calls.get(slot);
         if call.announced {
             add(&self.w.shared.counters.calls_cancelled, 1);
             self.w.inbox.push(Event::Cancelled { call: call.id });
         } else {
             add(&self.w.shared.counters.calls_rejected, 1);
         }
-        self.finish(ops, slot, status, text);
     }
 
     /// Rejects a request. A gRPC or JSON gateway request fails with the gRPC `status`, and a plain HTTP request with

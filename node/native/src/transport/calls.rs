@@ -5,6 +5,7 @@
 
 use super::gateway::JsonAnswer;
 use super::gauge::StreamGauge;
+use super::h2::request::RequestCheck;
 use super::reports::{Reporting, Trace};
 use super::shared::{HttpRequest, Metadata};
 use std::sync::Arc;
@@ -69,6 +70,7 @@ pub struct Call {
     pub method: Option<Method>,
     pub is_grpc: bool,
     pub header_bytes: usize,
+    pub check: RequestCheck,
     pub metadata: Metadata,
     pub encoding: Option<Vec<u8>>,
     pub deadline: Option<Instant>,

@@ -275,11 +275,12 @@ impl Client {
                     w,
                     c: &mut self.state,
                 };
-                let ok = session.receive(bytes, &mut server).is_ok();
-                if !ok {
+                let received = session.receive(bytes, &mut server);
+                if let Err(error) = &received {
                     add(&w.shared.counters.connection_errors, 1);
+                    self.sock.report(format!("http2: {error}"));
                 }
-                ok
+                received.is_ok()
             }
             Protocol::Http1(http1) => {
                 http1.buf.extend_from_slice(bytes);
@@ -344,6 +345,8 @@ impl Client {
                     c: &mut self.state,
                 };
                 let is_json = server.gateway(http1::target(buf)).is_some();
+                self.sock
+                    .report(format!("http: {status} {}", http1::reason(status)));
                 let reply = refusal(status, is_json);
                 self.sock.send(&http1::response(&reply, false, false));
                 return false;

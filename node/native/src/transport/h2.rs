@@ -16,10 +16,12 @@
 //! docs/decisions/0001-http2-library.md explains the choice of nghttp2.
 
 pub mod hpack;
+pub mod request;
 
 use super::wire::Put;
 use libnghttp2_sys as ng;
-use std::ffi::c_int;
+use std::ffi::{c_int, CStr};
+use std::fmt;
 use std::os::raw::c_void;
 use std::ptr;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use std::sync::Arc;
 /// The HTTP/2 error codes (RFC 9113, section 7) that the engine sends or inspects.
 pub mod code {
     pub const NO_ERROR: u32 = 0;
+    pub const PROTOCOL_ERROR: u32 = 1;
     pub const INTERNAL_ERROR: u32 = 2;
     pub const REFUSED_STREAM: u32 = 7;
     pub const CANCEL: u32 = 8;
@@ -36,6 +39,7 @@ pub mod code {
 const FRAME_DATA: u8 = 0;
 const FRAME_HEADERS: u8 = 1;
 const FRAME_PING: u8 = 6;
+const FRAME_GOAWAY: u8 = 7;
 const FLAG_END_STREAM: u8 = 1;
 const FLAG_ACK: u8 = 1;
 /// `NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE`: the strings are static.
@@ -60,7 +64,15 @@ const MAX_SUBMITTED_HEADERS: usize = 32;
 
 /// A fatal session error. The connection must be closed, if possible after its pending output is written.
 #[derive(Debug)]
-pub struct SessionError(#[allow(dead_code)] pub c_int);
+pub struct SessionError(c_int);
+
+impl fmt::Display for SessionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // SAFETY: nghttp2 returns a static string for every code.
+        let text = unsafe { CStr::from_ptr(ng::nghttp2_strerror(self.0)) };
+        f.write_str(&text.to_string_lossy())
+    }
+}
 
 /// A header field to send. It is either static, and not copied by nghttp2, or borrowed for the duration of the call.
 #[derive(Clone, Copy)]
@@ -141,6 +153,7 @@ pub enum Body {
 pub trait Handler {
     /// Handles a new stream. Returns its key, or `None` to refuse the stream.
     fn begin_stream(&mut self, ops: &mut Ops, stream_id: i32) -> Option<usize>;
+    /// Handles a header or a trailer. The session does not validate it (see [`request`]).
     fn header(&mut self, key: usize, name: &[u8], value: &[u8]);
     fn headers_complete(&mut self, ops: &mut Ops, key: usize, end_stream: bool);
     fn data(&mut self, ops: &mut Ops, key: usize, chunk: &[u8]);
@@ -151,6 +164,8 @@ pub trait Handler {
     fn body(&mut self, ops: &mut Ops, key: usize, sink: &mut Sink) -> Body;
     /// Handles the closing of a stream by either side. The session does not use `key` again.
     fn closed(&mut self, key: usize, error_code: u32);
+    /// Handles the sending of a GOAWAY frame that reports an error.
+    fn terminated(&mut self, _reason: &str) {}
 }
 
 /// nghttp2 callbacks and options, created once and shared by all sessions.
@@ -195,6 +210,7 @@ impl Template {
                 Some(on_frame_send),
             );
             ng::nghttp2_option_set_no_closed_streams(option, 1);
+            ng::nghttp2_option_set_no_http_messaging(option, 1);
             ng::nghttp2_option_set_no_auto_window_update(option, 1);
             ng::nghttp2_option_set_stream_reset_rate_limit(option, NO_LIMIT, NO_LIMIT);
             ng::nghttp2_option_set_glitch_rate_limit(option, NO_LIMIT, NO_LIMIT);
@@ -487,9 +503,6 @@ unsafe extern "C" fn on_header(
     user: *mut c_void,
 ) -> c_int {
     let head = (*frame).hd;
-    if head.type_ != FRAME_HEADERS || (*frame).headers.cat != ng::NGHTTP2_HCAT_REQUEST {
-        return 0; // ignore request trailers, which gRPC does not use
-    }
     if let (Some(handler), Some(key)) = (handler(user), Ops { raw }.key(head.stream_id)) {
         let name = std::slice::from_raw_parts(name, name_len);
         let value = std::slice::from_raw_parts(value, value_len);
@@ -512,9 +525,7 @@ unsafe extern "C" fn on_frame_recv(
     match head.type_ {
         FRAME_HEADERS => {
             if let Some(key) = ops.key(head.stream_id) {
-                if (*frame).headers.cat == ng::NGHTTP2_HCAT_REQUEST {
-                    handler.headers_complete(&mut ops, key, end_stream);
-                }
+                handler.headers_complete(&mut ops, key, end_stream);
                 if end_stream {
                     handler.end_stream(&mut ops, key);
                 }
@@ -561,10 +572,11 @@ unsafe extern "C" fn on_stream_close(
 }
 
 /// Resets a stream whose response ends before its request, so that the client stops sending (RFC 9113, section 8.1).
+/// Also reports a GOAWAY frame with an error.
 unsafe extern "C" fn on_frame_send(
     raw: *mut ng::nghttp2_session,
     frame: *const ng::nghttp2_frame,
-    _user: *mut c_void,
+    user: *mut c_void,
 ) -> c_int {
     let head = (*frame).hd;
     if (head.type_ == FRAME_HEADERS || head.type_ == FRAME_DATA)
@@ -572,6 +584,18 @@ unsafe extern "C" fn on_frame_send(
         && ng::nghttp2_session_get_stream_remote_close(raw, head.stream_id) == 0
     {
         ng::nghttp2_submit_rst_stream(raw, 0, head.stream_id, code::NO_ERROR);
+    }
+    if head.type_ == FRAME_GOAWAY && (*frame).goaway.error_code != code::NO_ERROR {
+        let goaway = (*frame).goaway;
+        let name = CStr::from_ptr(ng::nghttp2_http2_strerror(goaway.error_code));
+        let mut reason = name.to_string_lossy().into_owned();
+        if goaway.opaque_data_len > 0 {
+            let detail = std::slice::from_raw_parts(goaway.opaque_data, goaway.opaque_data_len);
+            reason = format!("{reason}: {}", String::from_utf8_lossy(detail));
+        }
+        if let Some(handler) = handler(user) {
+            handler.terminated(&reason);
+        }
     }
     0
 }

@@ -341,9 +341,9 @@ pub fn is_field_safe(text: &str) -> bool {
 }
 
 /// Returns whether `text` is a valid header name.
-pub fn is_token(text: &str) -> bool {
+pub fn is_token(text: &[u8]) -> bool {
     let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
-    !text.is_empty() && text.bytes().all(token)
+    !text.is_empty() && text.iter().copied().all(token)
 }
 
 /// Serializes a complete HTTP/1.1 response.

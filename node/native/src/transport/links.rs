@@ -4,7 +4,7 @@
 //! change. A short-lived thread does that, because resolution blocks. A link has at most one attempt or connection at a
 //! time. `attempt` numbers the attempts, so that a late timer or resolver result is recognized.
 
-use super::handshakes::{Reporter, Side};
+use super::failures::{Reporter, Side};
 use super::peer::{self, Peer};
 use super::reactor::{Conn, Reactor, Slot, FIRST_INBOUND};
 use super::serve::World;
@@ -115,7 +115,7 @@ impl Reactor {
         };
         let mut sock = Sock::new(Stream::Tcp(tcp), tls);
         sock.reporter = Some(Box::new(Reporter {
-            handshakes: self.w.shared.handshakes.clone(),
+            failures: self.w.shared.failures.clone(),
             side: Side::Link,
             remote: Some(address),
         }));

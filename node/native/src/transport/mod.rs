@@ -19,7 +19,7 @@
 //! - [`links`] manages the outbound connections to peers.
 //! - [`http1`], [`grpc`], [`gzip`] and [`peer`] implement wire formats.
 //! - [`wheel`] holds the timers.
-//! - [`descriptors`] decides which connections are accepted, and [`handshakes`] records failed TLS handshakes.
+//! - [`descriptors`] decides which connections are accepted, and [`failures`] records TLS and protocol errors.
 //! - [`scope`] limits what a listener serves.
 //! - [`stream`] is a TCP or Unix socket, and [`tls`] encrypts it.
 //! - [`gateway`] converts JSON requests over plain HTTP to calls, using [`json`].
@@ -35,6 +35,7 @@ mod calls;
 mod client;
 mod descriptors;
 mod driver;
+pub mod failures;
 #[cfg(any(fuzzing, test))]
 pub mod fuzz;
 mod gateway;
@@ -42,7 +43,6 @@ mod gauge;
 mod grpc;
 mod gzip;
 pub mod h2;
-pub mod handshakes;
 mod http1;
 mod intake;
 mod json;

@@ -20,8 +20,9 @@
 //! is removed. Frames that are queued when a connection closes are dropped, and never sent on the next connection.
 
 use super::serve::World;
-use super::shared::{add, lock, Arena, Event, LinkGauge, Message};
+use super::shared::{add, lock, Arena, Command, Event, LinkGauge, Message};
 use super::sock::{Got, Sock};
+use super::tls::source::{self, Verdict};
 use super::wheel::Timer;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -86,7 +87,7 @@ enum Stage {
     Connecting,
     /// Waiting for the other side's preface and first frame.
     AwaitingHello,
-    /// Waiting for Python to accept or reject an inbound hello.
+    /// Waiting for the check of the source address, and then for Python to accept or reject an inbound hello.
     Deciding,
     Open,
     /// Close once everything is written.
@@ -273,6 +274,8 @@ impl Peer {
             if !self.hello_received {
                 let common = (buf.len() - at).min(PREFACE.len());
                 if buf[at..at + common] != PREFACE[..common] {
+                    self.sock
+                        .report("the other side does not use the peer protocol".into());
                     return None;
                 }
                 if common < PREFACE.len() {
@@ -287,7 +290,11 @@ impl Peer {
             };
             match read_frame(&buf[at..], max) {
                 Frame::Incomplete => break,
-                Frame::TooLarge | Frame::Corrupt => return None,
+                Frame::TooLarge | Frame::Corrupt => {
+                    self.sock
+                        .report("a frame is too large or has a wrong checksum".into());
+                    return None;
+                }
                 Frame::Complete(payload) => {
                     at += HEAD_BYTES + payload.len();
                     if self.stage == Stage::Open {
@@ -311,12 +318,18 @@ impl Peer {
     fn handle_hello(&mut self, w: &mut World, payload: &[u8]) -> bool {
         if !self.outbound {
             self.stage = Stage::Deciding;
-            self.announced = true;
-            lock(&w.shared.links).insert(self.link, self.gauge.clone());
-            w.inbox.push(Event::PeerInbound {
-                link: self.link,
-                hello: payload.to_vec(),
-                remote: self.remote,
+            let (link, hello) = (self.link, payload.to_vec());
+            let Some(certificate) = self.sock.certificate_for_source_check() else {
+                return self.source_checked(w, hello, Ok(()));
+            };
+            let shared = w.shared.clone();
+            source::check(&certificate, self.remote.ip(), move |verdict| {
+                let checked = Command::PeerSourceChecked {
+                    link,
+                    hello,
+                    verdict,
+                };
+                shared.submit(|outbox| outbox.commands.push(checked));
             });
             return true;
         }
@@ -339,6 +352,23 @@ impl Peer {
             }
             _ => false,
         }
+    }
+
+    /// Passes an inbound hello to Python if the source address is acceptable. Returns false if the connection must be
+    /// closed.
+    pub fn source_checked(&mut self, w: &mut World, hello: Vec<u8>, verdict: Verdict) -> bool {
+        if let Err(reason) = verdict {
+            self.sock.report(reason.into());
+            return false;
+        }
+        self.announced = true;
+        lock(&w.shared.links).insert(self.link, self.gauge.clone());
+        w.inbox.push(Event::PeerInbound {
+            link: self.link,
+            hello,
+            remote: self.remote,
+        });
+        true
     }
 
     fn open(&mut self) {

@@ -7,10 +7,10 @@ use super::batch::{kind, Batch};
 use super::calls::{Calls, Method};
 use super::descriptors;
 use super::driver::{Choice, Driver};
+use super::failures::Failure;
 use super::gateway::Gateway;
 use super::gauge::StreamGauge;
 use super::grpc;
-use super::handshakes::Failure;
 use super::peer::{framed_bytes, MAX_HELLO_BYTES};
 use super::reactor::{Reactor, FIRST_INBOUND, WAKER};
 use super::reports::Reporting;
@@ -654,8 +654,8 @@ impl Engine {
         Ok(())
     }
 
-    fn failed_handshakes(&self) -> (Vec<(&'static str, String, String, u64)>, u64) {
-        let failures = std::mem::take(&mut *lock(&self.shared.handshakes));
+    fn connection_failures(&self) -> (Vec<(&'static str, String, String, u64)>, u64) {
+        let failures = std::mem::take(&mut *lock(&self.shared.failures));
         let to_tuple = |one: Failure| {
             (
                 one.side.name(),

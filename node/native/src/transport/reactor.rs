@@ -6,8 +6,8 @@
 
 use super::client::{Client, Disposition};
 use super::descriptors;
+use super::failures::{Reporter, Side};
 use super::h2::Template;
-use super::handshakes::{Reporter, Side};
 use super::links::Link;
 use super::peer::{self, Peer};
 use super::serve::{Server, World};
@@ -375,7 +375,7 @@ impl Reactor {
         }
         let side = if is_client { Side::Client } else { Side::Peer };
         sock.reporter = Some(Box::new(Reporter {
-            handshakes: shared.handshakes.clone(),
+            failures: shared.failures.clone(),
             side,
             remote,
         }));
@@ -518,6 +518,11 @@ impl Reactor {
                 peer.decide(accept, &text);
                 peer.resume(w)
             }),
+            Command::PeerSourceChecked {
+                link,
+                hello,
+                verdict,
+            } => self.with_peer(link, |peer, w, _| peer.source_checked(w, hello, verdict)),
             Command::PeerConnect {
                 link,
                 target,

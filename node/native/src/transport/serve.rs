@@ -11,10 +11,12 @@
 //!   uses both counts for backpressure.
 
 use super::calls::{Call, Calls, Ending, Kind, Method};
+use super::failures::{Reporter, Side};
 use super::gateway::Gateway;
 use super::gauge::StreamGauge;
 use super::grpc::{self, status, Front};
 use super::gzip;
+use super::h2::request::{Malformed, RequestCheck};
 use super::h2::{code, Body, Handler, Header, Ops, Sink};
 use super::http1;
 use super::intake::Intake;
@@ -125,7 +127,7 @@ impl Handler for Server<'_> {
         let call = self.w.calls.get(key);
         // 32 bytes of overhead per field (RFC 9113)
         call.header_bytes += name.len() + value.len() + 32;
-        if call.header_bytes > config.max_header_bytes {
+        if !call.check.field(name, value) || call.header_bytes > config.max_header_bytes {
             return;
         }
         match name {
@@ -165,7 +167,11 @@ impl Handler for Server<'_> {
         }
     }
 
-    fn headers_complete(&mut self, ops: &mut Ops, key: usize, _end_stream: bool) {
+    fn headers_complete(&mut self, ops: &mut Ops, key: usize, end_stream: bool) {
+        let is_trailers = !matches!(self.w.calls.get(key).kind, Kind::New);
+        if !self.passes(ops, key, |check| check.block_complete(end_stream)) || is_trailers {
+            return;
+        }
         let config = &self.w.shared.config;
         let call = self.w.calls.get(key);
         if call.header_bytes > config.max_header_bytes {
@@ -209,11 +215,11 @@ impl Handler for Server<'_> {
     }
 
     fn data(&mut self, ops: &mut Ops, key: usize, chunk: &[u8]) {
-        let config = &self.w.shared.config;
-        let call = self.w.calls.get(key);
-        if matches!(call.kind, Kind::Over) {
+        if !self.passes(ops, key, |check| check.data(chunk.len())) {
             return;
         }
+        let config = &self.w.shared.config;
+        let call = self.w.calls.get(key);
         let most = config
             .max_queued_bytes_per_connection
             .saturating_mul(MAX_RECEIVED_FACTOR);
@@ -264,8 +270,11 @@ impl Handler for Server<'_> {
     }
 
     fn end_stream(&mut self, ops: &mut Ops, key: usize) {
+        self.w.calls.get(key).half_closed = true;
+        if !self.passes(ops, key, RequestCheck::end) {
+            return;
+        }
         let call = self.w.calls.get(key);
-        call.half_closed = true;
         let received = call.received.len();
         match call.kind {
             Kind::Unary => {
@@ -357,6 +366,10 @@ impl Handler for Server<'_> {
     fn closed(&mut self, key: usize, _error_code: u32) {
         self.forget(key);
     }
+
+    fn terminated(&mut self, reason: &str) {
+        self.report(Side::Client, format!("http2: {reason}"));
+    }
 }
 
 /// Subtracts `n` sent bytes from a stream's gauge, and emits a drained event if the sender is waiting for one.
@@ -387,6 +400,36 @@ pub fn unknown_method(methods: &HashMap<Vec<u8>, Method>, path: &str) -> String 
 }
 
 impl Server<'_> {
+    /// Records a failure on this connection for the log.
+    pub(super) fn report(&self, side: Side, reason: String) {
+        let reporter = Reporter {
+            failures: self.w.shared.failures.clone(),
+            side,
+            remote: self.c.remote,
+        };
+        reporter.failed(reason);
+    }
+
+    /// Runs a check on a request, and resets its stream if it is malformed. Returns whether to process the request further.
+    fn passes(
+        &mut self,
+        ops: &mut Ops,
+        slot: usize,
+        check: impl FnOnce(&mut RequestCheck) -> Result<(), Malformed>,
+    ) -> bool {
+        let call = self.w.calls.get(slot);
+        if matches!(call.kind, Kind::Over) {
+            return false;
+        }
+        let Err(reason) = check(&mut call.check) else {
+            return true;
+        };
+        self.report(Side::Request, format!("http2: malformed request: {reason}"));
+        self.note_failed(slot);
+        self.abort(ops, slot, code::PROTOCOL_ERROR);
+        false
+    }
+
     /// Allocates a slot for a new request. Returns `None` if the maximum number of calls is reached.
     pub fn open(&mut self, stream_id: i32) -> Option<usize> {
         let counters = &self.w.shared.counters;
@@ -662,5 +705,5 @@ pub fn headers_are_safe(reply: &HttpReply) -> bool {
         && reply
             .headers
             .iter()
-            .all(|(name, value)| http1::is_token(name) && http1::is_field_safe(value))
+            .all(|(name, value)| http1::is_token(name.as_bytes()) && http1::is_field_safe(value))
 }

@@ -10,9 +10,9 @@
 //! Python writes the eventfd only while the I/O thread sleeps. Under load, neither happens.
 
 use super::callers::Callers;
+use super::failures::FailureLog;
 use super::gauge::StreamGauge;
 use super::grpc;
-use super::handshakes::Handshakes;
 use super::reports::Report;
 use super::scope::Scope;
 use super::stream::Listener;
@@ -372,6 +372,11 @@ pub enum Command {
         attempt: u64,
         addresses: Vec<SocketAddr>,
     },
+    PeerSourceChecked {
+        link: u64,
+        hello: Vec<u8>,
+        verdict: super::tls::source::Verdict,
+    },
     PeerDisconnect {
         link: u64,
     },
@@ -560,7 +565,7 @@ pub struct Shared {
     /// Unsent bytes of the responses to unary calls.
     pub answers_queued: AtomicU64,
     pub links: Mutex<HashMap<u64, Arc<LinkGauge>>>,
-    pub handshakes: Handshakes,
+    pub failures: FailureLog,
     /// Whether the common names of client certificates are passed to Python.
     pub report_common_names: AtomicBool,
     /// One bit for each entry of `Config::capture` that is currently not captured from HTTP/2 requests.
@@ -600,7 +605,7 @@ impl Shared {
             streams_queued: Arc::default(),
             answers_queued: AtomicU64::new(0),
             links: Mutex::default(),
-            handshakes: Handshakes::default(),
+            failures: FailureLog::default(),
             report_common_names: AtomicBool::new(false),
             paused_metadata: AtomicU64::new(0),
             inbox: Mutex::default(),

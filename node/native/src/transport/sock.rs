@@ -3,10 +3,11 @@
 //! Sockets are registered once, edge-triggered for both directions, so no system call is spent on changing interest. In
 //! exchange, the owner must read until no data is left. [`Sock::read`] reports that condition and remembers it.
 
-use super::handshakes::Reporter;
+use super::failures::Reporter;
 use super::stream::Stream;
 use super::tls::session::{Session, Stop, HANDSHAKE_RECORD};
 use mio::net::TcpStream;
+use openssl::x509::X509;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub struct Sock {
     tls: Option<Box<Session>>,
     /// The other side may use plaintext, which its first byte will show. Nothing is sent until that byte arrives.
     or_plain: bool,
-    /// With TLS, the reporter for a failed handshake.
+    /// The reporter for the failure that closes the connection.
     pub reporter: Option<Box<Reporter>>,
     /// With TLS, plaintext that awaits encryption. It is collected so that small frames share a record.
     plain: Vec<u8>,
@@ -121,6 +122,14 @@ impl Sock {
         self.tls.as_ref().is_some_and(|tls| tls.is_authenticated())
     }
 
+    /// Returns the other side's certificate if the listener requires it to match the source address.
+    pub fn certificate_for_source_check(&self) -> Option<X509> {
+        self.tls
+            .as_ref()
+            .filter(|tls| tls.checks_source)?
+            .certificate()
+    }
+
     /// Returns the number of bytes that wait to be written.
     pub fn pending(&self) -> usize {
         self.plain.len() + self.out.len() - self.written
@@ -173,7 +182,8 @@ impl Sock {
         error
     }
 
-    fn report(&mut self, reason: String) {
+    /// Records the reason for closing the connection. Only the first reason is kept.
+    pub fn report(&mut self, reason: String) {
         if let Some(reporter) = self.reporter.take() {
             reporter.failed(reason);
         }

@@ -11,6 +11,7 @@ mod files;
 mod paths;
 mod protocol;
 pub mod session;
+pub mod source;
 mod trust;
 
 use super::shared::lock;
@@ -44,6 +45,8 @@ struct Material {
     require_client_cert: bool,
     /// A link without a CA file accepts any server.
     trust_any_server: bool,
+    /// A peer listener compares source addresses with certificates.
+    check_source_address: bool,
     validity: Option<Validity>,
     files_digest: [u8; 32],
 }
@@ -74,9 +77,9 @@ impl ServerTls {
             SslVerifyMode::FAIL_IF_NO_PEER_CERT,
             material.require_client_cert,
         );
-        Ok(Session::verified(ssl, mode, move |chain| {
-            trust.verify_client(chain)
-        })?)
+        let mut session = Session::verified(ssl, mode, move |chain| trust.verify_client(chain))?;
+        session.checks_source = material.check_source_address;
+        Ok(session)
     }
 }
 
@@ -174,7 +177,7 @@ impl TlsConfig {
     #[pyo3(signature = (cert_file=None, key_file=None, ca_file=None, require_client_cert=false, server_name=None,
         servers_only=false, *, client_cert_file=None, client_key_file=None, crl_file=None,
         allowed_common_names=Vec::new(), allowed_hostnames=Vec::new(), min_version="", max_version="",
-        cipher_suites=Vec::new(), trust_any_server=false))]
+        cipher_suites=Vec::new(), trust_any_server=false, check_source_address=false))]
     #[allow(clippy::too_many_arguments)] // keyword arguments in Python
     fn new(
         cert_file: Option<&str>,
@@ -192,7 +195,11 @@ impl TlsConfig {
         max_version: &str,
         cipher_suites: Vec<String>,
         trust_any_server: bool,
+        check_source_address: bool,
     ) -> PyResult<Self> {
+        if check_source_address && !require_client_cert {
+            return Err(bad("check_source_address needs require_client_cert"));
+        }
         let protocol = Protocol::new(min_version, max_version, &cipher_suites).map_err(bad)?;
         let mut files = Files::default();
         let identity = read_identity(&mut files, cert_file, key_file)?;
@@ -224,6 +231,7 @@ impl TlsConfig {
             trust: trust.map(Arc::new),
             require_client_cert,
             trust_any_server,
+            check_source_address,
             validity: own
                 .filter_map(|own| files::validity(&own.certificate))
                 .reduce(|one, other| (one.0.max(other.0), one.1.min(other.1))),

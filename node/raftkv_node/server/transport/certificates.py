@@ -21,7 +21,7 @@ from raftkv_node import _engine
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.transport.handshakes import HandshakeLog
+from raftkv_node.server.transport.failures import FailureLog
 from raftkv_node.server.transport.tls_settings import TlsSettings, client_settings, metrics_settings, peer_settings
 from raftkv_node.util.threads import daemon
 
@@ -144,6 +144,20 @@ def _unprotected_urls(config: NodeConfig) -> list[str]:
     return [url.url for ca_file, mode, urls in ports if ca_file and mode == "url" for url in urls if not url.tls]
 
 
+def _admits_more_peers_than_etcd(config: NodeConfig) -> bool:
+    """Whether any member certificate from the CA is accepted from any address, although no setting asks for that.
+
+    The operator chooses the TLS settings of its members, so their owner could not act on a warning.
+    """
+    uses_tls = config.peer_tls != "url" or any(url.tls for url in config.listen_peer_urls)
+    return (
+        uses_tls
+        and config.peer_trusted_ca_file is not None
+        and config.peer_skip_client_san_verification is None
+        and not (config.peer_cert_allowed_cn or config.peer_cert_allowed_hostname or config.operated)
+    )
+
+
 class Certificates:
     """The certificates of the client, peer and metrics ports."""
 
@@ -155,20 +169,30 @@ class Certificates:
         self.metrics = PortCertificates("metrics", metrics) if metrics else None
         self.peer = PortCertificates("peer", peer) if peer else None
         self._unprotected = _unprotected_urls(config)
+        self._admits_more_peers = _admits_more_peers_than_etcd(config)
 
     def __iter__(self) -> Iterator[PortCertificates]:
         return (port for port in (self.client, self.peer, self.metrics) if port is not None)
 
-    def start(self, engine: _engine.Engine, logger: Logger, metrics: Metrics) -> None:
-        """Starts the thread that reloads the files and logs failed handshakes. It runs until the process exits."""
-        certificates, handshakes = list(self), HandshakeLog(engine, logger)
-
+    def log_warnings(self, logger: Logger) -> None:
+        """Logs the settings that accept more connections than they suggest."""
         for url in self._unprotected:
             logger.warn(
                 "a plaintext URL accepts connections without a certificate although a trusted CA is set",
                 url=url,
                 remedy="use an https or unixs URL",
             )
+        if self._admits_more_peers:
+            logger.warn(
+                "unlike in etcd, the source address of a peer is not compared with its certificate",
+                remedy="set --peer-skip-client-san-verification=false, --peer-cert-allowed-cn or "
+                "--peer-cert-allowed-hostname",
+            )
+
+    def start(self, engine: _engine.Engine, logger: Logger, metrics: Metrics) -> None:
+        """Starts the thread that reloads the files and logs failed connections. It runs until the process exits."""
+        certificates, failures = list(self), FailureLog(engine, logger)
+        self.log_warnings(logger)
 
         def run() -> None:
             while True:
@@ -176,8 +200,7 @@ class Certificates:
                 for port in certificates:
                     port.check(now, logger)
                     metrics.certificates.update({(port.port, kind): until for kind, until in port.expirations()})
-                handshakes.check(now)
+                failures.check(now)
                 sleep(CHECK_INTERVAL_SECONDS)
 
-        if certificates:
-            daemon("certificates", run).start()
+        daemon("certificates", run).start()

@@ -32,6 +32,7 @@ class TlsSettings:
     max_version: str = ""
     cipher_suites: tuple[str, ...] = ()
     trust_any_server: bool = False
+    check_source_address: bool = False
 
     @property
     def files(self) -> list[Path]:
@@ -63,6 +64,7 @@ class TlsSettings:
             max_version=self.max_version,
             cipher_suites=self.cipher_suites,
             trust_any_server=self.trust_any_server,
+            check_source_address=self.check_source_address,
         )
 
 
@@ -119,6 +121,7 @@ def peer_settings(config: NodeConfig) -> TlsSettings | None:
         allowed_common_names=config.peer_cert_allowed_cn,
         allowed_hostnames=config.peer_cert_allowed_hostname,
         trust_any_server=generated and ca_file is None,
+        check_source_address=ca_file is not None and config.peer_skip_client_san_verification is False,
     )
 
 

@@ -9,7 +9,7 @@ import ssl
 import pytest
 from raftkv_node import _engine
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.transport.handshakes import HandshakeLog
+from raftkv_node.server.transport.failures import FailureLog
 
 from tests.support.engine.certificate_matrix import LOCALHOST, Issued, Matrix
 from tests.support.engine.harness import Harness, wait_for
@@ -28,7 +28,7 @@ def matrix(tmp_path_factory):
 
 def logged(engine):
     log = io.StringIO()
-    HandshakeLog(engine, Logger(stream=log)).check(0.0)
+    FailureLog(engine, Logger(stream=log)).check(0.0)
     return log.getvalue()
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.transport.certificates import GRACE_SECONDS, PortCertificates
-from raftkv_node.server.transport.handshakes import MAX_LINES_PER_MINUTE, MINUTE_SECONDS, HandshakeLog
+from raftkv_node.server.transport.failures import MAX_LINES_PER_MINUTE, MINUTE_SECONDS, FailureLog
 from raftkv_node.server.transport.tls_settings import TlsSettings
 
 from tests.support.engine.certificates import Authority, Pair
@@ -167,13 +167,13 @@ class Failing:
         self.failures: list[tuple[str, str, str, int]] = []
         self.others = 0
 
-    def failed_handshakes(self) -> tuple[list[tuple[str, str, str, int]], int]:
+    def connection_failures(self) -> tuple[list[tuple[str, str, str, int]], int]:
         return self.failures, self.others
 
 
 def test_refused_handshakes_are_a_few_lines_a_minute() -> None:
     engine, log = Failing(), io.StringIO()
-    lines = HandshakeLog(engine, Logger(stream=log))
+    lines = FailureLog(engine, Logger(stream=log))
     engine.failures = [("peer", "10.0.0.1:99", "EOF", 3)]
     lines.check(1.0)
     assert "rejected connection on peer endpoint remote-addr=10.0.0.1:99 error=EOF times=3" in log.getvalue()
@@ -184,4 +184,7 @@ def test_refused_handshakes_are_a_few_lines_a_minute() -> None:
     assert log.getvalue().count("\n") == MAX_LINES_PER_MINUTE
     engine.failures, engine.others = [], 0
     lines.check(MINUTE_SECONDS + 1)
-    assert "more TLS handshakes failed in the last minute than were logged times=" in log.getvalue().splitlines()[-1]
+    assert (
+        "more connections and requests failed in the last minute than were logged times="
+        in log.getvalue().splitlines()[-1]
+    )

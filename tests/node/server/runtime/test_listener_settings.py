@@ -7,10 +7,12 @@ import socket
 import ssl
 import stat
 from contextlib import ExitStack
+from ipaddress import ip_address
 from pathlib import Path
 
 import grpc
 import pytest
+from cryptography.x509 import IPAddress
 from raftkv_node import _engine
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
@@ -80,6 +82,25 @@ def test_a_trusted_ca_requires_certificates_of_clients_and_peers(start, ca):
     assert status(member.metrics, client_context(), "/metrics") == 200
 
 
+@pytest.mark.parametrize(
+    ("flag", "admitted", "warns"),
+    [
+        ("--peer-client-cert-auth", True, True),
+        ("--peer-cert-allowed-cn=moved", True, False),
+        ("--peer-skip-client-san-verification", True, False),
+        ("--peer-skip-client-san-verification=false", False, False),
+    ],
+)
+def test_a_peer_at_another_address_is_rejected_only_on_request(start, ca, flag, admitted, warns):
+    member, moved = start(flag), ca.pair("moved", names=[IPAddress(ip_address("127.0.0.9"))])
+    engine, log = member.harness.engine, io.StringIO()
+    engine.peer_connect(1, "127.0.0.1", member.peer, b"", _engine.TlsConfig(moved.cert, moved.key, ca.file))
+    wait_for(lambda: member.harness.of(_engine.EV_PEER_UP) or "source" in str(engine.connection_failures()), "a result")
+    assert bool(member.harness.of(_engine.EV_PEER_INBOUND)) == admitted
+    member.certificates.log_warnings(Logger(stream=log))
+    assert ("source address of a peer is not compared" in log.getvalue()) == warns
+
+
 def test_both_mode_still_accepts_plaintext(start):
     member = start("--client-tls=both")
     assert (status(member.client, None), status(member.client, client_context())) == (200, 0)
@@ -146,7 +167,7 @@ def test_peers_use_client_only_certificates_if_configured_with_one(start, ca):
     assert member.accepts_peer(caller)
     strict = start("--peer-cert-allowed-cn=member")
     member.harness.engine.peer_connect(1, "127.0.0.1", strict.peer, b"", member.certificates.peer.tls)
-    reason = wait_for(lambda: strict.harness.engine.failed_handshakes()[0], "the refusal")[0][2]
+    reason = wait_for(lambda: strict.harness.engine.connection_failures()[0], "the refusal")[0][2]
     assert "incompatible key usage" in reason, "the link presented the client-only certificate"
 
 
@@ -180,7 +201,7 @@ def test_unix_sockets_serve_clients_with_and_without_tls(start, ca, tmp_path, mo
     assert echo("unix:secure:0", grpc.ssl_channel_credentials(trusted, *ca.pair("known").pem())) == b"echo"
     with pytest.raises(grpc.RpcError):
         echo("unix:secure:0", grpc.ssl_channel_credentials(trusted))
-    assert wait_for(lambda: member.harness.engine.failed_handshakes()[0], "the refusal")[0][:2] == ("client", "unix")
+    assert wait_for(lambda: member.harness.engine.connection_failures()[0], "the refusal")[0][:2] == ("client", "unix")
 
 
 def test_only_a_stale_socket_file_is_replaced(start, tmp_path, monkeypatch):

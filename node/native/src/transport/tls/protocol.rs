@@ -10,7 +10,12 @@ const TLS12_SUITES: &str = "ECDHE+AESGCM:ECDHE+CHACHA20";
 /// AES-128 comes first, as in Go, because it is the fastest.
 const TLS13_SUITES: &str =
     "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256";
-const GROUPS: &str = "X25519:P-256:P-384:P-521";
+/// The library's default key exchanges, including the post-quantum ones. Finite-field groups are excluded, as in Go,
+/// because they let an unauthenticated client occupy the I/O thread with expensive handshakes.
+const GROUPS: &str = "DEFAULT:-?ffdhe2048:-?ffdhe3072:-?ffdhe4096:-?ffdhe6144:-?ffdhe8192";
+/// The same selection for versions that have no syntax for their defaults.
+const GROUPS_BEFORE_3_5: &str = "X25519:P-256:X448:P-384:P-521";
+const OPENSSL_3_5: i64 = 0x3050_0000;
 const SIGNATURES: &str = "ecdsa_secp256r1_sha256:ecdsa_secp384r1_sha384:ecdsa_secp521r1_sha512:\
     ed25519:rsa_pss_rsae_sha256:rsa_pss_rsae_sha384:rsa_pss_rsae_sha512:\
     rsa_pkcs1_sha256:rsa_pkcs1_sha384:rsa_pkcs1_sha512";
@@ -61,7 +66,10 @@ impl Protocol {
         context.set_max_proto_version(Some(self.max_version))?;
         context.set_cipher_list(&self.tls12_suites)?;
         context.set_ciphersuites(TLS13_SUITES)?;
-        context.set_groups_list(GROUPS)?;
+        context.set_groups_list(match openssl::version::number() {
+            OPENSSL_3_5.. => GROUPS,
+            _ => GROUPS_BEFORE_3_5,
+        })?;
         context.set_sigalgs_list(SIGNATURES)?;
         // A resumed session would skip verification, and so outlive the expiry or revocation of its certificate.
         context.set_session_cache_mode(SslSessionCacheMode::OFF);

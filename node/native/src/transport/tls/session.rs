@@ -126,6 +126,8 @@ pub struct Session {
     verifier: Option<Arc<Verifier>>,
     is_authenticated: bool,
     first_byte: Option<u8>,
+    /// The owner of the session must compare the certificate with the source address.
+    pub checks_source: bool,
 }
 
 impl Session {
@@ -137,6 +139,7 @@ impl Session {
             verifier: None,
             is_authenticated: false,
             first_byte: None,
+            checks_source: false,
         })
     }
 
@@ -177,8 +180,15 @@ impl Session {
 
     /// Returns the common name of the other side's accepted certificate.
     pub fn common_name(&self) -> Option<String> {
-        let certificate = self.stream.ssl().peer_certificate();
-        trust::common_name(certificate.filter(|_| self.is_authenticated())?.as_ref())
+        trust::common_name(self.certificate()?.as_ref())
+    }
+
+    /// Returns the other side's accepted certificate.
+    pub fn certificate(&self) -> Option<X509> {
+        self.stream
+            .ssl()
+            .peer_certificate()
+            .filter(|_| self.is_authenticated())
     }
 
     /// Takes bytes from the socket. Call only after [`Stop::Starved`], which bounds the buffer to one read.

@@ -8,6 +8,8 @@
 //!   the first one for a certificate without key identifiers.
 //! * Only the extended key usage restricts a certificate's role. OpenSSL also considers the key usage and Netscape's
 //!   certificate type, and does not honour `anyExtendedKeyUsage`.
+//! * A wildcard covers any first label. OpenSSL expands none directly below a top-level domain, such as `*.etcd`, and none
+//!   in a name with an underscore. It does match the wildcard literally, so that form is tried too.
 
 use super::paths::names_issuer;
 use openssl::asn1::Asn1Time;
@@ -41,6 +43,7 @@ mod code {
     pub const SELF_SIGNED_LEAF: i32 = 18;
     pub const UNVERIFIABLE_LEAF: i32 = 21;
     pub const INVALID_PURPOSE: i32 = 26;
+    pub const HOSTNAME_MISMATCH: i32 = 62;
 }
 
 /// A DNS name or an IP address that a certificate must list as a subject alternative name.
@@ -62,6 +65,14 @@ impl Host {
         let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_allowed);
         let is_name = name.split('.').all(is_label);
         is_name.then(|| Host::Name(name.to_owned()))
+    }
+
+    /// Returns the wildcard that covers this name, for example `*.etcd` for `a.etcd`.
+    fn wildcard(&self) -> Option<Host> {
+        let Host::Name(name) = self else {
+            return None;
+        };
+        Some(Host::Name(format!("*.{}", name.split_once('.')?.1)))
     }
 }
 
@@ -182,7 +193,14 @@ impl Trust {
     ) -> Result<Vec<X509>, Refusal> {
         let mut failure = None;
         for anchor in self.authorities.iter().filter(|a| may_anchor(a, chain)) {
-            match verify_against(Some(anchor), chain, purpose, host)? {
+            let mut outcome = verify_against(Some(anchor), chain, purpose, host)?;
+            if matches!(outcome, Err(result) if result.as_raw() == code::HOSTNAME_MISMATCH) {
+                if let Some(wildcard) = host.and_then(Host::wildcard) {
+                    outcome = verify_against(Some(anchor), chain, purpose, Some(&wildcard))
+                        .unwrap_or(outcome);
+                }
+            }
+            match outcome {
                 Ok(path) => return Ok(path),
                 // A failure with the real issuer is more informative than one with another CA of the same name.
                 Err(result) if failure.is_none_or(is_unknown_issuer) => failure = Some(result),

@@ -1,4 +1,4 @@
-//! Collects failed TLS handshakes until Python fetches them.
+//! Collects failed TLS handshakes and protocol errors until Python fetches them.
 //!
 //! When a certificate expires, all clients fail at once and retry many times per second. Failures with the same address
 //! and reason are therefore merged into one entry. The number of entries is limited, and further failures are only
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 const MAX_KEPT: usize = 64;
 
-/// The kind of connection on which a handshake failed.
+/// The place of a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// An inbound connection to a client port.
@@ -19,6 +19,8 @@ pub enum Side {
     Peer,
     /// An outbound connection from this member to another.
     Link,
+    /// One request on a client connection, which stays open.
+    Request,
 }
 
 impl Side {
@@ -27,6 +29,7 @@ impl Side {
             Side::Client => "client",
             Side::Peer => "peer",
             Side::Link => "link",
+            Side::Request => "request",
         }
     }
 }
@@ -46,18 +49,18 @@ pub struct Failures {
     pub others: u64,
 }
 
-pub type Handshakes = Arc<Mutex<Failures>>;
+pub type FailureLog = Arc<Mutex<Failures>>;
 
-/// Reports the handshake failure of one connection.
+/// Reports the failures of one connection.
 pub struct Reporter {
-    pub handshakes: Handshakes,
+    pub failures: FailureLog,
     pub side: Side,
     pub remote: Option<SocketAddr>,
 }
 
 impl Reporter {
     pub fn failed(&self, reason: String) {
-        let mut failures = lock(&self.handshakes);
+        let mut failures = lock(&self.failures);
         let host = |remote: Option<SocketAddr>| remote.map(|address| address.ip());
         let same = |one: &&mut Failure| {
             one.side == self.side && host(one.remote) == host(self.remote) && one.reason == reason
@@ -84,17 +87,17 @@ mod tests {
 
     #[test]
     fn thousands_take_little_memory() {
-        let handshakes = Handshakes::default();
+        let log = FailureLog::default();
         for number in 0..10_000u32 {
             let address = std::net::Ipv4Addr::from(0x0a00_0000 | (number % 1_000));
             Reporter {
-                handshakes: handshakes.clone(),
+                failures: log.clone(),
                 side: Side::Client,
                 remote: Some(SocketAddr::new(address.into(), number as u16)),
             }
             .failed("no".into());
         }
-        let failures = lock(&handshakes);
+        let failures = lock(&log);
         assert_eq!(failures.kept.len(), MAX_KEPT);
         assert!(failures.kept.iter().all(|one| one.times == 10));
         assert_eq!(failures.others, 10_000 - 10 * MAX_KEPT as u64);

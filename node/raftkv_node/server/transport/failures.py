@@ -1,4 +1,4 @@
-"""Logs failed TLS handshakes with the remote address and the reason, in etcd's wording.
+"""Logs TLS and protocol errors with the remote address and the reason, in etcd's wording where it has one.
 
 All clients may fail at once, each many times per second. Each combination of host and reason is therefore logged once
 per minute, with at most `MAX_LINES_PER_MINUTE` lines in total. Suppressed failures are counted.
@@ -15,7 +15,8 @@ MAX_LINES_PER_MINUTE: Final = 20
 EVENTS: Final = {
     "client": "rejected connection on client endpoint",
     "peer": "rejected connection on peer endpoint",
-    "link": "TLS handshake with a peer failed",
+    "link": "connection to a peer failed",
+    "request": "a client request was not served normally",
 }
 REMEDIES: Final = {
     "remote error": "the other side refused this member's certificate or TLS settings; its log has the cause",
@@ -43,18 +44,26 @@ REMEDIES: Final = {
     "does not look like a TLS handshake": "use an https URL on both sides",
     "unsupported protocol": "use a TLS version between --tls-min-version and --tls-max-version",
     "no shared cipher": "add a suite that matches the server's key and the client to --cipher-suites",
+    "source address matches no": (
+        "add the address from which the peer connects to its certificate, or set --peer-skip-client-san-verification"
+    ),
+    "too many DNS lookups": "check this host's resolver, or add the peers' IP addresses to their certificates",
+    "does not use the peer protocol": "check the port and the scheme of the peer URL, and that both sides run RaftKV",
+    "too_many_pings": "raise the client's keep-alive interval, or lower --grpc-keepalive-min-time",
+    "http: 400": "check that the client uses the scheme of this URL, http or https",
+    "several chunks": "if the client parses each HTTP chunk separately, create its watch with fragment set to true",
 }
 """The remedy for a failure whose reason contains the key. The first match applies."""
 
 
 class Engine(Protocol):
-    """The part of the engine that collects failed handshakes."""
+    """The part of the engine that collects the failures."""
 
-    def failed_handshakes(self) -> tuple[list[tuple[str, str, str, int]], int]: ...
+    def connection_failures(self) -> tuple[list[tuple[str, str, str, int]], int]: ...
 
 
-class HandshakeLog:
-    """Writes failed handshakes to the log, with rate limiting."""
+class FailureLog:
+    """Writes TLS and protocol errors to the log, with rate limiting."""
 
     def __init__(self, engine: Engine, logger: Logger) -> None:
         self._engine = engine
@@ -64,16 +73,16 @@ class HandshakeLog:
         self._window_ends_at = 0.0
 
     def check(self, now: float) -> None:
-        """Logs the handshakes that have failed since the last call."""
+        """Logs the failures since the last call."""
         if now >= self._window_ends_at:
             if self._suppressed:
                 self._logger.warn(
-                    "more TLS handshakes failed in the last minute than were logged", times=self._suppressed
+                    "more connections and requests failed in the last minute than were logged", times=self._suppressed
                 )
             self._logged.clear()
             self._suppressed = 0
             self._window_ends_at = now + MINUTE_SECONDS
-        failures, others = self._engine.failed_handshakes()
+        failures, others = self._engine.connection_failures()
         self._suppressed += others
         for side, remote, reason, times in failures:
             key = side, remote.rpartition(":")[0], reason
