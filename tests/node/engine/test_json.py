@@ -18,6 +18,7 @@ from raftkv_node import _engine as native
 
 from tests.support.engine.certificates import Authority
 from tests.support.engine.harness import CHAT, ECHO, FAIL, FLOOD, HANG, MUTE, Harness, wait_for
+from tests.support.engine.raw_http1 import chunks
 
 ROUTES = [(f"/v9/{path.rpartition('/')[2].lower()}", path) for path in (ECHO, FAIL, HANG, CHAT, FLOOD, MUTE)]
 Field = descriptor_pb2.FieldDescriptorProto
@@ -198,6 +199,35 @@ def test_an_answer_in_parts(gateway: Harness, connection: http.client.HTTPConnec
     gateway.engine.stream_close(call_id, 0, "")
     answer = json.loads(connection.getresponse().read())
     assert answer == {"blob": base64.b64encode(bytes(2_000_000)).decode(), "whole": "7"}
+
+
+@pytest.mark.parametrize(("max_bytes", "is_split"), [(16 << 20, False), (1 << 20, True)])
+def test_a_message_in_parts_is_one_chunk_if_memory_allows(launch, max_bytes: int, is_split: bool) -> None:
+    server = start(launch, max_queued_bytes_of_streams=max_bytes)
+    engine, message = server.engine, blob(600_000)
+    with socket.create_connection(("127.0.0.1", server.port), 20) as sock:
+        received = chunks(sock, "/v9/mute", "{}")
+        _, call_id, *_ = server.event(native.EV_STREAM_OPEN)
+        engine.stream_send_part(call_id, len(message), message[:300_000])
+        wait_for(lambda: server.stat("client_bytes_out"), "the response head")
+        engine.stream_send_part(call_id, 0, message[300_000:])
+        engine.stream_send([(call_id, blob(30_000))])
+        engine.stream_close(call_id, 14, "stop")
+        *first, second, error = received
+    assert base64.b64decode(json.loads(b"".join(first))["result"]["blob"]) == bytes(600_000)
+    assert base64.b64decode(json.loads(second)["result"]["blob"]) == bytes(30_000)
+    assert json.loads(error) == {"error": {"code": 14, "message": "stop"}}
+    assert (len(first) > 1) == is_split == ("several chunks" in str(engine.connection_failures()))
+    assert engine.streams_queued_bytes() == 0
+
+
+def test_an_incomplete_line_counts_as_queued_until_its_client_leaves(gateway: Harness) -> None:
+    with socket.create_connection(("127.0.0.1", gateway.port), 20) as sock:
+        chunks(sock, "/v9/mute", "{}")
+        _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN)
+        gateway.engine.stream_send_part(call_id, len(blob(600_000)), blob(600_000)[:300_000])
+        wait_for(lambda: gateway.engine.streams_queued_bytes() // 1000 == 400, "the size in base64")
+    wait_for(lambda: gateway.engine.streams_queued_bytes() == 0, "the release of the line")
 
 
 def test_a_stream_that_nobody_reads_fills_up_and_drains(gateway: Harness) -> None:

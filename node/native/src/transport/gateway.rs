@@ -7,8 +7,11 @@
 //! * A unary call returns the response message, or `{"code":5, "message":"..."}` with the HTTP status for that code.
 //! * A streaming call returns one line per message: `{"result":{...}}`, or `{"error":{...}}` as the last line. The
 //!   client's request body is read completely first.
+//! * In HTTP/1.1 each line is one chunk, because clients such as etcd3gw parse each chunk separately. A chunk starts with
+//!   its size, so the whole line is converted before any of it is sent.
 
 use super::calls::{Ending, Kind, Method};
+use super::failures::Side;
 use super::grpc::{self, status};
 use super::h2::{code, Body, Header};
 use super::http1::is_field_safe;
@@ -20,12 +23,17 @@ use super::wheel::Timer;
 use super::wire::{Put, Wire};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 pub const CONTENT_TYPE_JSON: Header = Header::fixed(b"content-type", JSON.as_bytes());
 const JSON: &str = "application/json";
-/// Number of bytes of JSON text that are generated ahead of what the client has read.
+/// Number of bytes of JSON text that are generated ahead of what the client has read, except for a chunked stream.
 const TEXT_BYTES: usize = 16 << 10;
+/// A line that waits for further parts of its message may use 1/`LINE_SHARE` of `max_queued_bytes_of_streams`.
+const LINE_SHARE: usize = 4;
+const LINE_SPLIT: &str =
+    "a JSON response exceeds the memory for streams and is sent in several chunks";
 /// A response message up to this size is converted in one piece and sent with a Content-Length header.
 const SHORT_BYTES: usize = 64 << 10;
 /// Maximum number of messages in a streaming request. They all reach Python at once, and a body could otherwise hold a
@@ -158,6 +166,8 @@ pub struct JsonAnswer {
     /// Generated JSON text. The bytes before offset `given` have been sent.
     text: String,
     given: usize,
+    /// The start of the current line has been sent without its end.
+    is_split: bool,
     /// The error line to send after the last message, if any.
     last: String,
 }
@@ -171,6 +181,7 @@ impl JsonAnswer {
             printer: Printer::new(!is_stream),
             text: String::new(),
             given: 0,
+            is_split: false,
             last: String::new(),
         }
     }
@@ -184,40 +195,27 @@ impl JsonAnswer {
         Ok(text)
     }
 
-    /// Converts the length-prefixed messages in `queued` to JSON until the text buffer is full. Returns the number of
-    /// bytes consumed from `queued`.
-    fn print(&mut self, queued: &[u8]) -> Result<usize, Malformed> {
-        if self.given == self.text.len() {
-            self.text.clear();
-            self.given = 0;
-            if queued.is_empty() {
-                self.text = String::new(); // a stream may be idle for weeks
-            }
-        }
+    /// Converts the first length-prefixed message in `queued`, or its remainder, until the text has `max_bytes` bytes.
+    /// Returns the number of bytes consumed from `queued`.
+    fn print(&mut self, queued: &[u8], max_bytes: usize) -> Result<usize, Malformed> {
         let mut at = 0;
-        while self.text.len() < TEXT_BYTES {
-            if !self.printer.is_open() {
-                let bytes = grpc::framed_bytes(&queued[at..]);
-                if bytes == 0 {
-                    break;
-                }
-                at += grpc::PREFIX_BYTES;
-                if self.is_stream {
-                    self.text.push_str("{\"result\":");
-                }
-                let bytes = bytes - grpc::PREFIX_BYTES;
-                self.printer.begin(self.shape, bytes, &mut self.text);
-            }
-            let text = &mut self.text;
-            at += self
-                .printer
-                .print(&self.shapes, &queued[at..], text, TEXT_BYTES)?;
-            if self.printer.is_open() {
-                break;
-            }
+        if !self.printer.is_open() {
+            let Some(bytes) = grpc::framed_bytes(queued).checked_sub(grpc::PREFIX_BYTES) else {
+                // The last line is normally empty, which frees the buffer. A stream may be idle for weeks.
+                self.text = std::mem::take(&mut self.last);
+                return Ok(0);
+            };
+            at = grpc::PREFIX_BYTES;
             if self.is_stream {
-                self.text.push_str("}\n");
+                self.text.push_str("{\"result\":");
             }
+            self.printer.begin(self.shape, bytes, &mut self.text);
+        }
+        at += self
+            .printer
+            .print(&self.shapes, &queued[at..], &mut self.text, max_bytes)?;
+        if self.is_stream && !self.printer.is_open() {
+            self.text.push_str("}\n");
         }
         Ok(at)
     }
@@ -225,6 +223,11 @@ impl JsonAnswer {
     fn write_body(&mut self, sink: &mut impl Put) -> usize {
         let n = sink.put(&self.text.as_bytes()[self.given..]);
         self.given += n;
+        if self.given == self.text.len() {
+            self.text.clear();
+            self.text.shrink_to(2 * TEXT_BYTES);
+            self.given = 0;
+        }
         n
     }
 }
@@ -373,38 +376,54 @@ impl Server<'_> {
         slot: usize,
         sink: &mut impl Put,
     ) -> Body {
-        loop {
-            let call = self.w.calls.get(slot);
-            let Some(json) = &mut call.json else {
-                return Body::End;
-            };
-            let Ok(taken) = json.print(&call.out[call.sent..]) else {
+        let shared = &self.w.shared;
+        let max_bytes = shared.config.max_queued_bytes_of_streams;
+        let call = self.w.calls.get(slot);
+        let Some(json) = &mut call.json else {
+            return Body::End;
+        };
+        let (mut taken, mut awaits_parts, mut is_too_large) = (0, false, false);
+        if json.given == 0 {
+            let whole_line = json.is_stream && wire.is_chunked() && !json.is_split;
+            let text_bytes = if whole_line { usize::MAX } else { TEXT_BYTES };
+            let Ok(bytes) = json.print(&call.out[call.sent..], text_bytes) else {
                 self.abort(wire, slot, code::INTERNAL_ERROR);
                 return Body::Later;
             };
-            let given = json.write_body(sink);
-            if taken > 0 {
-                self.taken(slot, taken);
+            taken = bytes;
+            if whole_line && json.printer.is_open() {
+                is_too_large = json.text.len() > max_bytes / LINE_SHARE
+                    || shared.streams_queued.load(Ordering::SeqCst) > max_bytes as i64;
+                awaits_parts = !is_too_large;
             }
-            if given > 0 {
-                return Body::More;
-            }
-            if taken > 0 {
-                continue;
-            }
-            let call = self.w.calls.get(slot);
-            match (&call.ending, &mut call.json) {
-                (None, _) => {
-                    call.parked = true;
-                    return Body::Later;
-                }
-                (Some(_), Some(json)) if !json.last.is_empty() => {
-                    json.text = std::mem::take(&mut json.last);
-                    json.given = 0;
-                }
-                _ => return Body::End,
+            if !awaits_parts {
+                json.is_split = json.printer.is_open();
+                wire.begin_chunk(json.text.len());
             }
         }
+        let given = if awaits_parts {
+            0
+        } else {
+            json.write_body(sink)
+        };
+        if let Some(gauge) = &call.gauge {
+            gauge.hold(json.text.len());
+        }
+        let body = match call.ending {
+            _ if given > 0 => Body::More,
+            Some(_) => Body::End,
+            None => {
+                call.parked = true;
+                Body::Later
+            }
+        };
+        if taken > 0 {
+            self.taken(slot, taken);
+        }
+        if is_too_large {
+            self.report(Side::Request, LINE_SPLIT.into());
+        }
+        body
     }
 }
 

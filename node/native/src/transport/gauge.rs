@@ -18,6 +18,8 @@ pub struct StreamGauge {
     queued: AtomicI64,
     /// The sender waits until fewer than this many bytes are queued. 0 if it is not waiting.
     awaited: AtomicI64,
+    /// Bytes that have left the queue but are still in memory as JSON text.
+    held: AtomicI64,
     /// Bytes queued on all streams of this connection. `all` counts those of all connections.
     connection: Arc<AtomicI64>,
     all: Arc<AtomicI64>,
@@ -28,6 +30,7 @@ impl StreamGauge {
         StreamGauge {
             queued: AtomicI64::new(0),
             awaited: AtomicI64::new(0),
+            held: AtomicI64::new(0),
             connection: connection.clone(),
             all: all.clone(),
         }
@@ -64,8 +67,16 @@ impl StreamGauge {
         left < self.awaited.load(SeqCst) && self.awaited.swap(0, SeqCst) > 0
     }
 
+    /// Sets the size of the stream's JSON text. It counts only towards the total of all streams, because the sender must
+    /// not wait for text that is sent only after the rest of its message.
+    pub fn hold(&self, bytes: usize) {
+        let before = self.held.swap(bytes as i64, SeqCst);
+        self.all.fetch_add(bytes as i64 - before, SeqCst);
+    }
+
     /// Removes the remaining bytes of a closed stream from all counters.
     pub fn forget(&self) {
+        self.hold(0);
         let left = self.queued.swap(0, SeqCst);
         self.connection.fetch_sub(left, SeqCst);
         self.all.fetch_sub(left, SeqCst);

@@ -13,6 +13,12 @@ pub trait Wire {
     fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool);
     fn resume(&mut self, stream_id: i32);
     fn reset(&mut self, stream_id: i32, error_code: u32);
+    /// Returns whether the body has HTTP/1.1 chunk framing.
+    fn is_chunked(&self) -> bool {
+        false
+    }
+    /// Makes the next `bytes` bytes of a chunked body one chunk, however many pieces carry them.
+    fn begin_chunk(&mut self, _bytes: usize) {}
 }
 
 impl Wire for Ops {
@@ -57,6 +63,8 @@ pub struct Answer {
     pub is_broken: bool,
     pub has_body: bool,
     in_chunks: bool,
+    /// Bytes of the current chunk that are announced but not yet in `text`.
+    chunk_bytes_left: usize,
     /// Serialized bytes that are ready to be sent.
     pub text: Vec<u8>,
 }
@@ -99,6 +107,15 @@ impl Wire for Answer {
     fn reset(&mut self, _: i32, _: u32) {
         self.is_broken = true;
     }
+    fn is_chunked(&self) -> bool {
+        self.in_chunks
+    }
+    fn begin_chunk(&mut self, bytes: usize) {
+        if self.in_chunks && bytes > 0 {
+            let _ = write!(self.text, "{bytes:x}\r\n");
+            self.chunk_bytes_left = bytes;
+        }
+    }
 }
 
 impl Answer {
@@ -112,12 +129,15 @@ impl Answer {
     /// Moves `piece` to the output, with chunk framing if needed. `ends` marks the last piece of the body.
     pub fn send(&mut self, piece: &mut Piece, ends: bool) {
         let size = piece.0.len();
-        if self.in_chunks && size > 0 {
-            let _ = write!(self.text, "{size:x}\r\n");
+        if self.chunk_bytes_left == 0 {
+            self.begin_chunk(size);
         }
         self.text.append(&mut piece.0);
         if self.in_chunks && size > 0 {
-            self.text.extend_from_slice(b"\r\n");
+            self.chunk_bytes_left -= size;
+            if self.chunk_bytes_left == 0 {
+                self.text.extend_from_slice(b"\r\n");
+            }
         }
         if self.in_chunks && ends {
             self.text.extend_from_slice(b"0\r\n\r\n");
