@@ -2,10 +2,10 @@
 
     python -m tests.clients.run [--only NAME,...]
 
-Each suite runs in its own network namespace, where its fixed ports are free. ``patroni`` is not a suite, but a
-PostgreSQL failover scenario on RaftKV.
+Each suite runs in its own network namespace, where its fixed ports are free. ``patroni`` and the entries of
+``applications.py`` are not suites, but scenarios in which members of a RaftKV cluster are killed.
 
-The exit code is 1 if a test passes only on etcd and is not listed in ``known_failures.py``, or if the Patroni scenario
+The exit code is 1 if a test passes only on etcd and is not listed in ``known_failures.py``, or if a scenario
 fails. It is 77 if this machine lacks a prerequisite, which the last line of output names.
 """
 
@@ -22,6 +22,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from tests.clients import patroni_members
+from tests.clients.applications import APPLICATIONS
 from tests.clients.known_failures import KNOWN
 from tests.clients.suites import SUITES, Suite
 from tools.debian import PackageUnavailable, unpacked
@@ -117,12 +118,12 @@ def compared(suite: Suite) -> list[str]:
     return unexplained
 
 
-def failed_over(how: str) -> list[str]:
-    """Runs the Patroni scenario in mode "open" or "secure", and returns the failures."""
-    print(f"Patroni with two PostgreSQLs, {how}:", flush=True)
-    with tempfile.TemporaryDirectory(prefix="raftkv-patroni-") as folder:
-        Path(folder).chmod(0o755)  # PostgreSQL runs as another user
-        return [f"patroni, {how}"] if inside("patroni_failover", folder, how) else []
+def run_scenario(title: str, module: str, argument: str) -> list[str]:
+    """Runs a scenario in a temporary directory. Returns its title in a list if it fails."""
+    print(f"{title}:", flush=True)
+    with tempfile.TemporaryDirectory(prefix="raftkv-scenario-") as directory:
+        Path(directory).chmod(0o755)  # PostgreSQL runs as another user
+        return [title] if inside(module, directory, argument) else []
 
 
 def missing(chosen: list[str]) -> str | None:
@@ -131,8 +132,10 @@ def missing(chosen: list[str]) -> str | None:
         return "this user may not make a network of its own (unshare)"
     try:
         unpacked(("etcd-server", "etcd-client"))
+        for name in APPLICATIONS.keys() & chosen:
+            APPLICATIONS[name].install()
     except PackageUnavailable as error:
-        return f"there is no etcd: {error}"
+        return str(error)
     for suite in SUITES:
         if suite.name in chosen:
             suite.prepare()
@@ -140,7 +143,7 @@ def missing(chosen: list[str]) -> str | None:
 
 
 def main() -> int:
-    every = [*(suite.name for suite in SUITES), PATRONI]
+    every = [*(suite.name for suite in SUITES), *APPLICATIONS, PATRONI]
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--only", default="", help=f"some of {', '.join(every)}, separated by commas")
     chosen = [name for name in parser.parse_args().only.split(",") if name] or every
@@ -153,8 +156,12 @@ def main() -> int:
     if suites:
         print("| suite | tests | passed on etcd | passed on RaftKV |\n| --- | --- | --- | --- |", flush=True)
     wrong = [line for suite in suites for line in compared(suite)]
+    for name in chosen:
+        if name in APPLICATIONS:
+            wrong += run_scenario(name, "applications", name)
     if PATRONI in chosen:
-        wrong += failed_over("open") + failed_over("secure")
+        for mode in ("open", "secure"):
+            wrong += run_scenario(f"Patroni with two PostgreSQLs, {mode}", "patroni_failover", mode)
     return 1 if wrong else 0
 
 

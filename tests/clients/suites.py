@@ -37,6 +37,11 @@ class Suite:
     def folder(self) -> Path:
         return CACHE / f"{self.package}-{self.version}"
 
+    @property
+    def python(self) -> Path:
+        """The interpreter of the environment that has this version of the client."""
+        return python_of(self.folder.name)
+
     def prepare(self) -> None:
         """Downloads the sources and builds the test environment, unless they are cached."""
         if not (self.folder / _DONE).exists():
@@ -50,12 +55,12 @@ class Suite:
         pip = (sys.executable, "-m", "pip", "--disable-pip-version-check")
         _run(*pip, "download", "--quiet", "--no-deps", "--no-binary", ":all:", "--dest", CACHE, wanted)
         _run("tar", "--extract", "--file", self.folder.with_name(f"{self.folder.name}.tar.gz"), "--directory", CACHE)
-        make_environment(self.name, wanted, *self.needs)
+        make_environment(self.folder.name, wanted, *self.needs)
 
     def command(self, results: Path) -> list[str]:
         """Returns the command that runs the tests and writes their outcomes to `results`."""
         return [
-            str(python_of(self.name)),
+            str(self.python),
             "-m",
             "pytest",
             "-p",
@@ -122,6 +127,7 @@ def _run(*command: str | Path, folder: Path = CACHE) -> str:
 
 _ALONE = ("-c", "/dev/null", "--rootdir", ".")
 """Options for sources without a pytest configuration, where pytest would otherwise use this project's."""
+ETCD3GW = Suite("etcd3gw", "etcd3gw", "2.8.0", 1, (*_ALONE, "etcd3gw"), needs=("pytest", "oslotest"))
 SUITES = (
     Suite(
         *("python-etcd3", "etcd3", "0.12.0", 3, (*_ALONE, "tests")),
@@ -139,5 +145,5 @@ SUITES = (
         flags=("--auth-token-ttl", "2"),
         first="etcdctl user add --new-user-password=rootpwd root && etcdctl user grant-role root root",
     ),
-    Suite("etcd3gw", "etcd3gw", "2.7.0", 1, (*_ALONE, "etcd3gw"), needs=("pytest", "oslotest")),
+    ETCD3GW,
 )
