@@ -91,9 +91,9 @@ def takes_damage_for_the_end(opened: Any, found: Any, ring: Any, generation: Any
     start = found.previous.drained_lsn
     image = ring.load()
     end, found.replayed, _, found.torn_tail_bytes = image.scan(start, generation.number, generation.seed)
-    found.tail = image.linear(start, end, generation.number, generation.seed)
-    opened.index.absorb(found.tail, start, generation.number, generation.seed)
-    found.tail_lsn, found.end_lsn = start, end
+    tail = image.linear(start, end, generation.number, generation.seed)
+    opened.index.absorb(tail, start, generation.number, generation.seed)
+    found.tail_bytes, found.end_lsn = end - start, end
 
 
 def written_is_synced(self: Segments, end_lsn: int) -> None:

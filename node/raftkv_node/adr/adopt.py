@@ -11,13 +11,20 @@ from __future__ import annotations
 import dataclasses
 import fcntl
 import os
+from functools import partial
 from typing import Any
 
 from raftkv_node.adr.errors import Owned, Refusal, Refused
 from raftkv_node.adr.files import make_directory, replace_file
 from raftkv_node.adr.manifest import ManifestInvalid, Mode, State, read_manifest, write_manifest
 from raftkv_node.adr.options import Identity, LogOptions
-from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, decode_header, encode_header
+from raftkv_node.adr.segments import (
+    READ_CHUNK_BYTES,
+    SEGMENT_HEADER_BYTES,
+    SEGMENT_SUFFIX,
+    decode_header,
+    encode_header,
+)
 
 
 def adopt_log(options: LogOptions, new: Identity) -> None:
@@ -91,14 +98,14 @@ def _adopt(options: LogOptions, new: Identity) -> None:
         raise Refused(Refusal.MISMATCH, f"the log in {options.data_dir} was not closed cleanly")
     make_directory(options.files, options.segment_folder)
     for path in sorted(options.segment_folder.glob("*" + SEGMENT_SUFFIX)):
-        data = path.read_bytes()
-        header = decode_header(data, path)
-        if header is None or header[0] not in (old.member, new.member):
-            raise Refused(Refusal.CORRUPT, f"segment {path} has no valid header, or belongs to another member")
-        owner, generation, start_lsn = header
-        if owner != new.member:
-            stamped = encode_header(new.member, generation, start_lsn)
-            replace_file(options.files, path, stamped + data[SEGMENT_HEADER_BYTES:])
+        with path.open("rb") as file:
+            header = decode_header(file.read(SEGMENT_HEADER_BYTES), path)
+            if header is None or header[0] not in (old.member, new.member):
+                raise Refused(Refusal.CORRUPT, f"segment {path} has no valid header, or belongs to another member")
+            owner, generation, start_lsn = header
+            if owner != new.member:
+                stamped = encode_header(new.member, generation, start_lsn)
+                replace_file(options.files, path, stamped, iter(partial(file.read, READ_CHUNK_BYTES), b""))
     stamped_manifest = dataclasses.replace(
         manifest,
         cluster_id=ids[1][0],

@@ -12,6 +12,8 @@ import errno
 import json
 import os
 import stat
+from collections.abc import Iterable
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -162,14 +164,20 @@ def make_directory(files: Files, path: Path) -> None:
     files.sync_folder(path.parent)
 
 
-def replace_file(files: Files, path: Path, data: bytes) -> None:
-    """Replaces a file atomically and durably: writes and syncs a temporary file, renames it, syncs the directory."""
+def replace_file(files: Files, path: Path, data: bytes, rest: Iterable[bytes] = ()) -> None:
+    """Replaces a file atomically and durably: writes and syncs a temporary file, renames it, syncs the directory.
+
+    The new contents are `data`, followed by the chunks in `rest`.
+    """
     temporary = path.with_name(path.name + ".tmp")
     with contextlib.suppress(FileNotFoundError):
         files.unlink(temporary)
     fd = files.create(temporary)
     try:
-        files.pwrite(fd, data, 0)
+        offset = 0
+        for chunk in chain([data], rest):
+            files.pwrite(fd, chunk, offset)
+            offset += len(chunk)
         files.fsync(fd)
     finally:
         files.close(fd)

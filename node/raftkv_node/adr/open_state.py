@@ -43,9 +43,8 @@ class ScanResult:
     verdict: Verdict
     probe: Probe
     later: list[tuple[Path, int, int]]
-    #: The undrained records in the log buffer, which must be copied to segments. They start at `tail_lsn`.
-    tail: bytes = b""
-    tail_lsn: int = 0
+    #: Size of the undrained records in the log buffer, which must be copied to segments. They end at `end_lsn`.
+    tail_bytes: int = 0
     replayed: int = 0
     torn_tail_bytes: int = 0
     end_lsn: int = 0

@@ -87,6 +87,11 @@ def record_bytes(payload_bytes: int) -> int:
     return -(-(RECORD_HEADER_BYTES + payload_bytes) // RECORD_ALIGN_BYTES) * RECORD_ALIGN_BYTES
 
 
+def declared_bytes(header: bytes) -> int:
+    """Returns the size of a record according to its header, which is not validated."""
+    return record_bytes(int.from_bytes(header[4:8], "little"))
+
+
 def encoded_bytes(record: Record) -> int:
     """Returns the size of `record` in the log. A hard state's vote is stored in the header."""
     return RECORD_HEADER_BYTES if record[0] == HARD_STATE else record_bytes(len(record[4]))

@@ -21,6 +21,7 @@ from raftkv_node.adr.ring_file import (
 from raftkv_node.adr.scan import (
     continues_segment,
     generation_of,
+    ring_chunks,
 )
 
 
@@ -41,7 +42,7 @@ def recover(state: OpenState, scan: ScanResult) -> None:
     if scan.previous is not None and options.committed_index is not None:
         _free_space(state, scan, scan.previous.drained_lsn, options.committed_index)
     state.segments.settle(scan.later, scan.previous.drained_lsn if scan.previous is not None else 0)
-    if scan.tail:
+    if scan.tail_bytes:
         _replay(state, scan)
 
 
@@ -52,7 +53,7 @@ def _free_space(state: OpenState, scan: ScanResult, proven_lsn: int, committed_i
     be synced, so that a power loss cannot bring back an older manifest that depends on these segments.
     """
     options, segments = state.options, state.segments
-    needed = len(scan.tail) + max(0, segments.end_lsn - proven_lsn) + options.spare_bytes
+    needed = scan.tail_bytes + max(0, segments.end_lsn - proven_lsn) + options.spare_bytes
     if options.files.free_bytes(options.segment_folder) >= needed:
         return
     committed = committed_index()
@@ -88,12 +89,13 @@ def _replay(state: OpenState, scan: ScanResult) -> None:
 
     No fence is needed, because the bytes that were read are copied whether or not their writer fenced them.
     """
-    assert scan.previous is not None
+    assert scan.previous is not None and scan.verdict.ring is not None
     generation = generation_of(scan.previous)
-    segments = state.segments
-    if continues_segment(state, scan.tail_lsn, generation):
+    segments, start = state.segments, scan.previous.drained_lsn
+    if continues_segment(state, start, generation):
         segments.reopen()
     else:
-        segments.start(generation, scan.tail_lsn)
-    segments.write(scan.tail, scan.tail_lsn, state.index.last[0])
+        segments.start(generation, start)
+    for lsn, data in ring_chunks(scan.verdict.ring, generation, start, scan.end_lsn):
+        segments.write(data, lsn, state.index.last[0])
     segments.sync(scan.end_lsn)

@@ -146,11 +146,13 @@ class RingFile:
         return None
 
     def load(self) -> RingImage:
-        """Reads the file's entire data area into memory. Requires that `damage` returned None.
+        """Opens the file's data area for reading. Requires that `damage` returned None.
 
         Raises OSError if the file cannot be opened. An unreadable part is reported only when that part is accessed.
+        The file is closed when the result is dropped, so do not keep it in a variable that a traceback could hold.
         """
         try:
+            self.path.open("rb").close()  # The engine's errors have no errno, which selects the remedy.
             return RingImage.load(self.path, self.header.size_bytes - DATA_OFFSET_BYTES)
         except OSError as error:
             raise with_path(self.path, error) from error

@@ -6,6 +6,7 @@ A refusal in this phase leaves all files unchanged.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -43,7 +44,7 @@ from raftkv_node.adr.ring_file import (
     find_rings,
     ring_directory,
 )
-from raftkv_node.adr.segments import Generation, Segments, has_segments
+from raftkv_node.adr.segments import READ_CHUNK_BYTES, Generation, Segments, has_segments
 
 SHARED_PATH_REMEDY = "give each member on a host its own --adr-path"
 #: Files that, like the identity files, do not mark a data directory as used: entries that file systems create
@@ -285,7 +286,7 @@ def _read_without_ring(state: OpenState, scan: ScanResult) -> None:
     fresh = new_open_state(state.options)
     state.index, state.segments = fresh.index, fresh.segments
     scan.verdict = Verdict(scan.verdict.row, Action.SWITCH)
-    scan.tail, scan.replayed, scan.torn_tail_bytes = b"", 0, 0
+    scan.tail_bytes, scan.replayed, scan.torn_tail_bytes = 0, 0, 0
     _read_log(state, scan)
 
 
@@ -297,25 +298,41 @@ def _read_ring(state: OpenState, scan: ScanResult, ring: RingFile, generation: G
     assert scan.previous is not None
     start = scan.previous.drained_lsn
     number, seed = generation.number, generation.seed
-    image = _load(ring, scan.previous)
-    end, scan.replayed, reason, scan.torn_tail_bytes = image.scan(start, number, seed)
+    end, scan.replayed, reason, scan.torn_tail_bytes = _load(ring, scan.previous).scan(start, number, seed)
     if reason is not None:
         check_record_format(ring.path, reason)
         raise RingDamaged(ring.path, reason)
     if end == start and (scan.previous.local_disk or state.options.adr_restorable):
-        _check_not_older(ring, image, start, generation)
+        _check_not_older(ring, start, generation)
     try:
-        scan.tail = image.linear(start, end, number, seed)
         # Records that will start a new segment must begin with a preamble, or the next start could not read them.
         begins = not continues_segment(state, start, generation)
-        state.index.absorb(scan.tail, start, number, seed, begins)
+        for lsn, data in ring_chunks(ring, generation, start, end):
+            state.index.absorb(data, lsn, number, seed, begins and lsn == start)
     except LogCorrupt as error:
         check_record_format(ring.path, error)
         raise RingDamaged(ring.path, str(error)) from error
-    scan.tail_lsn, scan.end_lsn = start, end
+    scan.tail_bytes, scan.end_lsn = end - start, end
 
 
-def _check_not_older(ring: RingFile, image: RingImage, drained_lsn: int, generation: Generation) -> None:
+def ring_chunks(ring: RingFile, generation: Generation, lo: int, hi: int) -> Iterator[tuple[int, bytes]]:
+    """Yields the LSN and the bytes of the records that a scan found in [lo, hi), in chunks of whole records.
+
+    Raises `Unusable` if a record has vanished since the scan. The kernel may drop the pages of a failed sync at any
+    time (D15), so only another scan can show whether the log is damaged.
+    """
+    while lo < hi:
+        try:
+            data = ring.load().linear(lo, hi, generation.number, generation.seed, READ_CHUNK_BYTES)
+        except LogCorrupt as error:
+            raise Unusable(
+                f"the log buffer {ring.path} changed during recovery ({error}): check its device, and start again"
+            ) from error
+        yield lo, data
+        lo += len(data)
+
+
+def _check_not_older(ring: RingFile, drained_lsn: int, generation: Generation) -> None:
     """Raises `RingDamaged` if a log buffer without undrained records is an older copy of itself.
 
     Such a copy would pass for a fully drained buffer. Records are not overwritten before the header has reclaimed them
@@ -324,7 +341,7 @@ def _check_not_older(ring: RingFile, image: RingImage, drained_lsn: int, generat
     reclaimed_lsn = ring.header.reclaimed_lsn
     if reclaimed_lsn == drained_lsn:
         return
-    end = image.scan(reclaimed_lsn, generation.number, generation.seed)[0]
+    end = ring.load().scan(reclaimed_lsn, generation.number, generation.seed)[0]
     if end < drained_lsn:
         raise RingDamaged(
             ring.path,

@@ -25,8 +25,10 @@ import threading
 import time
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import BinaryIO
 
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_scan
 from raftkv_node.adr.decision_table import Owner
@@ -34,7 +36,7 @@ from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, 
 from raftkv_node.adr.files import Files, is_directory, may_retry
 from raftkv_node.adr.manifest import seed_of
 from raftkv_node.adr.os_errors import is_repairable, with_path
-from raftkv_node.adr.records import StoredEntry
+from raftkv_node.adr.records import StoredEntry, declared_bytes
 from raftkv_node.adr.ring_file import LSN_LIMIT
 
 SEGMENT_VERSION = 1
@@ -52,6 +54,8 @@ LARGE_WRITE_BYTES = 64 << 10
 #: The log is written once and rarely read, and caching all of it would evict the backend's pages.
 CACHED_BYTES = 4 << 20
 UNCACHE_STEP_BYTES = 2 << 20
+#: Amount of a segment or of the log buffer that recovery holds in memory, unless a single record is larger.
+READ_CHUNK_BYTES = 1 << 20
 #: Maximum number of sync durations kept between two metrics scrapes. Older ones are dropped.
 DURATIONS_KEPT = 4096
 
@@ -152,18 +156,57 @@ def _corrupt(path: Path, reason: object) -> Refused:
     )
 
 
-def _read(path: Path) -> bytes:
-    """Returns the contents of a segment file.
+@contextlib.contextmanager
+def _reading(path: Path) -> Iterator[BinaryIO]:
+    """Opens a segment file for recovery, and reports `LogCorrupt` as damage to that file.
 
     A read error counts as corruption, never as the end of the log (D2). The exception is an error that an administrator
     can fix, such as missing permissions or exhausted resources, which is raised as OSError.
     """
     try:
-        return path.read_bytes()
+        with path.open("rb") as file:
+            yield file
+    except LogCorrupt as error:
+        raise _corrupt(path, error) from error
     except OSError as error:
         if is_repairable(error):
             raise with_path(path, error) from error
         raise _corrupt(path, error) from error
+
+
+def _record_chunks(file: BinaryIO, segment: Segment, lo: int, hi: int | None = None) -> Iterator[tuple[int, bytes]]:
+    """Yields the LSN and the bytes of consecutive valid records from `lo`, in chunks of whole records.
+
+    Raises `Refused` if they end before `hi`. Without `hi`, the first invalid record ends the result.
+    """
+    generation, size_bytes = segment.generation, READ_CHUNK_BYTES
+    file_end_lsn = segment.start_lsn + os.fstat(file.fileno()).st_size - SEGMENT_HEADER_BYTES
+    limit = file_end_lsn if hi is None else hi
+    if file_end_lsn < limit:
+        raise _corrupt(segment.path, f"it ends at LSN {file_end_lsn}, before {limit}")
+    while lo < limit:
+        file.seek(segment.offset(lo))
+        data = file.read(min(size_bytes, limit - lo))
+        end, _, reason, _ = log_scan(data, lo, generation.number, generation.seed)
+        if end > lo:
+            yield lo, data[: end - lo]
+            lo, size_bytes = end, READ_CHUNK_BYTES
+        elif size_bytes < declared_bytes(data) <= limit - lo:
+            size_bytes = declared_bytes(data)
+        elif hi is None:
+            return
+        else:
+            check_record_format(segment.path, reason)
+            raise _corrupt(segment.path, f"no valid record at LSN {lo}")
+
+
+def _absorb(file: BinaryIO, segment: Segment, index: LogIndex, hi: int | None = None) -> None:
+    """Adds the records after the segment's `end_lsn` to it and to `index`. `hi` is as in `_record_chunks`."""
+    generation = segment.generation
+    for lsn, data in _record_chunks(file, segment, segment.end_lsn, hi):
+        _, highest = index.absorb(data, lsn, generation.number, generation.seed, lsn == segment.start_lsn)
+        segment.end_lsn = lsn + len(data)
+        segment.highest_index = max(segment.highest_index, highest)
 
 
 class Segments:
@@ -236,16 +279,10 @@ class Segments:
         return generation
 
     def _read_segment(self, path: Path, start: int, end: int, index: LogIndex) -> Segment:
-        data = _read(path)
-        generation = self._header(path, data, start)
-        records = data[SEGMENT_HEADER_BYTES : SEGMENT_HEADER_BYTES + end - start]
-        if len(records) < end - start:
-            raise _corrupt(path, f"it ends at LSN {start + len(records)}, before {end}")
-        try:
-            _, highest = index.absorb(records, start, generation.number, generation.seed, True)
-        except LogCorrupt as error:
-            raise _corrupt(path, error) from error
-        return Segment(path, generation, start, end, highest)
+        with _reading(path) as file:
+            segment = Segment(path, self._header(path, file.read(SEGMENT_HEADER_BYTES), start), start, start)
+            _absorb(file, segment, index, end)
+        return segment
 
     def scan_tail(self, later: list[tuple[Path, int, int]], generation: Generation, index: LogIndex) -> tuple[int, int]:
         """Scans the records of `generation` that follow those read by `load`, and adds them to `index` (disk mode).
@@ -261,37 +298,33 @@ class Segments:
         for path, start, number in later:
             if number != generation.number:
                 continue
-            data = _read(path)
-            if decode_header(data, path) is None:
-                if log_scan(data[SEGMENT_HEADER_BYTES:], start, generation.number, generation.seed)[1]:
-                    raise _corrupt(path, "it has records but no valid header")
-                continue
+            with _reading(path) as file:
+                data = file.read(SEGMENT_HEADER_BYTES + 1)
+                segment = Segment(path, generation, start, start)
+                if decode_header(data, path) is None:
+                    if any(_record_chunks(file, segment, start)):
+                        raise _corrupt(path, "it has records but no valid header")
+                    continue
             found = self._header(path, data, start)
             end = self._chain[-1].end_lsn if self._chain else start
             if found != generation or start != end:
                 raise _corrupt(
                     self._chain[-1].path, f"its records end at LSN {end}, but the next segment begins at {start}"
                 )
-            segment = Segment(path, generation, start, start)
             if len(data) > SEGMENT_HEADER_BYTES:
-                dropped = self._extend(segment, index, preamble=True)
+                dropped = self._extend(segment, index)
             self._chain.append(segment)
         return (self._chain[-1].end_lsn if self._chain else 0), dropped
 
-    def _extend(self, segment: Segment, index: LogIndex, preamble: bool = False) -> int:
-        data = _read(segment.path)[segment.offset(segment.end_lsn) :]
+    def _extend(self, segment: Segment, index: LogIndex) -> int:
         generation = segment.generation
-        end, count, reason, dropped = log_scan(data, segment.end_lsn, generation.number, generation.seed)
+        with _reading(segment.path) as file:
+            _absorb(file, segment, index)
+            file.seek(segment.offset(segment.end_lsn))
+            # Unless the file is damaged, the rest holds only zeros and the write that was interrupted.
+            _, _, reason, dropped = log_scan(file.read(), segment.end_lsn, generation.number, generation.seed)
         if reason is not None:
             raise _corrupt(segment.path, reason)
-        if count:
-            try:
-                whole = data[: end - segment.end_lsn]
-                _, highest = index.absorb(whole, segment.end_lsn, generation.number, generation.seed, preamble)
-            except LogCorrupt as error:
-                raise _corrupt(segment.path, error) from error
-            segment.end_lsn = end
-            segment.highest_index = max(segment.highest_index, highest)
         return dropped
 
     def settle(self, later: list[tuple[Path, int, int]], proven_lsn: int) -> None:
@@ -451,19 +484,18 @@ class Segments:
 
         Returns the descriptor and the path of the copy, which is not yet synced.
         """
-        data = segment.path.read_bytes()[: segment.offset(segment.end_lsn)]
-        generation = self._header(segment.path, data, segment.start_lsn)
-        length = segment.end_lsn - segment.start_lsn
-        end, _, reason, _ = log_scan(data[SEGMENT_HEADER_BYTES:], segment.start_lsn, generation.number, generation.seed)
-        if len(data) != SEGMENT_HEADER_BYTES + length or end != segment.end_lsn or reason is not None:
-            raise _corrupt(segment.path, reason or f"its records end at LSN {end}, before {segment.end_lsn}")
         temporary = segment.path.with_suffix(REBUILT_SUFFIX)
         with contextlib.suppress(FileNotFoundError):
             self._files.unlink(temporary)
         fd = self._files.create(temporary)
         try:
-            self._files.pwrite(fd, data, 0)
-        except OSError:
+            with segment.path.open("rb") as file:
+                header = file.read(SEGMENT_HEADER_BYTES)
+                self._header(segment.path, header, segment.start_lsn)
+                self._files.pwrite(fd, header, 0)
+                for lsn, data in _record_chunks(file, segment, segment.start_lsn, segment.end_lsn):
+                    self._files.pwrite(fd, data, segment.offset(lsn))
+        except Exception:
             self._files.close(fd)
             with contextlib.suppress(OSError):
                 self._files.unlink(temporary)

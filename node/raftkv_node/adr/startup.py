@@ -108,7 +108,7 @@ def examine(options: LogOptions, *, drain_to_disk: bool = False) -> ExaminedLog:
         state.segments,
         scan.end_lsn,
         scan.replayed,
-        len(scan.tail),
+        scan.tail_bytes,
         scan.torn_tail_bytes,
     )
 

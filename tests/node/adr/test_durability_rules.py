@@ -171,14 +171,14 @@ def test_d2_a_segment_of_disk_mode_that_cannot_be_read_is_corrupt(
     log, _ = member.open()
     durably(log, entries(1, 1, 3))
     log.close(clean=False)
-    read = Path.read_bytes
+    read = Path.open
 
-    def fails(path: Path) -> bytes:
+    def fails(path: Path, *arguments: Any, **options: Any) -> Any:
         if path.suffix == ".seg":
             raise OSError(errno.EIO, "Input/output error")
-        return read(path)
+        return read(path, *arguments, **options)
 
-    monkeypatch.setattr(Path, "read_bytes", fails)
+    monkeypatch.setattr(Path, "open", fails)
     with pytest.raises(Refused) as refused:
         member.open()
     assert refused.value.kind == Refusal.CORRUPT

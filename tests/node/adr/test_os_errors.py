@@ -67,14 +67,14 @@ def test_a_segment_that_may_not_be_read_is_not_damaged(
     durably(log, entries(1, 1, 3))
     log.close()
     before = contents(either.folder)
-    read = Path.read_bytes
+    read = Path.open
 
-    def refused(path: Path) -> bytes:
+    def refused(path: Path, *arguments: Any, **options: Any) -> Any:
         if path.suffix == ".seg":
             raise OSError(number, os.strerror(number))
-        return read(path)
+        return read(path, *arguments, **options)
 
-    monkeypatch.setattr(segments.Path, "read_bytes", refused)
+    monkeypatch.setattr(segments.Path, "open", refused)
     with pytest.raises(Unusable, match=f"{either.segments()[0].name}: {os.strerror(number)}"):
         either.open()
     number = errno.EIO

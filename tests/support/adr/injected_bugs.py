@@ -86,13 +86,10 @@ def scan_from_the_first_record(patch: pytest.MonkeyPatch) -> None:
         image, first = load(self), self.header.start_lsn
 
         class FromTheFirst:
-            holds_any = image.holds_any
+            holds_any, linear = image.holds_any, image.linear
 
             def scan(self, start_lsn: int, generation: int, seed: int) -> Any:
                 return image.scan(first, generation, seed)
-
-            def linear(self, lo: int, hi: int, generation: int, seed: int) -> bytes:
-                return image.linear(lo, max(lo, hi), generation, seed)
 
         return FromTheFirst()
 

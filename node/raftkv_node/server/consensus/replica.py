@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from raftkv_node._engine import RingFull
 from raftkv_node.adr import PRESSURE_FULL, Log, Record, Recovered, Refusal, Refused, records
+from raftkv_node.adr.segments import READ_CHUNK_BYTES
 from raftkv_node.raft import (
     Config,
     Configuration,
@@ -364,16 +365,9 @@ def initial_state(recovered: Recovered, log: Log, store: Store, initial_configur
     """
     base_index, base_term = store.applied_index, store.applied_term
     last = recovered.last_index
-    entries = [
-        Entry(item.term, item.index, item.kind, item.payload) for item in recovered.entries if item.index > base_index
-    ]
-    missing_to = entries[0].index if entries else last + 1
-    while missing_to > base_index + 1:
-        stored = log.read_entries(base_index + 1, missing_to, 1 << 62)
-        if not stored:
-            break
-        entries = [Entry(item.term, item.index, item.kind, item.payload) for item in stored] + entries
-        missing_to = entries[0].index
+    entries: list[Entry] = []
+    while stored := log.read_entries(base_index + 1 + len(entries), last + 1, READ_CHUNK_BYTES):
+        entries += [Entry(item.term, item.index, item.kind, item.payload) for item in stored]
     if base_index > last or [item.index for item in entries] != list(range(base_index + 1, last + 1)):
         raise Refused(
             Refusal.CORRUPT,

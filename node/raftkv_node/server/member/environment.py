@@ -46,7 +46,8 @@ class MemberEnvironment:
     def open_log(self, options: LogOptions) -> tuple[Log, Recovered]:
         """Opens and recovers the log. Once it is open, the log waits for a file descriptor if none is available."""
         files = WaitingFiles()
-        opened = Log.open(replace(options, files=files))
+        # `initial_state` reads the unapplied entries itself, so recovery does not have to keep any in memory.
+        opened = Log.open(replace(options, files=files, recovered_entries_bytes=0))
         files.wait_seconds = WAIT_SECONDS
         return opened
 
