@@ -90,6 +90,7 @@ def test_d6_writes_wait_at_high_water_while_reads_go_on_and_everything_recovers(
     disk.flowing.set()
     until(lambda: lone.turn(0.0) or not log.alarms())
     assert lone.put()[0] in engine.answers
+    until(lambda: log.lag_seconds() == 0)
     assert lone.describe().alarms == []
     assert lone.health() == {"health": "true", "reason": ""}
     assert "the log has recovered" in lines.getvalue()
