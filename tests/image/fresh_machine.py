@@ -41,7 +41,7 @@ class Machine:
 @contextmanager
 def fresh_machine() -> Iterator[Machine]:
     options = ("--detach", "--rm", "--init", "--network=host", "--shm-size=4g", "--env=DEBIAN_FRONTEND=noninteractive")
-    volumes = ("--volume=/home", "--volume=/tmp")  # Members do not count an overlay file system as a disk.
+    volumes = ("--volume=/home", "--volume=/tmp")  # The storage driver may use FUSE, which distorts the times.
     command = ["docker", "run", *options, *volumes, base_image(), "sleep", str(_LIFETIME_SECONDS)]
     machine = Machine(subprocess.check_output(command, text=True).strip())
     try:
