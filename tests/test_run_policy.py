@@ -12,7 +12,7 @@ import pytest
 from tests.cluster import suite as cluster_suite
 from tests.support import fixed_seeds, run_policy
 from tools import suites
-from tools.suite_record import SuiteRecord, source_version
+from tools.suite_record import SuiteRecord, make_settings, source_version
 
 ROOT = Path(__file__).parents[1]
 TIMING_FILE = "tests/node/server/runtime/test_heap.py"
@@ -189,6 +189,13 @@ def test_a_resumed_level_runs_only_the_suites_that_have_not_passed_on_this_commi
     assert resume("a") == (["bad", "last"], ["passed on a", "FAILED on a", "passed on a"])
     assert resume("b", [])[1][0] == "passed on a, out of date"
     assert resume("b")[0] == list(commands)
+
+
+def test_a_shortened_run_does_not_count_as_the_full_suite(tmp_path):
+    SuiteRecord(tmp_path / "results.json", "a", make_settings(" -- SUITES=dax CUTS=1")).add("dax", "passed", 1, 2)
+    record = SuiteRecord(tmp_path / "results.json", "a")
+    assert not record.is_current("dax")
+    assert record.describe("dax") == "passed on a, with CUTS=1, 2 skipped"
 
 
 def test_the_version_of_a_tarball_changes_with_its_sources_and_not_with_build_output(tmp_path):

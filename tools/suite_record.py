@@ -28,6 +28,12 @@ def source_version(root: Path) -> str:
     return f"{commit}+{digest.hexdigest()[:8]}"
 
 
+def make_settings(makeflags: str) -> str:
+    """Returns the variables on make's command line that can shorten a suite, such as ``CHAOS_SECONDS=10``."""
+    variables = makeflags.partition("-- ")[2].split()
+    return " ".join(sorted(word for word in variables if not word.startswith(("SUITES=", "PARALLEL=", "STATUS="))))
+
+
 def _is_source(name: str) -> bool:
     return not (name.startswith(".") or name.endswith((".so", ".egg-info")) or name in _GENERATED)
 
@@ -35,28 +41,45 @@ def _is_source(name: str) -> bool:
 class SuiteRecord:
     """A JSON file that maps each suite to its latest outcome and the source version on which it ran."""
 
-    def __init__(self, path: Path, version: str) -> None:
+    def __init__(self, path: Path, version: str, settings: str = "") -> None:
+        self._settings = settings
         self._path = path
         self._version = version
         self._lock = threading.Lock()
         self._entries: dict[str, dict[str, Any]] = json.loads(path.read_text()) if path.exists() else {}
 
-    def add(self, name: str, result: str, seconds: float) -> None:
+    def add(self, name: str, result: str, seconds: float, skipped: int) -> None:
         """Stores a result immediately, so that an interrupted run keeps it."""
         with self._lock:
-            self._entries[name] = {"result": result, "seconds": round(seconds), "commit": self._version}
+            self._entries[name] = {
+                "result": result,
+                "seconds": round(seconds),
+                "commit": self._version,
+                "settings": self._settings,
+                "skipped": skipped,
+            }
             self._path.parent.mkdir(parents=True, exist_ok=True)
             partial = self._path.with_suffix(".partial")
             partial.write_text(json.dumps(self._entries, indent=2))
             partial.replace(self._path)
 
     def is_current(self, name: str) -> bool:
-        """Whether the suite has passed on the current sources."""
+        """Whether the suite has passed on the current sources, with the current settings."""
         entry = self._entries.get(name, {})
-        return (entry.get("result"), entry.get("commit")) == ("passed", self._version)
+        return (entry.get("result"), entry.get("commit"), entry.get("settings")) == (
+            "passed",
+            self._version,
+            self._settings,
+        )
 
     def describe(self, name: str) -> str:
         """Returns the suite's latest result and commit, and reports a result that is missing or out of date."""
         if (entry := self._entries.get(name)) is None:
             return "missing"
-        return f"{entry['result']} on {entry['commit']}" + ("" if entry["commit"] == self._version else ", out of date")
+        parts = (
+            f"{entry['result']} on {entry['commit']}",
+            entry["settings"] and f"with {entry['settings']}",
+            entry["skipped"] and f"{entry['skipped']} skipped",
+            entry["commit"] != self._version and "out of date",
+        )
+        return ", ".join(filter(None, parts))

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tools import ROOT
-from tools.suite_record import SuiteRecord, source_version
+from tools.suite_record import SuiteRecord, make_settings, source_version
 
 LOG_DIRECTORY = ROOT / "build" / "suites"
 BUILD = "build"
@@ -168,7 +168,7 @@ def run(
         outcome = outcomes[name] = _run_suite(commands[name], log)
         report(f"{name}: {outcome.result}")
         if record:
-            record.add(name, outcome.result, outcome.seconds)
+            record.add(name, outcome.result, outcome.seconds, len(outcome.skip_reasons))
 
     names = list(commands)
     builds = max((names.index(name) + 1 for name in (BUILD, ARTIFACTS) if name in names), default=0)
@@ -229,7 +229,9 @@ def main() -> int:
     commands = {name: [*make, *arguments[name].split()] for name in available}
     if options.level != "test-all":
         return run({name: commands[name] for name in names}, options.parallel)
-    record = SuiteRecord(LOG_DIRECTORY / "results.json", source_version(ROOT))
+    record = SuiteRecord(
+        LOG_DIRECTORY / "results.json", source_version(ROOT), make_settings(os.environ.get("MAKEFLAGS", ""))
+    )
     return resume(commands, record, [] if options.status else names if options.only else None, options.parallel)
 
 
