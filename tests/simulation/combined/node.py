@@ -67,7 +67,7 @@ class CombinedNode(LeaseNode):
     def create_member(self) -> None:
         self._wake_times: set[int] = set()
         self.used_bytes, self.reloaded_at = INTERPRETER_BYTES, self.world.now
-        self._measured_buffer_bytes = 0
+        self._measured_buffer_bytes, self._is_commit_urgent = 0, False
         self.engine: Any = LoopEngine(self)
         self.workers: Any = LoopWorkers(self)
         config, logger = self._config, Logger("error", stream=io.StringIO())
@@ -102,6 +102,9 @@ class CombinedNode(LeaseNode):
         self.world.starting = self
         self.node.turn()
         self.schedule_flush()
+        if self.member.store.backpressure and not (self.is_stalled or self._is_commit_urgent):
+            self._is_commit_urgent = True
+            self.world.later(self, 1, 1, self.tick)
         if self.member.snapshot_receiver.in_progress:
             self.reloaded_at = self.world.now
         if self.member.store.exceeds_quota(self.member.store.quota_bytes // 2):
@@ -142,6 +145,7 @@ class CombinedNode(LeaseNode):
     def tick(self) -> None:
         """Runs the drain thread and the backend thread. The node schedules its own ticks."""
         log, store = self.member.log, self.member.store
+        is_urgent, self._is_commit_urgent = self._is_commit_urgent, False
         has_grown = store.backend.buffered_bytes > max(self._measured_buffer_bytes, self._config.memory_limit // 4)
         if self._config.memory_limit and (has_grown or self.rng.random() < MEASURED_TICK_SHARE):
             self._check_memory()
@@ -157,6 +161,8 @@ class CombinedNode(LeaseNode):
             self.commit_store()
             while store.backpressure and store.backend.commit_now():
                 pass
+        if is_urgent:
+            self.wake_after(0)
 
     def flush(self) -> None:
         if self.is_stalled and self.medium == "disk":

@@ -44,6 +44,8 @@ DEADLINE_TIMEOUTS = 10
 """A client's deadline, in election timeouts. It exceeds the members' request timeout."""
 LATE_TIMEOUTS = 4
 """Election timeouts by which a lease's expiry or a watch's event may be late."""
+BUSY_ENTRIES = 20
+"""A healthy leader with this many unapplied entries may pause the lease time (E4)."""
 VOLUME_FAULT_TIMEOUTS = (2, 15, 30, 30)
 CHUNK_BYTES = 2 * MIB
 PATCHES: Mapping[Any, Mapping[str, Any]] = {
@@ -260,6 +262,10 @@ class CombinedWorld(LeaseWorld):
         self.coverage.close_window()
 
     def _check_leases(self) -> None:
+        for leader in self.leaders():
+            is_busy = leader.raft.commit_index - leader.store.applied >= BUSY_ENTRIES
+            if is_busy and self._is_healthy(leader.id):
+                self._renewed_at = {lease: max(time, self.now) for lease, time in self._renewed_at.items()}
         for lease, ttl in self.checks.model.leases.items():
             since = max(self._renewed_at.setdefault(lease, self.now), self._settled_at)
             in_time = self.now <= since + ttl * SECOND + LATE_TIMEOUTS * self.election_timeout
