@@ -205,6 +205,8 @@ class InjectedBug:
     shape: Callable[[random.Random], Setup] = everything
     classes: Mapping[str, Any] = field(default_factory=dict)
     world_class: type[MemberWorld] = MemberWorld
+    first_seed: int = 0
+    """The seed at which the search starts. A seed that has found the bug before shortens the search."""
 
     def world(self, seed: int) -> MemberWorld:
         return self.world_class(seed, self.shape(random.Random(seed)), **self.classes)

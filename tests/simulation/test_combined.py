@@ -1,0 +1,55 @@
+"""The combined test on fixed seeds, and the injected bugs that its general checks must find."""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+from collections import Counter
+
+import pytest
+
+from tests.simulation.checks import Violation
+from tests.simulation.combined.configuration import combined
+from tests.simulation.combined.injected_bugs import BUGS
+from tests.simulation.combined.world import MECHANISMS
+from tests.simulation.injected_member_bugs import InjectedBug
+from tests.simulation.soak_runs import Run, play
+from tests.support.combined import coverage
+
+SEEDS = range(20)
+MAX_SEEDS_PER_BUG = 100
+
+
+def run_of(seed: int) -> Run:
+    return Run("combined", seed, combined(random.Random(seed)))
+
+
+def test_fixed_seeds_pass_and_run_every_mechanism() -> None:
+    counts: Counter[str] = Counter()
+    for seed in SEEDS:
+        outcome = play(run_of(seed))
+        assert not outcome.rule, f"{outcome.text}\nmake soak REPLAY='{outcome.run.line()}'"
+        assert outcome.counts["calls that had to be served"], f"seed {seed} never checked availability"
+        counts.update(outcome.counts)
+    assert not coverage.never_ran(counts, MECHANISMS), coverage.report(counts, MECHANISMS)
+
+
+def test_a_run_is_reproduced_from_its_replay_line() -> None:
+    run = Run("combined", 0, dataclasses.replace(run_of(0).setup, duration=500))
+    first, second = play(run), play(Run.parse(run.line()))
+    assert first.counts["writes acknowledged"]
+    assert (first.trace, first.counts) == (second.trace, second.counts)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
+def test_injected_bug_is_found(bug: InjectedBug) -> None:
+    for seed in range(bug.first_seed, bug.first_seed + MAX_SEEDS_PER_BUG):
+        try:
+            bug.world(seed).run()
+        except Violation as violation:
+            print(f"seed {seed}: {violation}")
+            assert violation.rule in bug.found_by
+            assert not play(run_of(seed)).text, "the seed also fails without the bug"
+            return
+    pytest.fail(f"not found in {MAX_SEEDS_PER_BUG} seeds")
