@@ -35,6 +35,11 @@ class Certificates:
             *("--peer-client-cert-auth", "--peer-trusted-ca-file", authority),
         ]
 
+    def client_arguments(self, prefix: str) -> list[str]:
+        """Returns the TLS flags of a command that connects as a client."""
+        files = {"cacert": self._authority.file, "cert": self._client.cert, "key": self._client.key}
+        return [f"{prefix}{name}={file}" for name, file in files.items()]
+
     def line(self, endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
         """Opens a client channel."""
         key, chain = self._client.pem()

@@ -9,12 +9,13 @@ from __future__ import annotations
 import random
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from raftkv_node.pb import rpc_pb2
 
-from tests.chaos.load import LARGE, Delete, Op, Put, Record, Session, Txn, Watcher
+from tests.chaos.load import LARGE, LONG_CALL_SECONDS, Delete, Op, Put, Range, Record, Session, Txn, Watcher
 from tests.chaos.members import DESCRIPTORS, ChaosCluster, ChaosMember, Patience
 from tests.support.histories.records import Outcome
 
@@ -26,6 +27,8 @@ MOST_VALUES = 150
 """75 MB in total, which is more than a member buffers for one connection."""
 STREAM_SECONDS = (60.0, 90.0)
 CONNECT_SECONDS = 1.0
+STALL_SECONDS = 2.0
+RETRY_SECONDS = 0.1
 TOLD_SECONDS = 180.0
 """Long, because other faults may still be active."""
 
@@ -61,7 +64,7 @@ class LargeValues:
                 return f"{count} values, {len(watchers)} watchers"
 
     def watched_by_who_stops_reading(self, seed: str, enough: threading.Event) -> str:
-        """Pauses watchers until their streams fill up, then resumes them. Returns a summary."""
+        """Pauses watchers and a reader until their streams fill up, then resumes them. Returns a summary."""
         rng = random.Random(seed)
         with self._session(seed) as session:
             first, _ = self._write(session, rng, 1, enough)
@@ -69,6 +72,8 @@ class LargeValues:
                 for one in watchers:
                     one.pause()
                 _, count = self._write(session, rng, MOST_VALUES, enough)
+                session.call(Range(key=LARGE, range_end=LARGE_END), LONG_CALL_SECONDS)
+                session.stream(Range(key=LARGE, range_end=LARGE_END), STALL_SECONDS)
                 enough.wait()
                 for one in watchers:
                     one.go_on()
@@ -98,6 +103,7 @@ class LargeValues:
                 first = first or int(operation.response.header.revision)  # type: ignore[attr-defined]
                 count += AT_ONCE
             else:
+                time.sleep(RETRY_SECONDS)
                 session.go_to(rng.choice(self._cluster.members))
         return first, count
 

@@ -19,13 +19,15 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
+from itertools import permutations
 from pathlib import Path
 
 from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
 
 from tests.chaos.client_faults import LargeValues, idle_connections
+from tests.chaos.copies import Copies
 from tests.chaos.disks import Trouble
 from tests.chaos.links import FREE, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
@@ -120,8 +122,8 @@ def closed(place: Path, rng: random.Random) -> Iterator[None]:
 class Injector:
     """Injects the faults of one round into a cluster, and tracks which faults are active."""
 
-    def __init__(self, cluster: ChaosCluster, record: Record, watcher: type[Watcher] = Watcher) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: ChaosCluster, record: Record, copies: Copies, watcher: type[Watcher] = Watcher) -> None:
+        self._cluster, self._copies = cluster, copies
         self._large = LargeValues(cluster, record, watcher)
         self._effects = Effects(cluster.links)
         self._lock = threading.Lock()
@@ -156,6 +158,7 @@ class Injector:
             Kind.LARGE_VALUES: self._write_large_values,
             Kind.CERTIFICATES: self._renew_certificates,
             Kind.FILES_CLOSED: self._close_files,
+            Kind.KILL_COPIERS: self._kill_copiers,
         }
 
     # -- the round -----------------------------------------------------------------------------------------------------
@@ -291,6 +294,12 @@ class Injector:
                 for member in members:
                     member.start()
 
+    def _kill_copiers(self, planned: Planned, _rng: random.Random) -> None:
+        with self._copies.lock, self._standing(planned.kind):
+            self._copies.kill()
+            self._stand(planned)
+            self._copies.start()
+
     def _stop_leader(self, planned: Planned, _rng: random.Random) -> None:
         leader = self._find_leader()
         with ExitStack() as stack:
@@ -315,6 +324,11 @@ class Injector:
             member.thaw()
 
     # -- links ---------------------------------------------------------------------------------------------------------
+
+    def long_round_trips(self) -> AbstractContextManager[None]:
+        """Applies the epoch's round-trip time to the links of the current members. It does not count as a fault."""
+        pairs = list(permutations((one.number for one in self._cluster.members), 2))
+        return self._effects.applied(pairs, Rule(delay_ms=self._cluster.epoch.round_trip_ms / 2))
 
     def _cut(self, planned: Planned, rng: random.Random) -> None:
         """Partitions one or more members from the rest, cuts one direction, or resets and refuses connections."""
@@ -370,7 +384,7 @@ class Injector:
             return
         with ExitStack() as stack:
             stack.callback(self._ring.release)
-            for member in self._take(stack, self._shuffled(rng), 1):
+            for member in self._take(stack, [one for one in self._shuffled(rng) if one.ring is not None], 1):
                 with self._standing(planned.kind, member.name):
                     member.kill()
                     assert member.ring is not None
@@ -463,7 +477,8 @@ class Injector:
         """Checks that a member refuses to start without access to its files, and loses no data once access returns."""
         with ExitStack() as stack:
             for member in self._take(stack, self._shuffled(rng), 1):
-                place = member.data_dir / rng.choice(NEEDED_FILES)
+                name = rng.choice(NEEDED_FILES)
+                place = (member.folder if name == "wal" and member.setup.wal_dir else member.data_dir) / name
                 with self._standing(planned.kind, f"{member.name}, {place.name}"):
                     member.kill()
                     with closed(place, rng):

@@ -1,8 +1,8 @@
 """Clients and watchers that generate load and record requests, responses, timestamps and watch events.
 
 Each client has one call in flight at a time and occasionally switches to a random member. Calls are recorded in the
-format of the history checker. A call is *failed* only if it certainly never takes effect: the request was rejected as
-invalid, or was never sent because no connection was established. Any other call without a response is *unknown*.
+format of the history checker. A call is *failed* only if it certainly never takes effect (`errors.REFUSALS`).
+Any other call without a response is *unknown*.
 
 Besides the shared keys, each client has a counter that only that client writes. The durability of acknowledged writes
 is therefore checked twice: by the history checker, and by comparing the counters.
@@ -10,30 +10,36 @@ is therefore checked twice: by the history checker, and by comparing the counter
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import random
 import threading
 import time
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import count, pairwise
 from typing import Any
 
 import grpc
 from google.protobuf.message import Message
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from google.protobuf.message_factory import GetMessageClass
+from raftkv_node.pb import admin_pb2, lock_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.store import EtcdError
 
-from tests.chaos.members import ChaosCluster, ChaosMember
+from tests.chaos.errors import LOGIN_REQUIRED, NEVER_SENT, REFUSALS, Failure
+from tests.chaos.members import ChaosCluster, ChaosMember, Metadata, NotHealed, Patience, log_in
+from tests.support.histories.leases import LEASE_REQUESTS
 from tests.support.histories.records import History, Operation, Outcome, Watch
 
 KEYS = [b"k%d" % number for number in range(8)]
 FENCE = b"fence"
 CALL_SECONDS = 3.0
+LONG_CALL_SECONDS = 20.0
 STAY_CALLS = 20
 """Average number of calls before a client switches members."""
-PAUSE_SECONDS = 0.03
 WATCH_SECONDS = (2.0, 9.0)
 """A watch stream is cancelled after a time in this range, and resumed on another member."""
 PROGRESS_SECONDS = (0.2, 2.0)
@@ -41,13 +47,21 @@ PROGRESS_SECONDS = (0.2, 2.0)
 ALL = b"\0"
 LARGE = b"large/"
 """Key prefix of large values. Clients read only keys that sort before it, or large values would dominate the load."""
-LARGE_BYTES = 100_000
+LARGE_BYTES = 1000
 """Values of at least this size are recorded as digests."""
-_REFUSED = {grpc.StatusCode.OUT_OF_RANGE, grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED}
-_NEVER_SENT = "failed to connect to all addresses"
+KEPT_BYTES = 48
+"""Length of the prefix that is kept with a digest. It includes the value's unique tag, so values keep their order."""
+_RPCS = {
+    method.name: method
+    for module in (admin_pb2, lock_pb2, rpc_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+}
+_RPC_OF_REQUEST = {method.input_type: name for name, method in _RPCS.items() if name != "RangeStream"}
 
 Put, Delete, Range, Txn = rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.RangeRequest, rpc_pb2.TxnRequest
 Op, Compare = rpc_pb2.RequestOp, rpc_pb2.Compare
+_IN_HISTORY = (Put, Delete, Range, Txn, rpc_pb2.CompactionRequest, *LEASE_REQUESTS)
 
 
 @dataclass
@@ -62,6 +76,28 @@ class Record:
     """The last number that was acknowledged, by key."""
     sent: dict[bytes, int] = field(default_factory=dict)
     past_wanted: bool = False
+    auth: bool = False
+    """Whether clients log in."""
+    tokens: dict[tuple[str, str], Metadata] = field(default_factory=dict)
+    """The metadata of logged-in users, by member name and user."""
+    lease_ids: Iterator[int] = field(default_factory=lambda: count(1))
+    min_call_seconds: float = 0.0
+    """Raises the timeout of all calls while no fault is injected."""
+    failures: list[Failure] = field(default_factory=list)
+    """Failed calls that are not yet explained."""
+    mechanisms: deque[str] = field(default_factory=deque)
+    """Mechanisms that clients have used and that the coverage does not include yet."""
+    problems: list[Exception] = field(default_factory=list)
+    """Findings of background threads."""
+
+    def raise_problems(self) -> None:
+        if self.problems:
+            raise self.problems[0]
+
+    def allow(self, client: str, *requests: Message) -> None:
+        """Records writes that a member may perform on behalf of a client from now on."""
+        with self.lock:
+            self.history.operations += [Operation(client, request, time.monotonic()) for request in requests]
 
     @contextmanager
     def past_kept(self) -> Iterator[None]:
@@ -94,14 +130,26 @@ def lean(message: Message) -> None:
             for one in (content,) if isinstance(content, Message) else content:
                 lean(one)
         elif one_field.name == "value" and len(content) >= LARGE_BYTES:
-            message.value = b"sha256:" + hashlib.sha256(content).digest()  # type: ignore[attr-defined]
+            message.value = content[:KEPT_BYTES] + hashlib.sha256(content).digest()  # type: ignore[attr-defined]
+
+
+def _send(line: grpc.Channel, rpc: str, request: Message, stall_seconds: float, **options: Any) -> Message:
+    """Calls an RPC with one request. The messages of a response stream are merged."""
+    method = _RPCS[rpc]
+    path, parse = f"/{method.containing_service.full_name}/{rpc}", GetMessageClass(method.output_type).FromString
+    if not method.server_streaming:
+        return parse(line.unary_unary(path)(request.SerializeToString(), **options))
+    messages = line.unary_stream(path)(request.SerializeToString(), **options)
+    time.sleep(stall_seconds)
+    response = parse(b"".join(messages))
+    return response.range_response if rpc == "RangeStream" else response
 
 
 class Session:
     """Sends and records the calls of one client."""
 
-    def __init__(self, name: str, record: Record) -> None:
-        self.name, self._record = name, record
+    def __init__(self, name: str, record: Record, user: str = "root") -> None:
+        self.name, self._record, self._user = name, record, user
         self._line: grpc.Channel | None = None
         self.member: ChaosMember | None = None
 
@@ -114,36 +162,66 @@ class Session:
             self._line.close()
             self._line = None
 
+    @contextmanager
+    def at(self, member: ChaosMember) -> Iterator[Session]:
+        """Connects to a member for the duration of the block."""
+        self.go_to(member)
+        try:
+            yield self
+        finally:
+            self.close()
+
     def call(self, request: Message, seconds: float = CALL_SECONDS) -> Operation:
         """Sends one request and records its outcome."""
-        assert self.member is not None and self._line is not None
-        stub = rpc_pb2_grpc.KVStub(self._line)
-        method: Any = {
-            Put: stub.Put,
-            Delete: stub.DeleteRange,
-            Range: stub.Range,
-            Txn: stub.Txn,
-            rpc_pb2.CompactionRequest: stub.Compact,
-        }[type(request)]
-        life = self.member.life
-        operation = Operation(self.name, request, time.monotonic())
+        return self._exchange(_RPC_OF_REQUEST[request.DESCRIPTOR], request, seconds)
+
+    def stream(self, request: Range, stall_seconds: float = 0.0) -> Operation:
+        """Reads a range with RangeStream, after not reading for some time. The history records it as a Range."""
+        return self._exchange("RangeStream", request, CALL_SECONDS + 2 * stall_seconds, stall_seconds)
+
+    def insist(self, request: Message, *repeated: EtcdError) -> Any:
+        """Retries a request and returns its response. The `repeated` errors show that an attempt has succeeded."""
+        attempts: list[Operation] = []
+
+        def attempt() -> bool:
+            attempts.append(self.call(copy.copy(request), LONG_CALL_SECONDS))
+            return attempts[-1].outcome is Outcome.OK or attempts[-1].error in [one.message for one in repeated]
+
         try:
-            operation.response = method(request, timeout=seconds)
+            Patience(f"response from {self.member.name}").until(attempt)
+        except NotHealed as error:
+            raise NotHealed(f"{error}{attempts[-1].describe()}") from None
+        return attempts[-1].response
+
+    def _exchange(self, rpc: str, request: Message, seconds: float, stall_seconds: float = 0.0) -> Operation:
+        assert self.member is not None and self._line is not None
+        life, login, tokens = self.member.life, (self.member.name, self._user), self._record.tokens
+        seconds = max(seconds, self._record.min_call_seconds)
+        operation = Operation(self.name, request, time.monotonic())
+        sent = "Authenticate"
+        try:
+            token = tokens.get(login, ())
+            if self._record.auth and not token:
+                token = tokens[login] = log_in(self._line, self._user, seconds)
+            sent = rpc
+            operation.response = _send(self._line, rpc, request, stall_seconds, timeout=seconds, metadata=token)
             operation.outcome = Outcome.OK
             operation.returned = time.monotonic()
             if self.member.life == life:
                 operation.session = f"{self.name}/{self.member.name}/{life}"
         except grpc.RpcError as error:
-            operation.error = str(error.details())
-            if error.code() in _REFUSED or _NEVER_SENT in operation.error:
-                operation.outcome = Outcome.FAILED
-                operation.returned = time.monotonic()
+            operation.error, now = str(error.details()), time.monotonic()
+            if sent != rpc or operation.error.startswith(REFUSALS):
+                operation.outcome, operation.returned = Outcome.FAILED, now
+            if operation.error in LOGIN_REQUIRED:
+                tokens.pop(login, None)
+            timing = operation.invoked, now - operation.invoked
+            self._record.failures.append(Failure(self.member, self._user, sent, *timing, error.code(), operation.error))
         self._keep(operation)
         return operation
 
     def _keep(self, operation: Operation) -> None:
-        reads = isinstance(operation.request, Range)
-        if operation.outcome is not Outcome.OK and (reads or _NEVER_SENT in operation.error):
+        if not isinstance(operation.request, _IN_HISTORY) or NEVER_SENT in operation.error:
             return  # the call constrains nothing in the history
         lean(operation.request)
         if operation.response is not None:
@@ -156,6 +234,9 @@ class Session:
 
 class Client(threading.Thread):
     """A client thread that sends random requests from `start` until `stop`."""
+
+    pause_seconds = 0.03
+    """Average pause between two steps."""
 
     def __init__(
         self,
@@ -178,17 +259,27 @@ class Client(threading.Thread):
         self._ending.set()
 
     def run(self) -> None:
-        while not self._ending.is_set():
-            if self._session.member is None or self._rng.random() < 1 / STAY_CALLS:
-                self._session.go_to(self._rng.choice(self._cluster.members))
-            request = self._request()
-            operation = self._session.call(request)
-            if operation.outcome is Outcome.OK:
-                self._remember(operation)
-            else:
-                self._session.go_to(self._rng.choice(self._cluster.members))
-            self._ending.wait(self._rng.random() * 2 * PAUSE_SECONDS)
+        try:
+            while not self._ending.is_set():
+                if self._session.member is None or self._rng.random() < 1 / STAY_CALLS:
+                    self._session.go_to(self._rng.choice(self._cluster.members))
+                self._step()
+                self._ending.wait(self._rng.random() * 2 * self.pause_seconds)
+        except Exception as error:
+            self._record.problems.append(error)
         self._session.close()
+
+    def _step(self) -> None:
+        self._call(self._request())
+
+    def _call(self, request: Message) -> Any:
+        """Returns the response. After an error, it switches members and returns None."""
+        operation = self._session.call(request)
+        if operation.outcome is Outcome.OK:
+            self._remember(operation)
+        else:
+            self._session.go_to(self._rng.choice(self._cluster.members))
+        return operation.response
 
     def _remember(self, operation: Operation) -> None:
         request, response = operation.request, operation.response
@@ -267,6 +358,8 @@ class Watcher(threading.Thread):
         """All events up to this revision have been received."""
         self.watch: Watch | None = None
         self.resumed = 0
+        self.options: dict[str, Any] = {}
+        """Further fields of the create request."""
 
     def stop(self) -> None:
         self._ending.set()
@@ -291,17 +384,19 @@ class Watcher(threading.Thread):
         while not self._ending.is_set():
             member = self._rng.choice(self._cluster.members)
             if member.running:
-                with member.line() as line:
-                    self._follow(rpc_pb2_grpc.WatchStub(line))
+                with member.line() as line, suppress(grpc.RpcError):
+                    token = log_in(line, "root", CALL_SECONDS) if self._record.auth else ()
+                    self._follow(rpc_pb2_grpc.WatchStub(line), token)
             self._ending.wait(0.1)
 
-    def _follow(self, stub: rpc_pb2_grpc.WatchStub) -> None:
+    def _follow(self, stub: rpc_pb2_grpc.WatchStub, token: Metadata) -> None:
         create = rpc_pb2.WatchCreateRequest(
             key=self._key,
             range_end=self._end,
             start_revision=self._next,
             prev_kv=self._prev_kv,
             progress_notify=True,
+            **self.options,
         )
         asks_no_more = threading.Event()
         pause = random.Random(self._rng.random())
@@ -313,14 +408,12 @@ class Watcher(threading.Thread):
 
         watch = Watch(self.name, create)
         try:
-            self._call = stub.Watch(requests(), timeout=self._rng.uniform(*self._stream_seconds))
+            self._call = stub.Watch(requests(), timeout=self._rng.uniform(*self._stream_seconds), metadata=token)
             for response in self._call:
                 self._reading.wait()
                 self._take(watch, response)
                 if response.canceled or self._ending.is_set():
                     return
-        except grpc.RpcError:
-            pass
         finally:
             asks_no_more.set()
             self._call.cancel()

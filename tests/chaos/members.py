@@ -6,6 +6,7 @@ Member numbers are never reused, so the replacement for a member that lost its l
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -19,14 +20,19 @@ import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
 from tests.chaos.certificates import Certificates
+from tests.chaos.configuration import Epoch, Medium, MemberSetup
 from tests.chaos.disks import Disk
 from tests.chaos.links import Links, link_host, listen_host
 from tests.support.server.processes import NodeProcess, channel, free_ports
+from tests.support.server.users import Service
+from tools.releases import PREVIOUS, program
 
 MAX_MEMBERS = 60
 HEAL_SECONDS = 90.0
@@ -42,6 +48,19 @@ LIMITED = [
     *(("setpriv", f"--inh-caps={_OVERRIDES}", f"--bounding-set={_OVERRIDES}") if os.geteuid() == 0 else ()),
 ]
 _ANY_SIZE = ("grpc.max_receive_message_length", -1)
+PASSWORD = "chaos"
+Metadata = tuple[tuple[str, str], ...]
+
+
+def log_in(line: grpc.Channel, user: str, seconds: float) -> Metadata:
+    """Returns the metadata for the calls of a user. It is empty while authentication is disabled."""
+    request = rpc_pb2.AuthenticateRequest(name=user, password=PASSWORD)
+    try:
+        return (("token", rpc_pb2_grpc.AuthStub(line).Authenticate(request, timeout=seconds).token),)
+    except grpc.RpcError as error:
+        if error.details() != AUTH_NOT_ENABLED.message:
+            raise
+        return ()
 
 
 def host_name(number: int) -> str:
@@ -67,6 +86,8 @@ class ChaosMember(NodeProcess):
     """A member whose peer traffic passes through the link proxy and whose wall clock can be shifted."""
 
     number: int = 0
+    setup: MemberSetup = field(default_factory=MemberSetup)
+    reverted_fix: str = ""
     clock_library: Path = Path()
     ring: Path | None = None
     disk: Disk | None = None
@@ -94,6 +115,16 @@ class ChaosMember(NodeProcess):
     def clock_file(self) -> Path:
         return self.folder / "clock"
 
+    @property
+    def mechanisms_file(self) -> Path:
+        return self.folder / "mechanisms"
+
+    def _program(self) -> list[str]:
+        if not (self.setup.probed or self.reverted_fix):
+            return program(PREVIOUS if self.setup.previous_release else "")
+        sources = ["env", "--unset=PYTHONPATH", sys.executable, "-m", "tests.chaos.probed_member"]
+        return [*sources, str(self.mechanisms_file), json.dumps(self.setup.thresholds), self.reverted_fix]
+
     def command(self) -> list[str]:
         client = f"http://{self.endpoint}"
         command = [f"{self.scheme}://{self.endpoint}" if part == client else part for part in super().command()]
@@ -103,7 +134,7 @@ class ChaosMember(NodeProcess):
         if self.certificates is not None:
             command += self.certificates.arguments(self.name)
             command += ["--listen-metrics-urls", f"http://127.0.0.1:{self.metrics_port}"]
-        return [*LIMITED, *command]
+        return [*LIMITED, *self._program(), *command[1:]]
 
     def line(self) -> grpc.Channel:
         """Opens a client channel to this member."""
@@ -128,6 +159,7 @@ class ChaosMember(NodeProcess):
         self.folder.mkdir(parents=True, exist_ok=True)
         lines = [f"{link_host(self.number, other)} {host_name(other)}" for other in range(1, MAX_MEMBERS + 1)]
         (self.folder / "hosts").write_text("\n".join(lines) + "\n")
+        self.mechanisms_file.touch()
         self.shift_clock(0)
         if self.certificates is not None:
             self.certificates.renew(self.name, host_name(self.number))
@@ -142,14 +174,10 @@ class ChaosMember(NodeProcess):
     def start(self) -> None:
         self.life += 1
         self.stopped = False
-        shifted = {"LD_PRELOAD": str(self.clock_library), "WALLCLOCK_FILE": str(self.clock_file)}
-        with _ENVIRONMENT:
-            os.environ.update(shifted)
-            try:
-                super().start()
-            finally:
-                for name in shifted:
-                    del os.environ[name]
+        super().start()
+
+    def command_prefix(self) -> list[str]:
+        return ["env", f"LD_PRELOAD={self.clock_library}", f"WALLCLOCK_FILE={self.clock_file}"]
 
     def freeze(self) -> None:
         self.stopped = True
@@ -180,9 +208,6 @@ class ChaosMember(NodeProcess):
         return self.running and not self.stopped and self.get("/health?serializable=true")[0] == 200
 
 
-_ENVIRONMENT = threading.Lock()
-
-
 class Patience:
     """Retries until a timeout. The failure includes the last attempt's error."""
 
@@ -190,7 +215,7 @@ class Patience:
         self._what, self._end = what, time.monotonic() + seconds
         self._seconds = seconds
 
-    def until(self, attempt: Callable[[], bool]) -> None:
+    def until(self, attempt: Callable[[], bool], pause_seconds: float = 0.1) -> None:
         said = ""
         while True:
             try:
@@ -200,7 +225,7 @@ class Patience:
                 said = str(error.details())
             if time.monotonic() > self._end:
                 raise NotHealed(f"no {self._what} within {self._seconds:.0f} s: {said}")
-            time.sleep(0.1)
+            time.sleep(pause_seconds)
 
 
 class NotHealed(AssertionError):
@@ -213,13 +238,15 @@ class ChaosCluster:
     def __init__(
         self,
         root: Path,
-        size: int,
-        rings: Path | None,
+        epoch: Epoch,
+        rings: Path,
         links: Links,
         port: int,
         with_disks: bool,
         certificates: Certificates | None = None,
+        reverted_fix: str = "",
     ) -> None:
+        self.epoch, self._reverted_fix = epoch, reverted_fix
         self.root, self.rings, self.links, self.port = root, rings, links, port
         self._with_disks, self.certificates = with_disks, certificates
         self._clock_library = build_clock(root)
@@ -228,28 +255,38 @@ class ChaosCluster:
         self.members: list[ChaosMember] = []
         self.made: list[ChaosMember] = []
         """Every member that was ever created, including those that never joined."""
-        for number in range(1, size + 1):
-            self.members.append(self._make(number))
+        for number, setup in enumerate(epoch.members, 1):
+            self.members.append(self._make(number, setup))
         initial_cluster_of = ",".join(f"{one.name}={one.peer_url}" for one in self.members)
         for one in self.members:
             one.arguments += ["--initial-cluster", initial_cluster_of]
 
-    def _make(self, number: int) -> ChaosMember:
+    def _make(self, number: int, setup: MemberSetup) -> ChaosMember:
         folder = self.root / f"n{number}"
         disk = Disk(folder) if self._with_disks else None
         port, metrics_port = free_ports(2)
-        member = ChaosMember(f"n{number}", folder, port, self.port, number=number, disk=disk)
+        member = ChaosMember(f"n{number}", folder, port, self.port, number=number, disk=disk, setup=setup)
+        member.reverted_fix = self._reverted_fix
         member.certificates, member.metrics_port = self.certificates, metrics_port
         member.clock_library = self._clock_library
         member.arguments = [
             *("--minimum-durability", "process", "--newest-disk-patience", "3s"),
             # Small, so that a member that is down for a few seconds sometimes needs a snapshot.
             *("--log-retention-entries", "400", "--log-retention-bytes", "2Mi"),
+            f"--memory-limit={setup.memory_limit_mib << 20}",
+            *self.epoch.flags(),
+            *setup.flags,
         ]
-        if self.rings is not None:
-            member.ring = self.rings / member.name
+        if setup.medium is not Medium.DISK:
+            member.ring = folder / "buffer" if setup.medium is Medium.LOCAL_DISK else self.rings / member.name
             member.ring.mkdir(parents=True)
-            member.arguments += ["--adr-path", str(member.ring), "--adr-size", "4Mi"]
+            member.arguments += [f"--adr-path={member.ring}", f"--adr-size={setup.buffer_mib}Mi"]
+            member.arguments += [f"--adr-medium={setup.medium}"]
+        if setup.wal_dir:
+            member.arguments += [f"--wal-dir={folder / 'wal'}"]
+        if setup.audit_log:
+            member.arguments += [f"--audit-log-path={folder / 'audit'}", "--audit-log-max-size=1Mi"]
+            member.arguments += ["--audit-write-prefixes=k,large/", "--audit-read-prefixes=k"]
         member.prepare()
         self.links.add(number)
         self.made.append(member)
@@ -278,16 +315,16 @@ class ChaosCluster:
             self._ask("removal", lambda stub: self._remove(stub, lost))
             lost.gone = True
             others = [one for one in self.members if one is not lost]
-            fresh = self.join(others)
+            fresh = self.join(others, lost.setup)
             self._ask("promotion", lambda stub: self._promote(stub, fresh))
             self.members = [*others, fresh]
             fresh.busy.release()
             self._forget(lost)
             return fresh
 
-    def join(self, others: list[ChaosMember]) -> ChaosMember:
+    def join(self, others: list[ChaosMember], setup: MemberSetup) -> ChaosMember:
         """Adds and starts a learner with an empty disk. It is returned locked, so that no fault targets it."""
-        fresh = self._make(len(self.made) + 1)
+        fresh = self._make(len(self.made) + 1, setup)
         self._ask("addition", lambda stub: self._add(stub, fresh))
         known = ",".join(f"{one.name}={one.peer_url}" for one in [*others, fresh])
         fresh.arguments += ["--initial-cluster", known, "--initial-cluster-state", "existing"]
@@ -295,7 +332,7 @@ class ChaosCluster:
         fresh.start()
         return fresh
 
-    def _ask(self, what: str, request: Callable[[rpc_pb2_grpc.ClusterStub], bool]) -> None:
+    def _ask(self, what: str, request: Callable[[Service], bool]) -> None:
         """Sends a request to the members in turn, until it succeeds or is known to have taken effect."""
         turn = 0
 
@@ -306,33 +343,34 @@ class ChaosCluster:
             if not target.running or target.stopped:
                 return False
             with target.line() as line:
-                return request(rpc_pb2_grpc.ClusterStub(line))
+                token = log_in(line, "root", CALL_SECONDS) if self.epoch.auth else ()
+                return request(Service(rpc_pb2_grpc.ClusterStub(line), SimpleNamespace(metadata=token)))
 
         Patience(f"{what} of a member", 2 * HEAL_SECONDS).until(attempt)
 
     @staticmethod
-    def _listed(stub: rpc_pb2_grpc.ClusterStub, member: ChaosMember) -> rpc_pb2.Member | None:
-        listed = stub.MemberList(rpc_pb2.MemberListRequest(linearizable=True), timeout=CALL_SECONDS).members
+    def _listed(stub: Service, member: ChaosMember) -> rpc_pb2.Member | None:
+        listed = stub.MemberList(rpc_pb2.MemberListRequest(linearizable=True)).members
         return next((one for one in listed if member.peer_url in one.peerURLs), None)
 
-    def _remove(self, stub: rpc_pb2_grpc.ClusterStub, member: ChaosMember) -> bool:
+    def _remove(self, stub: Service, member: ChaosMember) -> bool:
         found = self._listed(stub, member)
         if found is not None:
-            stub.MemberRemove(rpc_pb2.MemberRemoveRequest(ID=found.ID), timeout=CALL_SECONDS)
+            stub.MemberRemove(rpc_pb2.MemberRemoveRequest(ID=found.ID))
         return found is None or self._listed(stub, member) is None
 
-    def _add(self, stub: rpc_pb2_grpc.ClusterStub, member: ChaosMember) -> bool:
+    def _add(self, stub: Service, member: ChaosMember) -> bool:
         if self._listed(stub, member) is None:
             request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=True)
-            stub.MemberAdd(request, timeout=CALL_SECONDS)
+            stub.MemberAdd(request)
         return True
 
-    def _promote(self, stub: rpc_pb2_grpc.ClusterStub, member: ChaosMember) -> bool:
+    def _promote(self, stub: Service, member: ChaosMember) -> bool:
         if not member.running:
             member.start()
         found = self._listed(stub, member)
         if found is not None and found.isLearner:
-            stub.MemberPromote(rpc_pb2.MemberPromoteRequest(ID=found.ID), timeout=CALL_SECONDS)
+            stub.MemberPromote(rpc_pb2.MemberPromoteRequest(ID=found.ID))
         return found is not None and not found.isLearner
 
     @staticmethod

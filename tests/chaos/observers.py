@@ -2,6 +2,7 @@
 
 - A write is acknowledged within a timeout.
 - Every member serves linearizable reads.
+- All leases expire once the clients have stopped.
 - All members have the same contents at one revision.
 - Each counter is between its last acknowledged value and its last sent value.
 - Every watch has delivered all events up to that revision.
@@ -12,17 +13,18 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import TracebackType
 
 from raftkv_node.pb import rpc_pb2
 
+from tests.chaos.api_clients import Administrator, ApiClient, wait_for_expiry
 from tests.chaos.load import ALL, FENCE, KEYS, LARGE, Client, Range, Record, Session, Watcher
 from tests.chaos.members import ChaosCluster, Patience
 from tests.support.histories.checker import Contradiction
 from tests.support.histories.records import Outcome
 
-CLIENTS = 6
+CLIENTS = (Client,) * 6
 FENCE_SECONDS = 60.0
 """Maximum time until a write is acknowledged once all faults are healed."""
 STOP_SECONDS = 30.0
@@ -36,13 +38,14 @@ class Witnesses:
         name: str,
         cluster: ChaosCluster,
         record: Record,
-        clients: int = CLIENTS,
+        clients: Sequence[type[Client]] = CLIENTS,
         session: Callable[[str, Record], Session] = Session,
         watcher: type[Watcher] = Watcher,
     ) -> None:
         self.name, self._cluster, self._record, self._session = name, cluster, record, session
         self._clients = [
-            Client(f"client-{number}", record, cluster, f"{name}/{number}", session) for number in range(clients)
+            kind(f"client-{number}", record, cluster, f"{name}/{number}", session)
+            for number, kind in enumerate(clients)
         ]
         ranges = ((ALL, ALL), (ALL, LARGE), (KEYS[0], b""))
         self._watchers = [
@@ -64,16 +67,20 @@ class Witnesses:
         for one in everyone:
             one.join(STOP_SECONDS)
         assert not any(one.is_alive() for one in everyone), "a client hangs"
+        self._record.raise_problems()
 
     def settle(self) -> None:
         """Runs the checks that must pass once all faults are healed."""
         session = self._session("driver", self._record)
         self._fence(session)
         self._cluster.wait_healthy()
-        for one in self._clients:
+        writers = [one for one in self._clients if not isinstance(one, Administrator)]
+        for one in writers:
             one.stop()
-        for one in self._clients:
+        for one in writers:
             one.join(STOP_SECONDS)
+        if any(isinstance(one, ApiClient) for one in writers):
+            wait_for_expiry(self._cluster, self._record)
         revision = max(self._fence(session, FENCE), self._fence(session, KEYS[0]))
         for watcher in self._watchers:
             Patience(f"{watcher.name} at revision {revision}").until(lambda w=watcher: w.reached >= revision)  # type: ignore[misc]
@@ -105,7 +112,7 @@ class Witnesses:
         for member in self._cluster.members:
             session.go_to(member)
             for request in (Range(key=ALL, range_end=ALL), self._past(revision)):
-                answer = self._answer(session, request)
+                answer = session.insist(request)
             contents[member.name] = [one.SerializeToString() for one in answer.kvs]
             self._count(answer)
         if len({tuple(one) for one in contents.values()}) != 1:
@@ -114,19 +121,6 @@ class Witnesses:
     @staticmethod
     def _past(revision: int) -> rpc_pb2.RangeRequest:
         return Range(key=ALL, range_end=ALL, serializable=True, revision=revision)
-
-    @staticmethod
-    def _answer(session: Session, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        found: list[rpc_pb2.RangeResponse] = []
-
-        def attempt() -> bool:
-            operation = session.call(request)
-            if isinstance(operation.response, rpc_pb2.RangeResponse):
-                found.append(operation.response)
-            return bool(found)
-
-        Patience("answered read").until(attempt)
-        return found[0]
 
     def _count(self, answer: rpc_pb2.RangeResponse) -> None:
         """Checks that no counter is below its last acknowledged value or above its last sent value."""

@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 
+from tests.chaos import api_clients, copies
+from tests.chaos.configuration import Epoch
 from tests.chaos.faults import Injector, Struck
 from tests.chaos.load import Record
 from tests.chaos.schedule import Kind
+from tests.support.combined.coverage import PROBES, Coverage
 from tests.support.histories.checker import Checked
 
 STALE = frozenset({"NO_STALE_READ"})
+OTHER = frozenset({"NotHealed", "AssertionError", "Undecided", "ERRORS_ARE_EXPLAINED", "MEMORY_WITHIN_LIMIT"})
+MECHANISMS = (*PROBES, *api_clients.MECHANISMS, *copies.MECHANISMS, *Epoch().features())
 MANY = 3
 """Minimum number of concurrent faults that counts as an overlap."""
 
@@ -39,18 +44,21 @@ class Totals:
     bookmarks: int = 0
     ended: int = 0
     """Number of times that a member exited during a disk fault and was restarted."""
+    causes: Counter[str] = field(default_factory=Counter)
+    """Number of failed calls by their explanation."""
+    coverage: Coverage = field(default_factory=Coverage)
     findings: list[str] = field(default_factory=list)
     rules: list[str] = field(default_factory=list)
 
-    def add_round(self, injector: Injector, record: Record, began: float, healed: float) -> None:
-        """Adds the faults of a round. They count as survived unless the round had a finding."""
+    def add_round(self, injector: Injector, record: Record, began: float, healed: float, survived: bool) -> None:
+        """Adds the faults of a round."""
         struck = injector.struck
         self.rounds += 1
         self.skipped += injector.skipped
         self.ended += injector.ended
         kinds = Counter(one.kind for one in struck)
         self.injected += kinds
-        if not self.findings:
+        if survived:
             self.survived += kinds
         for one in struck:
             others = sum(other is not one and other.began <= one.began < other.ended for other in struck)
@@ -91,7 +99,7 @@ def _class(rule: str) -> str:
         return "watch"
     if rule in STALE:
         return "stale"
-    return "other" if rule in ("NotHealed", "AssertionError", "Undecided") else "lost"
+    return "other" if rule in OTHER else "lost"
 
 
 def _row(name: str, injected: int, survived: int, gap_seconds: float) -> str:
@@ -115,6 +123,7 @@ def table(totals: Totals) -> str:
         f"checked: {totals.writes} acknowledged writes, {totals.linearizable_reads} linearizable and "
         f"{totals.serializable_reads} serializable reads, {totals.unknown} of unknown outcome, "
         f"{totals.watch_events} watch events, {totals.bookmarks} notifications of progress",
+        f"failed calls by cause: {dict(totals.causes.most_common())}",
         f"acknowledged writes lost or answers untrue: {totals.count('lost')}",
         f"stale linearizable reads: {totals.count('stale')}",
         f"watch violations: {totals.count('watch')}",

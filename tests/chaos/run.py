@@ -1,26 +1,22 @@
 """`make chaos`: injects rounds of faults under load and checks the results.
 
 In a *round*, clients and watchers run while the planned faults are injected and healed. The cluster must then show that
-it has recovered:
+it has recovered (`observers.py`), and every failed call must have an explanation (`errors.py`). Finally, the cluster's
+whole history so far is checked (tests/support/histories).
 
-- A write is acknowledged within a timeout.
-- Every member serves linearizable reads.
-- All members have the same contents at one revision.
-- Each counter is between its last acknowledged value and its last sent value.
-- Every watch has delivered all events up to that revision.
-
-Finally, the cluster's whole history so far is checked (tests/support/histories).
-
-An *epoch* is a series of rounds on one cluster. The next epoch bootstraps a new cluster with a different size or log
-type, so a run needs no more memory than one epoch.
+An *epoch* is a series of rounds on one cluster, whose configuration is drawn from the seed (`configuration.py`). After
+its last round, the archive and the replica cluster are compared with the history (`copies.py`). The next epoch
+bootstraps a new cluster, so a run needs no more memory than one epoch.
 """
 
 from __future__ import annotations
 
 import argparse
 import faulthandler
+import itertools
 import os
 import random
+import re
 import resource
 import shutil
 import signal
@@ -37,19 +33,31 @@ if __name__ == "__main__":
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC logs each refused connection
 
 from tests.chaos import disks
+from tests.chaos.api_clients import Administrator, ApiClient, check_prefix_quota, check_service, configure
 from tests.chaos.certificates import Certificates
+from tests.chaos.configuration import Epoch, draw_epoch
+from tests.chaos.copies import Copies
+from tests.chaos.errors import explanation
 from tests.chaos.faults import Injector
-from tests.chaos.injected_bugs import PLANTS
+from tests.chaos.injected_bugs import PLANTS, RELEASED_BUGS
 from tests.chaos.links import Links
-from tests.chaos.load import Record, Session, Watcher
+from tests.chaos.load import LONG_CALL_SECONDS, Client, Record, Session, Watcher
 from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port
-from tests.chaos.observers import CLIENTS, Witnesses
-from tests.chaos.report import Totals, table
-from tests.chaos.schedule import EPOCHS, Deck, Epoch, Kind, plan_round, usable_kinds
+from tests.chaos.monitor import monitored
+from tests.chaos.observers import Witnesses
+from tests.chaos.report import MECHANISMS, Totals, table
+from tests.chaos.schedule import Deck, Kind, plan_round, usable_kinds
+from tests.support.combined import coverage
 from tests.support.histories.checker import Checked, Contradiction, Undecided, check
+from tools.releases import PREVIOUS, is_known
 
 ROUND_SECONDS = 22.0
 FAULTS_A_ROUND = 16
+CLIENTS = (*(Client, ApiClient) * 4, Administrator)
+RECONNECT_SECONDS = 1.0
+"""Time after which every client channel has left its reconnect backoff."""
+COVERAGE_SECONDS = 1800.0
+"""A run of at least this length fails if a mechanism never ran."""
 
 
 @dataclass
@@ -59,7 +67,19 @@ class Settings:
     seed: int
     seconds: float = 0.0
     """New rounds start until this much time has elapsed. 0 means one pass through `epochs`."""
-    epochs: tuple[Epoch, ...] = EPOCHS
+    epochs: tuple[Epoch, ...] = ()
+    """If empty, the configurations are drawn from the seed."""
+    first_epoch: int = 0
+    wanted: Callable[[Epoch], bool] = lambda _epoch: True
+    """Selects the configurations to run."""
+    expected: str = ""
+    """Pattern of the finding that stops the run. By default, any finding does."""
+    reverted_fix: str = ""
+    """An injected bug: the name of a fix that the members run without (`probed_member.py`)."""
+    follow_release: str = ""
+    """An injected bug: the release whose `raftkv follow` runs in place of this checkout's."""
+    calm_seconds: float = 3.0
+    """Time under load after each recovery, in which no call may time out or be unavailable. 0 disables the check."""
     round_seconds: float = ROUND_SECONDS
     faults_a_round: int = FAULTS_A_ROUND
     only: frozenset[Kind] = frozenset()
@@ -68,16 +88,23 @@ class Settings:
     watcher: type[Watcher] = Watcher
     sabotage: Callable[[ChaosCluster], None] | None = None
     """An injected bug that tampers with the members under load, after all faults are healed."""
-    clients: int = CLIENTS
+    clients: tuple[type[Client], ...] = CLIENTS
     say: Callable[[str], None] = field(default=lambda line: print(line, flush=True))
+
+    def found_in(self, totals: Totals) -> bool:
+        """Returns whether the run has the finding that stops it."""
+        return any(re.search(self.expected, finding, re.DOTALL) for finding in totals.findings)
 
 
 class Round:
     """One round on a cluster."""
 
-    def __init__(self, name: str, settings: Settings, cluster: ChaosCluster, record: Record) -> None:
+    def __init__(self, name: str, settings: Settings, cluster: ChaosCluster, record: Record, copies: Copies) -> None:
         self.name, self._settings, self._cluster, self._record = name, settings, cluster, record
-        self.injector = Injector(cluster, record, settings.watcher)
+        self.injector = Injector(cluster, record, copies, settings.watcher)
+        self._copies = copies
+        self._calm = (0.0, 0.0)
+        self.causes: Counter[str] = Counter()
         self.began = self.healed = self.recovered = 0.0
         self.checked: Checked | None = None
         self._witnesses = Witnesses(name, cluster, record, settings.clients, settings.session, settings.watcher)
@@ -86,16 +113,45 @@ class Round:
         """Injects faults under load, heals them, and runs all checks."""
         planned = plan_round(self.name, deck, self._settings.round_seconds, self._settings.faults_a_round)
         self.began = time.monotonic()
-        with self._witnesses:
+        self._copies.start()
+        with self.injector.long_round_trips(), self._witnesses:
             self.injector.run(planned, self._settings.round_seconds)
             self.healed = time.monotonic()
             self._raise_problems()
             if self._settings.sabotage is not None:
                 self._settings.sabotage(self._cluster)
+            self._run_without_faults()
             self._witnesses.settle()
             self.recovered = self._record.first_after(self.injector.last_healed(self.began))
         self._raise_problems()
-        self.checked = check(self._record.history)
+        self._copies.kill()
+        checked = check(self._record.history)
+        check_prefix_quota(checked.timeline, self._cluster.epoch.prefix_quota_keys)
+        self._explain_failures()
+        self.checked = checked
+
+    def _run_without_faults(self) -> None:
+        check_service(self._cluster, self._record)
+        if not self._settings.calm_seconds:
+            return
+        time.sleep(RECONNECT_SECONDS)
+        self._record.min_call_seconds = LONG_CALL_SECONDS
+        began = time.monotonic()
+        time.sleep(self._settings.calm_seconds)
+        self._calm = (began, time.monotonic())
+        self._record.min_call_seconds = 0.0
+
+    def _explain_failures(self) -> None:
+        unexplained = {}
+        for failure in self._record.failures:
+            during_faults = not self._calm[0] < failure.invoked < self._calm[1]
+            if cause := explanation(failure, self._cluster.epoch, during_faults):
+                self.causes[cause] += 1
+            else:
+                unexplained.setdefault((failure.rpc, failure.message), str(failure))
+        self._record.failures.clear()
+        if unexplained:
+            raise Contradiction("ERRORS_ARE_EXPLAINED", "\n".join(unexplained.values()))
 
     def _raise_problems(self) -> None:
         if self.injector.problems:
@@ -106,18 +162,18 @@ class Round:
 def founded(epoch: Epoch, settings: Settings) -> Iterator[ChaosCluster]:
     """Yields a running cluster, and removes its processes, mounts and files afterwards."""
     root = Path(tempfile.mkdtemp(prefix="raftkv-chaos-"))
-    rings = Path(tempfile.mkdtemp(prefix="raftkv-chaos-", dir=_memory())) if epoch.rings else None
+    rings = Path(tempfile.mkdtemp(prefix="raftkv-chaos-", dir=_memory()))
     port = free_peer_port()
     links = Links(port, settings.seed)
     certificates = Certificates(root) if epoch.tls else None
-    made = ChaosCluster(root, epoch.size, rings, links, port, settings.disks, certificates)
+    made = ChaosCluster(root, epoch, rings, links, port, settings.disks, certificates, settings.reverted_fix)
     try:
         made.start()
         yield made
     finally:
         made.close()
         links.close()
-        for folder in filter(None, (root, rings)):
+        for folder in (root, rings):
             shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -132,54 +188,60 @@ def run(settings: Settings) -> Totals:
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # this process holds the idle connections' client ends
     totals = Totals(settings.seed)
-    decks: dict[Epoch, Deck] = {}
-    began, turn = time.monotonic(), 0
-    while not totals.findings:
-        if settings.seconds and time.monotonic() - began >= settings.seconds:
+    began, has_previous = time.monotonic(), is_known(PREVIOUS) and not settings.reverted_fix
+    drawn = ((n, draw_epoch(settings.seed, n, has_previous)) for n in itertools.count(settings.first_epoch))
+    for number, epoch in enumerate(settings.epochs) if settings.epochs else drawn:
+        if settings.found_in(totals) or 0 < settings.seconds <= time.monotonic() - began:
             break
-        if not settings.seconds and turn >= len(settings.epochs):
-            break
-        epoch = settings.epochs[turn % len(settings.epochs)]
-        kinds = usable_kinds(epoch, settings.only, settings.disks)
-        deck = decks.setdefault(epoch, Deck(random.Random(f"{settings.seed}/{epoch}"), kinds))
-        _play_epoch(f"{settings.seed}/{turn}", epoch, deck, settings, totals, began)
-        turn += 1
+        if settings.wanted(epoch):
+            _play_epoch(f"{settings.seed}/{number}", epoch, settings, totals, began)
     totals.seconds = time.monotonic() - began
     return totals
 
 
-def _play_epoch(name: str, epoch: Epoch, deck: Deck, settings: Settings, totals: Totals, began: float) -> None:
-    record = Record()
+def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, began: float) -> None:
+    settings.say(f"epoch {name}: {epoch}")
+    record, deck = Record(), Deck(random.Random(name), usable_kinds(epoch, settings.only, settings.disks))
     checked: Checked | None = None
-    with founded(epoch, settings) as cluster:
-        for number in range(epoch.rounds):
-            if settings.seconds and time.monotonic() - began >= settings.seconds:
-                break
-            one = Round(f"{name}/{number}", settings, cluster, record)
-            try:
-                one.play(deck)
-            except (Contradiction, Undecided, AssertionError) as error:
-                rule = getattr(error, "rule", type(error).__name__)
-                totals.add_finding(rule, f"round {one.name} ({epoch}): {error}", one.injector.struck)
-                for member in cluster.members:
-                    settings.say(f"--- {member.name}, running: {member.running}\n{member.account()[-6000:]}")
-                break
-            finally:
-                totals.add_round(one.injector, record, one.began, one.healed or time.monotonic())
-            totals.recovered(one.recovered)
-            checked = one.checked
-            settings.say(_line(one, epoch, record))
+    with (
+        founded(epoch, settings) as cluster,
+        monitored(cluster, record, totals.coverage),
+        Copies(cluster, record, name, settings.follow_release) as copies,
+    ):
+        configure(cluster, record)
+        try:
+            for number in range(epoch.rounds):
+                one = Round(f"{name}/{number}", settings, cluster, record, copies)
+                try:
+                    one.play(deck)
+                finally:
+                    healed = one.healed or time.monotonic()
+                    totals.add_round(one.injector, record, one.began, healed, survived=one.checked is not None)
+                totals.recovered(one.recovered)
+                totals.causes += one.causes
+                checked = one.checked
+                settings.say(_line(one, record))
+                if 0 < settings.seconds <= time.monotonic() - began:
+                    break
+            copies.verify()
+            record.raise_problems()
+        except (Undecided, AssertionError) as error:
+            rule = getattr(error, "rule", type(error).__name__)
+            totals.add_finding(rule, f"round {one.name}: {error}", one.injector.struck)
+            settings.say(f"round {one.name} failed: {error}")
+            for member in cluster.members:
+                settings.say(f"--- {member.name}, running: {member.running}\n{member.account()[-12000:]}")
     if checked is not None:
         totals.add_checked(checked)
 
 
-def _line(one: Round, epoch: Epoch, record: Record) -> str:
+def _line(one: Round, record: Record) -> str:
     kinds = Counter(struck.kind for struck in one.injector.struck)
     gap = max((end - start for start, end in record.gaps(one.began, one.healed)), default=0.0)
     checked = one.checked
     assert checked is not None
     return (
-        f"round {one.name} ({epoch}): {sum(kinds.values())} faults, {one.injector.skipped} skipped; "
+        f"round {one.name}: {sum(kinds.values())} faults, {one.injector.skipped} skipped; "
         f"writes pause for {gap:.1f} s at most, back {one.recovered:.1f} s after healing; "
         f"{checked.acknowledged_writes} writes, {checked.linearizable_reads} linearizable reads, "
         f"{checked.unknown} unknown ({checked.unknown_took_effect} took effect), {checked.watch_events} events: "
@@ -189,31 +251,43 @@ def _line(one: Round, epoch: Epoch, record: Record) -> str:
 
 def main() -> int:
     """Returns 0 if the run has no finding, or if it detects the injected bug."""
+    bugs = PLANTS | RELEASED_BUGS
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--seconds", type=float, default=720.0)
     parser.add_argument("--seed", type=int, default=None)
+    parser.add_argument("--epoch", type=int, default=0, help="number of the first epoch, to repeat a finding")
     parser.add_argument("--only", nargs="*", default=[], help="names of kinds (KILL_ONE ...), all if none")
     parser.add_argument("--no-disks", action="store_true", help="without the FUSE file system")
-    parser.add_argument("--plant", choices=sorted(PLANTS), help="with a planted bug, which must be found")
+    parser.add_argument("--plant", choices=sorted(bugs), help="with a planted bug, which must be found")
     arguments = parser.parse_args()
     seed = arguments.seed if arguments.seed is not None else random.SystemRandom().randrange(1 << 32)
     reason = disks.usable()
     if reason:
         print(f"no faults of disks: {reason}")
+    if not is_known(PREVIOUS):
+        print("no members of the previous release: it is not in the git history")
     settings = Settings(
         seed,
         seconds=arguments.seconds,
         only=frozenset(Kind[one] for one in arguments.only),
         disks=not arguments.no_disks and not reason,
-        **PLANTS.get(arguments.plant, {}),
+        first_epoch=arguments.epoch,
+        **bugs.get(arguments.plant, {}),
     )
     settings.say(f"seed {seed}: make chaos CHAOS_SEED={seed} CHAOS_SECONDS={arguments.seconds:.0f}")
     totals = run(settings)
     print(table(totals))
+    mechanisms = [one for one in MECHANISMS if one != "previous release" or is_known(PREVIOUS)]
+    print(coverage.report(totals.coverage.counts, mechanisms))
     for finding in totals.findings:
         print(finding)
-    # With an injected bug, a run succeeds only if it has a finding.
-    return int(bool(totals.findings) != bool(arguments.plant))
+    if arguments.plant:
+        print(f"{arguments.plant} was {'found' if settings.found_in(totals) else 'not found'}")
+        return int(not settings.found_in(totals))
+    missing = coverage.never_ran(totals.coverage.counts, mechanisms)
+    if missing:
+        print(f"never ran: {', '.join(missing)}")
+    return int(bool(totals.findings or (missing and totals.seconds >= COVERAGE_SECONDS and not settings.only)))
 
 
 if __name__ == "__main__":

@@ -13,6 +13,8 @@ import random
 from dataclasses import dataclass
 from enum import StrEnum
 
+from tests.chaos.configuration import Epoch, Medium
+
 SETTLE_SECONDS = 1.0
 """Fault-free time at the start of a round."""
 
@@ -41,6 +43,7 @@ class Kind(StrEnum):
     LARGE_VALUES = "large values"
     CERTIFICATES = "certificates renewed"
     FILES_CLOSED = "files of another owner or mode"
+    KILL_COPIERS = "kill the archiver and raftkv follow"
 
 
 DISK_KINDS = frozenset({Kind.DISK_FULL, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DISK_STALLED})
@@ -66,6 +69,7 @@ SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.LARGE_VALUES: (8.0, 14.0),
     Kind.CERTIFICATES: (0.0, 2.0),
     Kind.FILES_CLOSED: (0.2, 2.0),
+    Kind.KILL_COPIERS: (0.0, 6.0),
 }
 """Minimum and maximum duration of each kind of fault."""
 
@@ -78,23 +82,6 @@ class Planned:
     at_seconds: float
     seconds: float
     seed: str
-
-
-@dataclass(frozen=True)
-class Epoch:
-    """The lifetime of one cluster: several rounds that share one history."""
-
-    size: int
-    rings: bool
-    rounds: int
-    tls: bool = False
-
-    def __str__(self) -> str:
-        return f"{self.size} members, {'ADR log' if self.rings else 'log on disk'}{', TLS' if self.tls else ''}"
-
-
-EPOCHS = (Epoch(5, True, 5), Epoch(3, False, 3, tls=True), Epoch(3, True, 4, tls=True))
-"""A run cycles through these epochs."""
 
 
 class Deck:
@@ -117,7 +104,8 @@ def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]
         for kind in Kind
         if (not only or kind in only)
         and (disks or kind not in DISK_KINDS)
-        and (epoch.rings or kind is not Kind.RING_LOST)
+        and (any(one.medium is not Medium.DISK for one in epoch.members) or kind is not Kind.RING_LOST)
+        and (epoch.archive or epoch.replica or kind is not Kind.KILL_COPIERS)
         and (epoch.tls or kind is not Kind.CERTIFICATES)
     ]
 

@@ -14,18 +14,24 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from grpc import StatusCode
 from raftkv_node.pb import rpc_pb2
 
 from tests.chaos import disks
+from tests.chaos.configuration import Epoch, Medium, MemberSetup, draw_epoch
 from tests.chaos.disks import Disk, Trouble
+from tests.chaos.errors import Failure, explanation
 from tests.chaos.faults import closed, together
 from tests.chaos.injected_bugs import PLANTS
 from tests.chaos.links import FREE, Links, Rule, link_host, listen_host
-from tests.chaos.load import LARGE_BYTES, lean
-from tests.chaos.members import LIMITED, build_clock, free_peer_port
+from tests.chaos.load import LARGE_BYTES, Client, lean
+from tests.chaos.members import LIMITED, ChaosMember, build_clock, free_peer_port
 from tests.chaos.report import table
 from tests.chaos.run import Settings, run
-from tests.chaos.schedule import EPOCHS, SECONDS, Deck, Epoch, Kind, plan_round, usable_kinds
+from tests.chaos.schedule import SECONDS, Deck, Kind, plan_round, usable_kinds
+from tests.support.combined import thresholds
+from tests.support.combined.coverage import never_ran
+from tools.releases import PREVIOUS, release
 
 NO_DISKS = disks.usable()
 PATIENCE_SECONDS = 20.0
@@ -44,15 +50,40 @@ LONG = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
 @pytest.mark.slow
 def test_chaos_for_a_minute_loses_nothing_and_lies_never() -> None:
     seed = SEEDS.randrange(1 << 32)
-    epochs = (Epoch(3, True, 2, tls=True),)
+    checks = ("--initial-corrupt-check=true", "--corrupt-check-time=7s")
+    members = (
+        MemberSetup(Medium.MAPPED, memory_limit_mib=256, flags=checks),
+        MemberSetup(Medium.LOCAL_DISK, audit_log=True, flags=checks),
+        MemberSetup(Medium.DISK, wal_dir=True, probed=True, thresholds=thresholds.draw(random.Random(seed), 1.0)),
+    )
+    epochs = (Epoch(members, tls=True, auth=True, prefix_quota_keys=4, archive=True, replica="cutover"),)
     kinds = frozenset(Kind) - LONG
-    totals = run(Settings(seed, epochs=epochs, round_seconds=18.0, only=kinds, disks=not NO_DISKS))
+    totals = run(Settings(seed, epochs=epochs, round_seconds=18.0, only=kinds, disks=not NO_DISKS, calm_seconds=0))
     assert not totals.findings, f"seed {seed}:\n{table(totals)}\n" + "\n".join(totals.findings)
     assert totals.injected == totals.survived
     assert totals.injected.total() > 16, table(totals)
     assert totals.most_at_once >= 3, table(totals)
     assert totals.writes > 50 and totals.linearizable_reads > 20 and totals.watch_events > 100, table(totals)
     assert totals.bookmarks > 5, table(totals)
+    assert not never_ran(totals.coverage.counts, ("paused entry", "authorized call", "archive restored", "cutover"))
+
+
+@pytest.mark.slow
+def test_members_of_two_releases_survive_faults_together() -> None:
+    release(PREVIOUS)  # skips the test if the release is unavailable
+    members = (MemberSetup(previous_release=True), MemberSetup(Medium.MEMORY), MemberSetup(Medium.DISK))
+    settings = Settings(
+        SEEDS.randrange(1 << 32),
+        epochs=(Epoch(members, rounds=1, replica="promote"),),
+        round_seconds=8.0,
+        faults_a_round=4,
+        only=frozenset({Kind.KILL_ONE, Kind.STOP_LEADER, Kind.LINK_CUT, Kind.KILL_COPIERS}),
+        disks=False,
+        calm_seconds=0,
+    )
+    totals = run(settings)
+    assert not totals.findings, f"seed {settings.seed}:\n" + "\n".join(totals.findings)
+    assert not never_ran(totals.coverage.counts, ("previous release", "promote"))
 
 
 FOUND_BY = {
@@ -74,7 +105,9 @@ def test_chaos_finds_the_planted_bug(name: str) -> None:
         only = frozenset({Kind.WATCHERS_STOPPED})
     settings = Settings(
         SEEDS.randrange(1 << 32),
-        epochs=(Epoch(3, True, 8),),
+        epochs=(Epoch(rounds=8),),
+        clients=(Client,) * 6,
+        calm_seconds=0,
         round_seconds=8.0,
         faults_a_round=6,
         only=only,
@@ -90,7 +123,7 @@ def test_chaos_finds_the_planted_bug(name: str) -> None:
 
 
 def test_a_seed_gives_the_same_schedule_and_all_kinds_come_up() -> None:
-    kinds = usable_kinds(Epoch(3, True, 1, tls=True), frozenset(), True)
+    kinds = usable_kinds(Epoch(tls=True, archive=True), frozenset(), True)
     assert set(kinds) == set(Kind) == set(SECONDS)
 
     def plan(seed: str) -> list[object]:
@@ -104,8 +137,36 @@ def test_a_seed_gives_the_same_schedule_and_all_kinds_come_up() -> None:
 
 
 def test_nothing_is_done_to_what_is_not_there() -> None:
-    assert {Kind.RING_LOST, Kind.CERTIFICATES}.isdisjoint(usable_kinds(Epoch(3, False, 1), frozenset(), True))
-    assert not {kind for kind in usable_kinds(EPOCHS[0], frozenset(), False) if "flush" in kind or "disk" in kind}
+    assert {Kind.RING_LOST, Kind.CERTIFICATES}.isdisjoint(
+        usable_kinds(Epoch((MemberSetup(Medium.DISK),)), frozenset(), True)
+    )
+    assert not {kind for kind in usable_kinds(Epoch(), frozenset(), False) if "flush" in kind or "disk" in kind}
+
+
+def test_a_seed_draws_the_same_configurations_and_soon_uses_every_feature() -> None:
+    epochs = [draw_epoch(1, number, True) for number in range(6)]
+    assert epochs[3] == draw_epoch(1, 3, True) != draw_epoch(2, 3, True)
+    assert {name for epoch in epochs for name, used in epoch.features().items() if used} == set(Epoch().features())
+    assert not any(draw_epoch(1, number, False).features()["previous release"] for number in range(6))
+
+
+@pytest.mark.parametrize(
+    ("code", "message", "epoch", "during_faults", "cause"),
+    [
+        (StatusCode.UNAVAILABLE, "etcdserver: leader changed", Epoch(), True, "fault"),
+        (StatusCode.UNAVAILABLE, "etcdserver: leader changed", Epoch(), False, None),
+        (StatusCode.UNAVAILABLE, "raftkv: this node has no identity yet", Epoch(), True, None),
+        (StatusCode.INTERNAL, "Received RST_STREAM with error code 2", Epoch(), True, None),
+        (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(prefix_quota_keys=4), False, "prefix quota"),
+        (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(), True, None),
+        (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied", Epoch(auth=True), True, None),
+    ],
+)
+def test_an_error_requires_a_matching_fault_or_limit(
+    code: StatusCode, message: str, epoch: Epoch, during_faults: bool, cause: str | None
+) -> None:
+    failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", "Put", 0.0, 0.01, code, message)
+    assert explanation(failure, epoch, during_faults) == cause
 
 
 # -- links -----------------------------------------------------------------------------------------------------------
