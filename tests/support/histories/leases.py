@@ -65,8 +65,7 @@ def lifetimes(
         gone = revoked + [one for one in calls if _reports_missing(one) and one.invoked > existed]
         gone_by = [one.response.header.revision for one in revoked]
         if first := min(gone, key=lambda one: one.returned, default=None):
-            # TimeToLive is excluded because it is not a linearizable read.
-            if late := [one for one in alive if one.invoked > first.returned and type(one.request) is not TimeToLive]:
+            if late := [one for one in alive if one.invoked > first.returned]:
                 raise contradiction("LEASE_STAYS_DELETED", f"lease {lease} was used after its deletion", first, late[0])
             if first.returned < earliest:
                 raise contradiction("LEASE_LIVES_ITS_TTL", f"lease {lease} must exist until {earliest:.6f}", first)
