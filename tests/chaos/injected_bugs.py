@@ -3,7 +3,7 @@
 `PLANTS` are in the clients or in the machine, so the members run unmodified. Some bugs are harmless in a healthy
 cluster and appear only under faults.
 
-`RELEASED_BUGS` restores bugs of release 0.3.0. It reverts a fix in the members, or runs that release's `raftkv follow`.
+`RELEASED_BUGS` restores bugs of release 0.3.0. It reverts a fix in the members, or runs a part of that release.
 The load, the faults and the checks are those of any run. Drawn configurations that rarely show the bug are skipped.
 """
 
@@ -164,7 +164,7 @@ RELEASED_BUGS: dict[str, dict[str, Any]] = {
         "expected": "--cutover.*does not fit in the member's memory limit",
     },
     "recovery-reads-whole-buffer": {
-        "reverted_fix": "recovery in chunks",
+        "reverted_fix": "0.3.0",  # The fix is in the engine, which cannot be patched.
         "wanted": lambda epoch: any(0 < one.memory_limit_mib <= one.buffer_mib for one in epoch.members),
         "expected": "MEMORY_WITHIN_LIMIT[^\n]*buffer_mib=256",
     },

@@ -32,7 +32,7 @@ from tests.chaos.disks import Disk
 from tests.chaos.links import Links, link_host, listen_host
 from tests.support.server.processes import NodeProcess, channel, free_ports
 from tests.support.server.users import Service
-from tools.releases import PREVIOUS, program
+from tools.releases import PREVIOUS, RELEASES, program
 
 MAX_MEMBERS = 60
 HEAL_SECONDS = 90.0
@@ -120,6 +120,8 @@ class ChaosMember(NodeProcess):
         return self.folder / "mechanisms"
 
     def _program(self) -> list[str]:
+        if self.reverted_fix in RELEASES:
+            return program(self.reverted_fix)
         if not (self.setup.probed or self.reverted_fix):
             return program(PREVIOUS if self.setup.previous_release else "")
         sources = ["env", "--unset=PYTHONPATH", sys.executable, "-m", "tests.chaos.probed_member"]

@@ -18,7 +18,6 @@ from tests.support.combined.thresholds import shrunk
 
 REVERTED_FIXES = {
     "": nullcontext(),
-    "recovery in chunks": shrunk({"adr.segments.READ_CHUNK_BYTES": 1 << 40}),
     "calls wait for the start": patch("raftkv_node.server.node.node.Node.is_about_to_serve", lambda _node: False),
 }
 

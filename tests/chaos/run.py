@@ -75,7 +75,7 @@ class Settings:
     expected: str = ""
     """Pattern of the finding that stops the run. By default, any finding does."""
     reverted_fix: str = ""
-    """An injected bug: the name of a fix that the members run without (`probed_member.py`)."""
+    """An injected bug: a fix that the members run without (`probed_member.py`), or a release that predates it."""
     follow_release: str = ""
     """An injected bug: the release whose `raftkv follow` runs in place of this checkout's."""
     calm_seconds: float = 3.0
