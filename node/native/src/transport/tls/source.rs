@@ -40,9 +40,9 @@ pub fn check(
     }
     let report = done.clone();
     let look_up = move || {
-        let is_match = name_of(source)
-            .is_some_and(|host| names.iter().any(|name| covers(name, &host)))
-            || names.iter().any(|name| resolves_to(name, source));
+        // The reverse lookup is last, because it can take until the resolver's timeout where no reverse zone exists.
+        let is_match = names.iter().any(|name| resolves_to(name, source))
+            || name_of(source).is_some_and(|host| names.iter().any(|name| covers(name, &host)));
         LOOKUP_THREADS.fetch_sub(1, SeqCst);
         report(is_match.then_some(()).ok_or(MISMATCH));
     };
@@ -68,7 +68,7 @@ fn resolves_to(name: &str, address: IpAddr) -> bool {
     !name.starts_with('*') && found().any(|one| one.ip().to_canonical() == address)
 }
 
-/// Returns the result of a reverse lookup, in lower case.
+/// Returns the result of a reverse lookup, in lower case. getnameinfo(3) returns one PTR record, whereas etcd tries all.
 fn name_of(address: IpAddr) -> Option<String> {
     let name = dns_lookup::lookup_addr(&address).ok()?;
     Some(name.trim_end_matches('.').to_ascii_lowercase())
