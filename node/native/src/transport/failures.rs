@@ -8,6 +8,7 @@ use super::shared::lock;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+/// Maximum number of entries for each [`Side`], so that failing clients cannot hide a failing peer.
 const MAX_KEPT: usize = 64;
 
 /// The place of a failure.
@@ -65,10 +66,11 @@ impl Reporter {
         let same = |one: &&mut Failure| {
             one.side == self.side && host(one.remote) == host(self.remote) && one.reason == reason
         };
+        let same_side = |one: &&Failure| one.side == self.side;
         if let Some(known) = failures.kept.iter_mut().find(same) {
             known.remote = self.remote;
             known.times += 1;
-        } else if failures.kept.len() < MAX_KEPT {
+        } else if failures.kept.iter().filter(same_side).count() < MAX_KEPT {
             failures.kept.push(Failure {
                 side: self.side,
                 remote: self.remote,
@@ -84,6 +86,21 @@ impl Reporter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn client_failures_do_not_displace_peer_failures() {
+        let log = FailureLog::default();
+        for side in [Side::Client, Side::Request, Side::Peer, Side::Link] {
+            let reporter = Reporter {
+                failures: log.clone(),
+                side,
+                remote: None,
+            };
+            (0..=MAX_KEPT).for_each(|number| reporter.failed(number.to_string()));
+        }
+        let failures = lock(&log);
+        assert_eq!((failures.kept.len(), failures.others), (4 * MAX_KEPT, 4));
+    }
 
     #[test]
     fn thousands_take_little_memory() {
