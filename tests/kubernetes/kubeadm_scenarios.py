@@ -110,8 +110,8 @@ def test_it_runs_in_the_place_of_etcd(tmp_path: Path) -> None:
     host.kubeadm("certs", "etcd-peer")
     host.kubeadm("etcd", "local", "--dry-run")
     pod = host.static_pod("etcd")
-    assert pod["command"][:2] == ["/opt/raftkv/bin/raftkv", "node"]
-    member = host.process("etcd", [RAFTKV, *pod["command"][1:]])
+    assert pod["command"][2:4] == ["/opt/raftkv/bin/raftkv", "node"]
+    member = host.process("etcd", [*pod["command"][:2], RAFTKV, *pod["command"][3:]])
     with running(member):
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
             wait_until(probe, lambda probe=probe: _probe(pod, probe), START_SECONDS)  # type: ignore[misc]

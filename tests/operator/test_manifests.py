@@ -604,3 +604,13 @@ def test_prometheus_finds_the_members_and_the_operator_by_their_labels_and_ports
     archive = yaml.safe_load(page.partition("```yaml\n")[2].partition("```")[0])["spec"]["template"]
     assert [job for job in jobs if kept(job, archive)] == ["raftkv-backup"]
     assert not kept("raftkv-backup", member) and not kept("raftkv-backup", operator)
+
+
+def test_the_kubeadm_patch_runs_the_entry_point_of_the_image() -> None:
+    command = ["etcd", "--name=a"]
+    for change in yaml.safe_load((ROOT / "deploy/kubeadm/patches/etcd+json.yaml").read_text()):
+        parent, _, index = change["path"].rpartition("/")
+        if parent.endswith("/command"):
+            command[int(index) : int(index) + (change["op"] == "replace")] = [change["value"]]
+    (entry_point,) = re.findall(r"^ENTRYPOINT (.*)", (ROOT / "Dockerfile").read_text(), re.MULTILINE)
+    assert command == [*yaml.safe_load(entry_point), "node", "--name=a"]

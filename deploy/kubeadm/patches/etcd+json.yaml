@@ -2,6 +2,9 @@
 # directory. The flags that kubeadm generates are unchanged. The container runs as root, as etcd does, because root owns
 # the certificates and the data.
 - {op: replace, path: /spec/containers/0/image, value: "raftkv:0.4.0"}
-- {op: replace, path: /spec/containers/0/command/0, value: /opt/raftkv/bin/raftkv}
-- {op: add, path: /spec/containers/0/command/1, value: node}
+# The command repeats the image's entry point, which keeps a SIGTERM pending while Python starts.
+- {op: replace, path: /spec/containers/0/command/0, value: /usr/bin/env}
+- {op: add, path: /spec/containers/0/command/1, value: --block-signal=TERM}
+- {op: add, path: /spec/containers/0/command/2, value: /opt/raftkv/bin/raftkv}
+- {op: add, path: /spec/containers/0/command/3, value: node}
 - {op: add, path: /spec/containers/0/securityContext, value: {runAsUser: 0}}
