@@ -51,6 +51,12 @@ def locating_labels(volume: Object) -> tuple[tuple[str, str], ...]:
     return tuple(dict.fromkeys(found)) if len(found) <= MAX_VOLUME_LABELS else ()
 
 
+def is_node_local(volume: Object) -> bool:
+    """Whether a PersistentVolume's data is tied to particular Nodes, even if no label identifies them."""
+    on_host = any(source in (volume.get("spec") or {}) for source in ("hostPath", "local"))
+    return on_host or bool(locating_labels(volume)) or any(term.get("matchFields") for term in volume_terms(volume))
+
+
 def is_node_key(key: str) -> bool:
     """Whether a label's name shows that it identifies one Node, for example ``topology.topolvm.io/node``."""
     return _NODE_KEY.fullmatch(key) is not None

@@ -375,5 +375,5 @@ def _node_terms(required: Any) -> list[str]:
     if not required:
         return []
     (term,) = required["nodeSelectorTerms"]
-    (expression,) = term["matchExpressions"]
+    (expression,) = term.get("matchExpressions") or term["matchFields"]
     return [] if expression["key"] == LABEL_ZONE else list(expression["values"])

@@ -25,6 +25,7 @@ from raftkv_operator.decide.rollout.disruption_budget import BLOCKED, guards_sin
 from raftkv_operator.decide.rollout.versions import rejection
 from raftkv_operator.decide.storage.buffer_move import desired_buffer
 from raftkv_operator.observe.admin_types import Configuration
+from raftkv_operator.observe.affinity import is_node_local, locating_labels
 from raftkv_operator.observe.object_views import PodView
 
 ANTI_AFFINITY_MESSAGE: Final = "existing pods anti-affinity"
@@ -176,8 +177,20 @@ def _restart_reason(view: ClusterView, member: MemberView, conf: Configuration) 
 
 
 def _await_own_host(view: ClusterView, member: MemberView) -> Wait | None:
-    """Postpones the restart of a single voter that could not return to its disk, which would let a drain complete."""
+    """Postpones the restart of a single voter that could not return to its disk, which would let a drain complete.
+
+    An operator that may not read Nodes cannot detect a drain. It restarts the voter, or no edit would ever roll out.
+    """
     name = view.observed.disk_hosts.get(member.number, "")
+    volume = view.observed.persistent_volumes.get(member.claim.volume) if member.claim is not None else None
+    if (
+        not name
+        and member.pod is not None
+        and volume is not None
+        and is_node_local(volume)
+        and not locating_labels(volume)
+    ):
+        name = member.pod.host
     host = view.observed.hosts.get(name)
     if member.pod is None or member.pod.host != name:
         return None

@@ -12,6 +12,8 @@ from tests.support.operator.log_buffers import BUFFERS, edit, numbers, pod_uids,
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.world import World, sample, settled
 
+BY_NAME = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [HOSTS[0]]}]}
+
 
 @pytest.mark.parametrize(
     ("local_disk", "buffer", "policy", "if_ready", "if_crashed"),
@@ -37,7 +39,7 @@ def test_an_eviction_is_allowed_if_the_data_follows_the_pod(
     assert world.may_evict(world.pod_of(1)) == if_crashed
 
 
-def test_a_volume_that_cannot_be_read_is_protected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_volume_that_cannot_be_read_is_protected_and_edits_still_roll_out(monkeypatch: pytest.MonkeyPatch) -> None:
     world, get = settled(1), FakeKube.get
 
     async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:
@@ -48,6 +50,10 @@ def test_a_volume_that_cannot_be_read_is_protected(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(FakeKube, "get", forbidding)
     world.settle()
     assert not world.may_evict(world.pod_of(1))
+    before = pod_uids(world)
+    edit(world, pod={"annotations": {"edit": "1"}})
+    world.settle()
+    assert pod_uids(world) != before
 
 
 def test_an_edit_restarts_a_protected_voter_unless_its_host_is_being_drained() -> None:
@@ -63,6 +69,26 @@ def test_an_edit_restarts_a_protected_voter_unless_its_host_is_being_drained() -
     world.settle()
     assert pod_uids(world) != before
     assert not [write for write in world.writes if "PodDisruptionBudget" in write]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        {"hostPath": {"path": "/data"}},
+        {"local": {"path": "/data"}},
+        {"nodeAffinity": {"required": {"nodeSelectorTerms": [BY_NAME]}}},
+    ],
+)
+def test_a_local_volume_without_a_host_label_is_protected(source: Object) -> None:
+    world = settled(1, local_disks=True)
+    before = pod_uids(world)
+    for volume in world.of(PERSISTENT_VOLUMES):
+        del volume["spec"]["nodeAffinity"]
+        volume["spec"].update(source)
+    world.cordon(HOSTS[0])
+    edit(world, pod={"annotations": {"edit": "1"}})
+    run(world, 5)
+    assert pod_uids(world) == before and not world.may_evict(world.pod_of(1))
 
 
 def test_a_protected_voter_leaves_its_host_by_a_replacement() -> None:
