@@ -404,7 +404,8 @@ class ClusterLoop:
         """
         cluster_identity, conf, leader = observed.cluster_identity, observed.configuration, _leader(spec, observed)
         is_open = conf is not None and conf.settings.opened
-        self._users.begin_pass(forget=conf is not None and not is_open)
+        is_closed = conf is not None and not is_open
+        self._users.begin_pass(forget=is_closed)
         inactive = spec.paused or spec.hibernates or observed.deleting_since is not None
         if inactive or cluster_identity is None or not leader:
             return
@@ -418,7 +419,9 @@ class ClusterLoop:
             return
         by_tls = accepts_tls(spec, (cluster.get("status") or {}).get("members") or ())
         members = self._members() if accepts_calls else None
-        await self._users.observe(spec.auth, self._owner(observed), members, leader, by_tls=by_tls, tls=spec.tls)
+        await self._users.observe(
+            spec.auth, self._owner(observed), members, leader, by_tls=by_tls, tls=spec.tls, closed=is_closed
+        )
 
     def _owner(self, observed: Observed) -> Owner:
         if observed.cluster_identity is None:

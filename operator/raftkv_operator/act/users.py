@@ -10,6 +10,7 @@ import secrets
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import Any, Final
 
 from raftkv_node.pb import auth_pb2, rpc_pb2
@@ -18,7 +19,7 @@ from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, AuthProgress, Permiss
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates.secret_format import CertificateSecret
-from raftkv_operator.certificates.users import certificate_problem, user_certificate
+from raftkv_operator.certificates.users import certificate_problem, user_certificate, without_shared_roles
 from raftkv_operator.decide.security.users import AuthState, steps
 from raftkv_operator.observe.interfaces import SECRETS, Kube, KubeError, MemberError, Members
 from raftkv_operator.observe.object_views import controller_uid
@@ -27,6 +28,7 @@ from raftkv_operator.resources.connection_secret import connection, password_in
 
 NOT_ENABLED: Final = "authentication is not enabled"
 WRONG_PASSWORD: Final = "authentication failed"
+NO_PASSWORD: Final = "password was given for no password user"
 _LOGIN_REQUIRED: Final = ("user name is empty", "permission denied", "user name not found", "invalid auth token")
 PASSWORD_RECHECK_SECONDS: Final = 300.0
 """Interval after which a verified password is checked again, because someone may have changed it."""
@@ -34,6 +36,13 @@ MAX_PASSWORD_RECHECKS: Final = 20
 """Maximum number of passwords that are checked again in one pass. Each check costs the leader about 50 ms."""
 _WITH_PASSWORD: Final = ("AddUser", "SetPassword")
 """Kinds of step that must wait until the user's Secret holds the password."""
+
+
+class _Rejection(Enum):
+    """The reason why a login failed."""
+
+    MISMATCH = auto()
+    PASSWORDLESS = auto()
 
 
 @dataclass
@@ -59,12 +68,20 @@ class UserReconciler:
         self._writes, self._deletions, self._passwords, self._certificates = {}, {}, {}, {}
 
     async def observe(
-        self, auth: Auth, owner: Owner, members: Members | None, leader: str, *, by_tls: bool, tls: Tls | None = None
+        self,
+        auth: Auth,
+        owner: Owner,
+        members: Members | None,
+        leader: str,
+        *,
+        by_tls: bool,
+        tls: Tls | None = None,
+        closed: bool = False,
     ) -> None:
         """Compares the Secrets, users and roles with ``auth``, and stores the result in ``found``.
 
         Steps that set a user's password wait until that user's Secret holds it. All changes wait for root's Secret.
-        ``members`` is None while the members reject Auth calls.
+        ``members`` is None while the members reject Auth calls. ``closed`` is set while they reject clients.
         """
         self.begin_pass()
         try:
@@ -72,12 +89,12 @@ class UserReconciler:
             writes = tuple(Step("WriteSecret", name) for name in self._writes)
             self.found = replace(self.found, due=writes, problem=next(filter(None, problems), ""))
             if members is not None:
-                await self._compare(auth, owner, members, leader)
+                await self._compare(without_shared_roles(auth, tls, owner.names), owner, members, leader, closed)
         except (KubeError, MemberError) as error:
             # This failure must not block the reconciliation of members.
             self.found = replace(self.found, problem=f"cannot read the cluster's users and roles, retrying: {error}")
 
-    async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str) -> None:
+    async def _compare(self, auth: Auth, owner: Owner, members: Members, leader: str, closed: bool) -> None:
         ready = set(self._passwords)
         if ROOT not in ready:
             await self.probe(members, leader)
@@ -85,13 +102,15 @@ class UserReconciler:
                 return
         state = await self._accounts(ready, owner.cluster_id, members, leader)
         self.found = replace(self.found, enabled=state.enabled, undeclared_roots=state.undeclared_roots(auth))
-        if ROOT not in ready:
+        if state.passwordless:
+            self.found = replace(self.found, problem=self.found.problem or _passwordless_problem(state.passwordless[0]))
+        if ROOT not in ready or ROOT in state.passwordless:
             return
         for name in state.removed_users(auth):
             secret = await self.kube.get(SECRETS, owner.names.namespace, owner.names.user_secret(name))
             if secret is not None and _is_disposable(secret, auth, owner):
                 self._deletions[name] = secret["metadata"]
-        wanted = steps(auth, state, self._deletions)
+        wanted = steps(auth, state, self._deletions, closed=closed)
         due = (*self.found.due, *(step for step in wanted if step.kind not in _WITH_PASSWORD or step.name in ready))
         self.found = replace(self.found, due=due, complete=ROOT not in state.wrong_passwords)
 
@@ -148,10 +167,10 @@ class UserReconciler:
             self._certificates[name] = await self.kube.get(SECRETS, owner.names.namespace, name)
         return self._certificates[name]
 
-    async def _login(self, members: Members, leader: str, name: str) -> str | None:
+    async def _login(self, members: Members, leader: str, name: str) -> str | _Rejection:
         """Authenticates as ``name`` and returns the auth token.
 
-        Returns an empty string if authentication is disabled, and None if the password is wrong.
+        Returns an empty string if authentication is disabled, and the reason if the login is rejected.
         """
         request = rpc_pb2.AuthenticateRequest(name=name, password=self._passwords[name])
         try:
@@ -159,14 +178,18 @@ class UserReconciler:
         except MemberError as error:
             if NOT_ENABLED in error.message:
                 return ""
+            if NO_PASSWORD in error.message:
+                return _Rejection.PASSWORDLESS
             if WRONG_PASSWORD in error.message:
-                return None
+                return _Rejection.MISMATCH
             raise
         return token
 
     async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> AuthState:
         token = await self._login(members, leader, ROOT) if ROOT in ready else ""
-        if token is None:
+        if token is _Rejection.PASSWORDLESS:
+            return AuthState(enabled=True, passwordless=(ROOT,))
+        if token is _Rejection.MISMATCH:
             return AuthState(enabled=True, wrong_passwords=(ROOT,))
 
         async def ask(rpc: str, request: Any) -> Any:
@@ -181,15 +204,17 @@ class UserReconciler:
                 Permission(permission.key, permission.range_end, ACCESSES[permission.permType])
                 for permission in granted
             )
-        wrong = []
+        wrong: list[str] = []
+        passwordless: list[str] = []
         others = sorted(users.keys() & ready - {ROOT})
         for name in self._passwords_to_check(others, cluster_id) if token else ():
-            if await self._login(members, leader, name) is None:
-                wrong.append(name)
+            result = await self._login(members, leader, name)
+            if isinstance(result, _Rejection):
+                (wrong if result is _Rejection.MISMATCH else passwordless).append(name)
                 self._verified.pop(name, None)
             else:
                 self._verified[name] = (cluster_id, self._passwords[name], self.clock())
-        return AuthState(bool(token), users, roles, tuple(wrong))
+        return AuthState(bool(token), users, roles, tuple(wrong), tuple(passwordless), frozenset(users.keys() - ready))
 
     def _passwords_to_check(self, names: Collection[str], cluster_id: int) -> list[str]:
         """Returns the users whose passwords to check now.
@@ -225,7 +250,14 @@ class UserReconciler:
         # Root's password is set with the admin token, because the old password may be unknown.
         token = "" if step == Step("SetPassword", ROOT) else await self._login(members, leader, ROOT)
         rpc, request = _call(step, self._passwords.get(step.name, ""))
-        await members.auth(leader, rpc, request, token or "")
+        await members.auth(leader, rpc, request, token if isinstance(token, str) else "")
+
+
+def _passwordless_problem(name: str) -> str:
+    problem = f"user {name} was created with --no-password, so the password in its Secret cannot log in"
+    if name == ROOT:
+        return f"{problem}, and spec.auth is not applied. Remove spec.auth, and create root again with a password"
+    return f"{problem}. Run 'etcdctl user delete {name}', and the operator creates the user again"
 
 
 def _is_disposable(secret: Object, auth: Auth, owner: Owner) -> bool:

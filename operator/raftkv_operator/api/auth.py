@@ -64,6 +64,13 @@ class Step:
     name: str = ""
     role: str = ""
     permission: Permission | None = None
+    replaces: bool = False
+    """Whether a grant replaces the role's access type for the same keys, for example ReadWrite with Read."""
+
+    @property
+    def restricts(self) -> bool:
+        """Whether clients may have more access than the spec allows until this step succeeds."""
+        return self.replaces or self.kind not in ("WriteSecret", "AddRole", "Grant", "AddUser", "GrantRole", "Disable")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +86,11 @@ class AuthProgress:
     """Whether authentication was enabled at the last successful check. None before the first check."""
     undeclared_roots: tuple[str, ...] = ()
     """Manually created users that held the role root at the last successful check."""
+
+    @property
+    def enforced(self) -> bool:
+        """Whether this pass found authentication enabled, and no revocation or password change pending."""
+        return bool(self.enabled) and self.complete and not any(step.restricts for step in self.due)
 
 
 def _prefix_end(prefix: bytes) -> bytes:

@@ -7,6 +7,9 @@ expiry.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names
 from raftkv_operator.certificates import pem
@@ -14,16 +17,32 @@ from raftkv_operator.certificates.plan import LEAVES, DesiredTls
 from raftkv_operator.certificates.secret_format import CertificateSecret, data
 
 
+def shared_names(tls: Tls | None, names: Names) -> tuple[str, ...]:
+    """Returns the users as which the cluster's own certificates authenticate. Supplied certificates are not read."""
+    if tls is None or not tls.client_cert_auth or tls.secret:
+        return ()
+    return tuple(map(DesiredTls(tls, names).common_name, LEAVES))
+
+
+def without_shared_roles(auth: Auth, tls: Tls | None, names: Names) -> Auth:
+    """Removes the roles of each user that asks for its own certificate under the name of a shared certificate."""
+    shared = shared_names(tls, names)
+    users = (
+        replace(user, roles=frozenset()) if user.client_certificate and user.name in shared else user
+        for user in auth.users
+    )
+    return replace(auth, users=tuple(users))
+
+
 def certificate_problem(user: str, tls: Tls | None, names: Names) -> str:
     """Returns the reason why a user cannot have a client certificate. Empty if the user can."""
     prefix = f"user {user} gets no client certificate"
     if tls is None or not tls.client_cert_auth:
         return f"{prefix}, because members would not check it. Set spec.tls.clientCertAuth"
-    desired = DesiredTls(tls, names)
-    if desired.external("members"):
+    if user in shared_names(tls, names):
+        return f"{prefix} and no roles, because the cluster's own certificates use that common name. Rename the user"
+    if DesiredTls(tls, names).external("members"):
         return f"{prefix}, because the CA is external. Remove clientCertificate, and issue the certificate from that CA"
-    if user in map(desired.common_name, LEAVES):
-        return f"{prefix}, because the cluster's own certificates use that common name. Rename the user"
     return ""
 
 

@@ -197,7 +197,7 @@ class ClusterView:
         if replicas > conf.settings.replicas and any(m.state is None for m in self.staying):
             replicas = conf.settings.replicas
         # An adopted identity is Opened even if its members have never served a client (M3).
-        awaits_auth = self.sets_up_auth_while_closed and not self.observed.auth.enabled
+        awaits_auth = self.sets_up_auth_while_closed and not self.observed.auth.enforced
         return Settings(
             replicas=replicas,
             max_voters=self.spec.max_voters,

@@ -6,9 +6,10 @@ from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from typing import Any, Final
 
-from raftkv_operator.api.auth import ROOT
+from raftkv_operator.api.auth import ROOT, Auth
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates.plan import OLD_CA_TRUSTED_FOR
+from raftkv_operator.certificates.users import shared_names
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.secrets import generated
 from raftkv_operator.observe.state import Observed
@@ -81,10 +82,25 @@ def _undeclared_roots(users: tuple[str, ...]) -> Condition:
     return Condition(AUTH_MANAGED, "False", "UndeclaredRootUsers", text)
 
 
+def _undeclared_access(spec: ClusterSpec, auth: Auth, observed: Observed) -> Iterator[Condition]:
+    if observed.auth.undeclared_roots:
+        yield _undeclared_roots(observed.auth.undeclared_roots)
+    shared = shared_names(spec.tls, Names(observed.namespace, observed.name))
+    for user in auth.users:
+        if user.name in shared and user.roles and not user.client_certificate:
+            text = (
+                f"user {user.name} has the common name of a shared certificate, so every holder of that certificate "
+                "has the user's roles. Rename the user and set its clientCertificate"
+            )
+            yield Condition(AUTH_MANAGED, "False", "SharedCertificateUser", text)
+
+
 def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
-    """Returns the condition for root users or enabled authentication that the spec does not declare, otherwise None."""
+    """Returns the condition for access or enabled authentication that the spec does not declare, otherwise None."""
     if spec.auth is not None:
-        return _undeclared_roots(observed.auth.undeclared_roots) if observed.auth.undeclared_roots else None
+        found = list(_undeclared_access(spec, spec.auth, observed))
+        text = ". Also, ".join(item.message for item in found)
+        return Condition(AUTH_MANAGED, "False", found[0].reason, text) if found else None
     if not observed.auth.enabled or observed.cluster_identity is None:
         return None
     root = observed.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.errors import NO_PASSWORD_USER
 from raftkv_operator.observe.interfaces import MemberError
 
 READS = ("AuthStatus", "UserList", "UserGet", "RoleList", "RoleGet")
@@ -17,6 +18,7 @@ class FakeAccounts:
 
     enabled: bool = False
     passwords: dict[str, str] = field(default_factory=dict)
+    """A user without an entry was created with ``--no-password``, and never gets a password."""
     users: dict[str, list[str]] = field(default_factory=dict)
     roles: dict[str, dict[tuple[bytes, bytes], int]] = field(default_factory=dict)
 
@@ -25,6 +27,8 @@ class FakeAccounts:
         if rpc == "Authenticate":
             if not self.enabled:
                 raise MemberError("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")
+            if request.name in self.users and request.name not in self.passwords:
+                raise MemberError("UNKNOWN", NO_PASSWORD_USER.message)
             if self.passwords.get(request.name) != request.password:
                 raise MemberError("INVALID_ARGUMENT", "etcdserver: authentication failed, invalid user ID or password")
             return rpc_pb2.AuthenticateResponse(token=request.name)
@@ -81,10 +85,12 @@ class FakeAccounts:
         self.users = {name: [role for role in roles if role != request.role] for name, roles in self.users.items()}
 
     def _UserDelete(self, request: Any) -> None:
-        del self.users[request.name], self.passwords[request.name]
+        del self.users[request.name]
+        self.passwords.pop(request.name, None)
 
     def _UserChangePassword(self, request: Any) -> None:
-        self.passwords[request.name] = request.password
+        if request.name in self.passwords:
+            self.passwords[request.name] = request.password
 
     def _AuthEnable(self, _: Any) -> None:
         if "root" not in self.users.get("root", ()):

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftkv_operator.api.auth import ROOT, Auth, Permission, Step, StepKind
+from raftkv_operator.api.auth import ROOT, Auth, Permission, Step, StepKind, User
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
 
@@ -25,8 +25,6 @@ Roles have no metadata. Unlike the status, this record stays with the roles thro
 """
 _INDEX_PREFIX: Final = b"\0role/"
 _RESERVED_ROLES: Final = frozenset({ROOT, MARKER_ROLE, ROLE_INDEX})
-_RESTRICTING: Final = ("Revoke", "RevokeRole", "DeleteRole", "DeleteUser", "SetPassword", "Enable", "Grant")
-"""Kinds of step that can reduce access. A grant does so when it replaces ReadWrite with Read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +36,10 @@ class AuthState:
     roles: Mapping[str, frozenset[Permission]] = field(default_factory=dict)
     wrong_passwords: tuple[str, ...] = ()
     """Users that cannot log in with the password in their Secret."""
+    passwordless: tuple[str, ...] = ()
+    """Users that were created with ``--no-password``. As in etcd, setting their password succeeds without effect."""
+    unchecked: frozenset[str] = frozenset()
+    """Users whose password cannot be checked, because no Secret holds it."""
 
     def removed_users(self, auth: Auth) -> list[str]:
         """Returns the users that the operator created and that ``auth`` no longer declares."""
@@ -51,11 +53,12 @@ class AuthState:
         return sorted(self.users.keys() - {user.name for user in auth.users})
 
 
-def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = ()) -> Iterator[Step]:
+def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = (), *, closed: bool = False) -> Iterator[Step]:
     """Yields, in order, every step toward ``auth`` that is possible now.
 
     Steps that depend on a missing role or user are yielded by a later call, after that role or user exists.
-    ``with_secret`` names the removed users whose generated Secret still exists.
+    ``with_secret`` names the removed users whose generated Secret still exists. ``closed`` means that the cluster
+    does not serve clients yet.
     """
     if ROOT in found.wrong_passwords:
         yield Step("SetPassword", ROOT)  # nothing else can be read without root's password
@@ -76,21 +79,33 @@ def steps(auth: Auth, found: AuthState, with_secret: Collection[str] = ()) -> It
             continue
         present = found.roles[role]
         # Grant before revoking, so that clients allowed by both the old and new permissions are never rejected.
-        yield from (Step("Grant", role, permission=p) for p in sorted(desired - present))
+        ranges = {(permission.key, permission.end) for permission in present}
+        for p in sorted(desired - present):
+            yield Step("Grant", role, permission=p, replaces=(p.key, p.end) in ranges)
         # A permission is identified by its key range. Granting another access type on the same range replaces it.
         kept = {(permission.key, permission.end) for permission in desired}
         yield from (Step("Revoke", role, permission=p) for p in sorted(present) if (p.key, p.end) not in kept)
     for user in auth.users:
-        if user.name not in found.users:
-            yield Step("AddUser", user.name)
-            continue
-        roles, present_roles = user.roles | {MARKER_ROLE}, found.users[user.name]
-        yield from (Step("GrantRole", user.name, role) for role in sorted(roles - present_roles))
-        yield from (Step("RevokeRole", user.name, role) for role in sorted(present_roles - roles))
+        yield from _user_steps(user, found, closed)
     yield from _delete_roles(auth, found)
     yield from (Step("SetPassword", name) for name in found.wrong_passwords)
     if auth.enabled != found.enabled:
         yield Step("Enable" if auth.enabled else "Disable")
+
+
+def _user_steps(user: User, found: AuthState, closed: bool) -> Iterator[Step]:
+    if user.name not in found.users:
+        yield Step("AddUser", user.name)
+    elif closed and user.name in found.unchecked:
+        # The password in restored data may have been revoked. The user is added again when its Secret exists.
+        yield Step("DeleteUser", user.name)
+    else:
+        roles, present = user.roles | {MARKER_ROLE}, found.users[user.name]
+        # An unknown password gains no role. It keeps the declared roles that it has, because clients may depend on it.
+        unknown = user.name in found.unchecked or user.name in found.wrong_passwords
+        grantable = frozenset({MARKER_ROLE}) if unknown else roles
+        yield from (Step("GrantRole", user.name, role) for role in sorted(grantable - present))
+        yield from (Step("RevokeRole", user.name, role) for role in sorted(present - roles))
 
 
 def _index_entry(role: str) -> Permission:
@@ -150,7 +165,7 @@ def revocations(view: ClusterView) -> Iterator[Action]:
     """Yields the steps that reduce access to an open cluster, and the steps before them, ahead of any scaling."""
     due, conf = view.observed.auth.due, view.configuration
     # A Secret write precedes each password change.
-    if conf is not None and conf.settings.opened and any(step.kind in (*_RESTRICTING, "WriteSecret") for step in due):
+    if conf is not None and conf.settings.opened and any(step.restricts or step.kind == "WriteSecret" for step in due):
         yield from map(ChangeAccounts, due)
 
 
@@ -167,7 +182,7 @@ def allows_opening(view: ClusterView) -> bool:
     if view.sets_up_auth_while_closed:
         # A backup may enable authentication with users and passwords that have since been revoked.
         attempted = all(ChangeAccounts(step).task in view.observed.deferred_actions for step in progress.due)
-        return bool(progress.enabled) and progress.complete and attempted
+        return progress.enforced and attempted
     if auth is None or not auth.enabled or view.spec.follow is not None:
         return True
     # Older members must open first. They wait for root's password, without which they would stay open.

@@ -10,13 +10,16 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates import pem
 from raftkv_operator.certificates.secret_format import CertificateSecret
-from raftkv_operator.observe.interfaces import SECRETS
+from raftkv_operator.decide.security.users import MARKER_ROLE
+from raftkv_operator.observe.interfaces import SECRETS, MemberError
 
+from tests.support.operator.log_buffers import numbers
 from tests.support.operator.world import World, sample, settled
 
 ROLES = [{"name": "shop", "permissions": [{"prefix": "shop/"}]}]
 SHOP = {"name": "shop", "roles": ["shop"]}
 AUTH = {"roles": ROLES, "users": [SHOP]}
+NO_SHOP = {**AUTH, "users": [{**SHOP, "passwordSecretName": "missing"}]}
 NO_ROOT = {**AUTH, "rootPasswordSecretName": "missing"}
 
 
@@ -39,6 +42,17 @@ def _running(auth: Object, **fields: object) -> World:
     world = World({**sample(1), "auth": auth, **fields})
     world.settle()
     return world
+
+
+def _restoring(auth: Object) -> World:
+    """Returns a new cluster whose data has the users and roles of ``AUTH``, with other passwords."""
+    world = World({**sample(1), "auth": auth})
+    world.accounts = _running(AUTH).accounts
+    return world
+
+
+def _reject(_request: object) -> None:
+    raise MemberError("UNAVAILABLE", "etcdserver: request timed out")
 
 
 def _secret(world: World, name: str = "demo-user-shop") -> Object:
@@ -171,7 +185,93 @@ def test_a_user_certificate_is_for_clients_only_and_follows_renewals_and_rotatio
 
 @pytest.mark.parametrize("name", ["demo-client", "demo-members"])
 def test_no_user_certificate_has_the_name_of_the_operator_or_the_members(name: str) -> None:
-    users = [{"name": name, "clientCertificate": True}]
+    users = [{"name": name, "roles": ["root"], "clientCertificate": True}]
     world = World({**sample(1), "tls": {"clientCertAuth": True}, "auth": {"users": users}})
     _run(world, 40)
     assert "Rename the user" in world.status["message"]
+    assert world.accounts.users[name] == [MARKER_ROLE]
+
+
+def test_a_user_with_the_name_of_the_shared_certificate_keeps_its_roles_and_is_reported() -> None:
+    world = _running({"users": [{"name": "demo-client", "roles": ["root"]}]}, tls={"clientCertAuth": True})
+    assert "root" in world.accounts.users["demo-client"]
+    assert world.condition("AuthManaged")["reason"] == "SharedCertificateUser"
+
+
+@pytest.mark.parametrize("name", ["shop", "root"])
+def test_a_user_without_a_password_is_reported_and_does_not_block_scaling(name: str) -> None:
+    world = _running(AUTH)
+    del world.accounts.passwords[name]
+    _edit(world, replicas=3)
+    _run(world, 40)
+    assert numbers(world) == [1, 2, 3]
+    assert f"{name} was created with --no-password" in world.status["message"]
+
+
+@pytest.mark.parametrize(("name", "opens"), [("shop", True), ("root", False)])
+def test_only_root_needs_a_password_for_restored_data_to_open(name: str, opens: bool) -> None:
+    world = _restoring(AUTH)
+    del world.accounts.passwords[name]
+    _run(world, 30)
+    assert _is_open(world) == opens and "--no-password" in world.status["message"]
+
+
+def test_an_existing_user_gets_no_role_until_its_password_is_the_declared_one() -> None:
+    world = settled(1)
+    world.accounts.users["shop"], world.accounts.passwords["shop"] = ["root"], "old"
+    _edit(world, auth=NO_SHOP)
+    _run(world, 20, may_be_open=True)
+    assert world.accounts.enabled and world.accounts.users["shop"] == [MARKER_ROLE]
+    _edit(world, auth=AUTH)
+    for _ in range(5):
+        _run(world, 1)
+        assert world.accounts.passwords["shop"] != "old" or "shop" not in world.accounts.users["shop"]
+    assert "shop" in world.accounts.users["shop"]
+
+
+def test_a_working_user_keeps_its_access_while_its_secrets_are_missing() -> None:
+    world = _running(AUTH)
+    password = world.accounts.passwords["shop"]
+    _edit(world, auth=NO_SHOP)
+    del world.objects[SECRETS.plural, "demo-user-shop"]
+    _run(world, 5)
+    assert "shop" in world.accounts.users["shop"] and world.accounts.passwords["shop"] == password
+
+
+def test_a_restored_user_cannot_log_in_while_its_password_secret_is_missing() -> None:
+    world = _restoring(NO_SHOP)
+    _run(world, 30)
+    assert _is_open(world) and "shop" not in world.accounts.users
+
+
+@pytest.mark.parametrize(
+    ("rpc", "change"),
+    [
+        ("UserChangePassword", {}),
+        ("UserDelete", {"users": []}),
+        ("UserRevokeRole", {"users": [{"name": "shop"}]}),
+        ("RoleRevokePermission", {"roles": [{"name": "shop"}]}),
+        ("RoleGrantPermission", {"roles": [{"name": "shop", "permissions": [{"prefix": "shop/", "access": "Read"}]}]}),
+    ],
+)
+def test_restored_data_stays_closed_while_a_revocation_fails(
+    rpc: str, change: Object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = _restoring({**AUTH, **change, "rootPasswordSecretName": "mine"})
+    world.store(SECRETS, {"metadata": {"name": "mine", "namespace": "default"}, "data": {"password": "YWJj"}})
+    world.accounts.passwords["root"] = "abc"
+    monkeypatch.setattr(world.accounts, f"_{rpc}", _reject)
+    _run(world, 35)
+    assert not _is_open(world) and "timed out" in str(world.status)
+    del world.cluster["status"]
+    _run(world, 10)
+    assert not _is_open(world), "adoption must not open the cluster either"
+    monkeypatch.undo()
+    world.settle()
+    assert _is_open(world)
+
+
+def test_an_invalid_permission_does_not_keep_a_new_cluster_closed() -> None:
+    world = World({**sample(1), "auth": {"roles": [{"name": "bad", "permissions": [{"key": "z", "rangeEnd": "a"}]}]}})
+    _run(world, 45)
+    assert _is_open(world)
