@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Self
 
@@ -93,6 +93,16 @@ class AuthProgress:
         return bool(self.enabled) and self.complete and not any(step.restricts for step in self.due)
 
 
+def _combined(permissions: Iterable[Permission]) -> frozenset[Permission]:
+    """Merges permissions for the same keys. A role stores one per range, so their grants would replace each other."""
+    accesses: dict[tuple[bytes, bytes], str] = {}
+    for permission in permissions:
+        keys = (permission.key, permission.end)
+        if accesses.setdefault(keys, permission.access) != permission.access:
+            accesses[keys] = "ReadWrite"
+    return frozenset(Permission(*keys, access) for keys, access in accesses.items())
+
+
 def _prefix_end(prefix: bytes) -> bytes:
     """Returns the range end for a prefix: the first key after all keys that start with it.
 
@@ -151,7 +161,7 @@ class Auth:
                 *map(User.parse, group.get("users", ())),
             ),
             roles={
-                entry["name"]: frozenset(map(Permission.parse, entry.get("permissions", ())))
+                entry["name"]: _combined(map(Permission.parse, entry.get("permissions", ())))
                 for entry in group.get("roles", ())
             },
         )

@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 from cryptography import x509
 from raftkv_operator.api import constants
+from raftkv_operator.api.auth import ACCESSES
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates import pem
 from raftkv_operator.certificates.secret_format import CertificateSecret
@@ -275,3 +276,10 @@ def test_an_invalid_permission_does_not_keep_a_new_cluster_closed() -> None:
     world = World({**sample(1), "auth": {"roles": [{"name": "bad", "permissions": [{"key": "z", "rangeEnd": "a"}]}]}})
     _run(world, 45)
     assert _is_open(world)
+
+
+def test_read_and_write_permissions_for_the_same_keys_are_combined() -> None:
+    permissions = [{"key": "a", "access": access} for access in ("Read", "Write")]
+    world = World({**sample(1), "auth": {"roles": [{"name": "both", "permissions": permissions}]}})
+    _run(world, 35)
+    assert _is_open(world) and world.accounts.roles["both"] == {(b"a", b""): ACCESSES.index("ReadWrite")}
