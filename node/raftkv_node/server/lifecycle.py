@@ -63,7 +63,7 @@ from raftkv_node.config import (
 )
 from raftkv_node.raft import Configuration, ConfigurationTooNew, InvariantViolation, LostLogError
 from raftkv_node.server.check_config import check_config
-from raftkv_node.server.datadir import data_loss, newer_data, unfinished_restore, wal_dir
+from raftkv_node.server.datadir import data_loss, etcd_guard, newer_data, unfinished_restore, wal_dir
 from raftkv_node.server.datadir.identity import (
     FILE_NAME,
     STALE_DISK_MESSAGE,
@@ -581,13 +581,16 @@ def _retire(node: Node, identity: Identity) -> None:
 
 
 def wipe(config: NodeConfig, identity: Identity) -> None:
-    """Deletes this member's log buffers, its segments and everything in the data directory, the identity file last."""
+    """Deletes this member's log buffers, its segments and the contents of the data directory, the identity file last.
+
+    etcd's data is kept.
+    """
     directory = config.data_dir
     if identity.issued:
         segments = config.adr_drain_dir if config.adr_drain_dir is not None else directory / SEGMENT_DIRECTORY
         wipe_log(Files(), directory, segments, config.adr_path, (identity.cluster_id, identity.number), Environment())
     for entry in directory.iterdir():
-        if entry.name == FILE_NAME:
+        if entry.name == FILE_NAME or etcd_guard.is_etcd_data(entry):
             continue
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry, ignore_errors=True)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from raftkv_node.server.datadir import etcd_guard, identity
+from raftkv_node.server.datadir import etcd_guard, identity, unfinished_restore
 
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.force_new_cluster import get, put
@@ -38,7 +38,7 @@ def assert_serves_its_data(member: NodeProcess) -> None:
     assert get(member, b"key") == b"value"
 
 
-def test_etcd_exits_on_a_members_data_directory(stopped: NodeProcess) -> None:
+def assert_etcd_exits(stopped: NodeProcess) -> None:
     etcd = EtcdProcess(**vars(stopped))
     etcd.start()
     try:
@@ -48,7 +48,65 @@ def test_etcd_exits_on_a_members_data_directory(stopped: NodeProcess) -> None:
         assert "not a directory" in etcd.log_text()
     finally:
         etcd.kill()
+
+
+def retire(stopped: NodeProcess) -> None:
+    stored = identity.load_or_format(stopped.data_dir, 0, stopped.name)
+    identity.save(stopped.data_dir, replace(stored, retired=True))
+    stopped.start()
+    assert stopped.wait() == 0
+
+
+class NestedLog(NodeProcess):
+    """A member whose log is at etcd's default location."""
+
+    def command(self) -> list[str]:
+        return [*super().command(), f"--wal-dir={self.data_dir}/member/wal"]
+
+
+def test_etcd_exits_on_a_members_data_directory(stopped: NodeProcess) -> None:
+    assert_etcd_exits(stopped)
     assert_serves_its_data(stopped)
+
+
+def test_etcd_exits_if_the_log_is_in_the_member_directory(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk", make=NestedLog) as running:
+        (member,) = running.members
+        put(member, b"key", b"value")
+        member.kill()
+        assert "etcd could start" not in member.log_text()
+        assert_etcd_exits(member)
+        member.arguments.append(f"--wal-dir={member.data_dir}/member/wal")
+        assert_etcd_exits(member)
+        member.arguments.pop()
+        assert_serves_its_data(member)
+        assert member.stop() == 0
+        retire(member)
+        assert not any(member.data_dir.iterdir())
+
+
+@pytest.mark.long
+def test_an_earlier_release_restarts_with_the_file_next_to_its_log(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk", make=Released) as running:
+        (member,) = running.members
+        put(member, b"key", b"value")
+        member.kill()
+        (member.data_dir / "member").mkdir()
+        log = (member.data_dir / "wal").rename(member.data_dir / "member" / "wal")
+        member.arguments.append(f"--wal-dir={log}")
+        etcd_guard.create(member.data_dir)
+        assert_etcd_exits(member)
+        assert_serves_its_data(member)
+
+
+@pytest.mark.parametrize("name", ["snap/db", "wal/0.wal"])
+def test_the_cleanup_of_a_restore_keeps_etcd_data(tmp_path: Path, name: str) -> None:
+    (tmp_path / identity.RESTORING).mkdir()
+    file = tmp_path / "member" / name
+    file.parent.mkdir(parents=True)
+    file.write_bytes(b"etcd")
+    unfinished_restore.clear(tmp_path)
+    assert file.read_bytes() == b"etcd"
 
 
 def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
@@ -59,6 +117,10 @@ def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
     assert_serves_its_data(stopped)
     assert database.read_bytes() == b"etcd"
     assert "etcd could start in the data directory" in stopped.log_text()
+    assert stopped.stop() == 0
+    retire(stopped)
+    assert [path.name for path in stopped.data_dir.iterdir()] == ["member"]
+    assert database.read_bytes() == b"etcd"
 
 
 @pytest.mark.long
@@ -72,10 +134,7 @@ def test_an_earlier_release_starts_retires_and_restores_with_the_file(tmp_path: 
         etcd_guard.create(member.data_dir)
         assert_serves_its_data(member)
         assert member.stop() == 0
-        stored = identity.load_or_format(member.data_dir, 0, member.name)
-        identity.save(member.data_dir, replace(stored, retired=True))
-        member.start()
-        assert member.wait() == 0
+        retire(member)
         assert not any(member.data_dir.iterdir())
         place = [f"--data-dir={member.data_dir}", "--name=n1", f"--initial-advertise-peer-urls={member.peer_url}"]
         subprocess.run([*snapshot, "restore", file, *place, *member.arguments], check=True)
