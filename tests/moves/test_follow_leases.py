@@ -76,3 +76,26 @@ def test_a_promotion_names_only_the_leases_whose_ttl_is_unknown(tmp_path, capsys
         promote(replicator.target, Progress(), None)
         assert "leases with an unknown TTL: bbb\n" in capsys.readouterr().out
         assert sides.replica.put(b"promoted")
+
+
+def test_a_cutover_detects_the_new_ttl_of_a_reused_lease_id_without_keys(tmp_path):
+    with move(tmp_path) as sides:
+        sides.source.grant(1, 600)
+        replicator = sides.catch_up()
+        replicator.catch_up()
+        sides.source.lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=1), timeout=20)
+        sides.source.grant(1, DAY_SECONDS)
+        with pytest.raises(RemoteError, match="lease 1 has a TTL of 86400 s in the source and 600 s"):
+            Cutover(replicator, 60).run(True)
+        repeated = Follow(sides.etcd, sides.cluster, tmp_path / "cutover", "--cutover", "--source-is-closed")
+        assert repeated.process.wait(120) == 0, repeated.said()
+        assert sides.replica.leases() == {1: DAY_SECONDS}
+
+
+def test_a_cutover_reports_that_it_compared_only_the_ids_of_many_leases(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr("raftkv_node.follow.leases.MAX_TTLS_COMPARED", 2)
+    with move(tmp_path) as sides:
+        grant_with_keys(sides.source, 3)
+        Cutover(sides.catch_up(), 60).run(True)
+        output = capsys.readouterr().out
+        assert "3 lease IDs match" in output and "the TTLs of 3 leases were not read again" in output

@@ -185,11 +185,14 @@ class Cutover:
         last = self._replicator.catch_up(deadline)
         left_seconds = max(deadline - time.monotonic(), 1.0)
         keys = compare_changes(self._source, self._replicator.replica, compared, last, left_seconds)
-        leases = self._replicator.leases.compare()
+        leases, ttls = self._replicator.leases.compare()
         if self._source.cluster_id_and_revision()[1] != last or time.monotonic() >= deadline:
             raise RemoteError("the source accepted a write during the cutover, or the cutover exceeded --fence-seconds")
         self._replicator.check_watch()
-        self._log(f"{keys} recently changed keys and {leases} leases match at revision {last}")
+        matched = "leases" if ttls == leases else "lease IDs"
+        self._log(f"{keys} recently changed keys and {leases} {matched} match at revision {last}")
+        if ttls < leases:
+            self._log(f"the TTLs of {leases - ttls} leases were not read again from the source for this comparison")
         return last
 
 

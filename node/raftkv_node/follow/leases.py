@@ -14,6 +14,8 @@ from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS
 
 LEASES_PER_STEP: Final = 2000
 LEASES_PER_LINE: Final = 50
+MAX_TTLS_COMPARED: Final = 10_000
+"""Maximum number of leases whose TTLs are read again while the source rejects writes. Each TTL costs one call."""
 
 
 def send_leases(target: Target, phase: int, leases: list[tuple[int, int]]) -> None:
@@ -73,10 +75,11 @@ class LeaseCopier:
             self._ttls.update(ttls)
             self._read_at.update(dict.fromkeys(ttls, revision))
 
-    def compare(self) -> int:
-        """Compares the replica's leases with the source's IDs and the TTLs read from it, and returns their number.
+    def compare(self) -> tuple[int, int]:
+        """Compares the leases of both clusters, and returns the numbers of compared IDs and TTLs.
 
-        Raises `ClustersDiffer` if they differ.
+        A TTL that is not read again is only checked against the remembered TTL, and does not count as compared.
+        Raises `ClustersDiffer` if the leases differ.
         """
         try:
             listed = self._target.leases()
@@ -89,13 +92,15 @@ class LeaseCopier:
                 f"the lease IDs differ: the source has {len(in_source)} leases and the replica cluster has "
                 f"{len(in_replica)}"
             )
+        current = dict(self._source.granted_seconds(in_source)) if len(in_source) <= MAX_TTLS_COMPARED else {}
         for lease in in_source:
-            if self._ttls.get(lease) != in_replica[lease]:
+            ttl = current.get(lease, self._ttls.get(lease, 0))
+            if ttl != in_replica[lease]:
                 raise ClustersDiffer(
-                    f"the lease {lease:x} has a TTL of {self._ttls.get(lease, 0)} s in the source and "
+                    f"the lease {lease:x} has a TTL of {ttl} s in the source and "
                     f"{in_replica[lease]} s in the replica cluster"
                 )
-        return len(in_source)
+        return len(in_source), len(current)
 
 
 def report_unknown_ttls(target: Target, log: Callable[[str], None]) -> None:
