@@ -20,6 +20,8 @@ _OPTIONS: Final = (
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
     ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.http2.ping_timeout_ms", 10_000),  # Newer gRPC releases use this timeout instead. It defaults to a minute.
     ("grpc.http2.max_pings_without_data", 0),  # By default, gRPC stops pinging on a stream that only receives.
     ("grpc.max_reconnect_backoff_ms", 1_000),
 )

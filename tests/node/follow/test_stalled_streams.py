@@ -1,15 +1,20 @@
 """A stream that cannot continue fails, instead of leaving its command without progress."""
 
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from types import SimpleNamespace
 
 import grpc
 import pytest
 from raftkv_node.follow.source import Rate, Watch
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.client import Access, Remote, RemoteError
 from raftkv_node.remote.streams import Stalled, responses
+
+from tests.support.server.processes import cluster
 
 
 @pytest.fixture
@@ -50,3 +55,15 @@ def test_a_full_buffer_directory_ends_the_watch(remote):
     with pytest.raises(RemoteError, match="--buffer: No space left"):
         watch.wait_created()
     watch.close()
+
+
+@pytest.mark.long
+def test_a_watch_on_a_frozen_member_fails_before_the_default_ping_timeout(tmp_path):
+    with cluster(tmp_path, 1, "disk") as running:
+        (member,) = running.members
+        with closing(Remote(Access("source", (member.endpoint,)))) as connected:
+            create = rpc_pb2.WatchRequest(create_request={"key": b"key"})
+            call = rpc_pb2_grpc.WatchStub(connected.channel()).Watch(iter([create]), timeout=45)
+            assert next(call).created
+            member.signal(signal.SIGSTOP)
+            assert call.code() == grpc.StatusCode.UNAVAILABLE
