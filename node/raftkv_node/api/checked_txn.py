@@ -5,15 +5,46 @@ Never compiled (`docs/internals/map.md`): a compiled class cannot extend `bytes`
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+
 from google.protobuf.message import DecodeError
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.validate import check_txn
+from raftkv_node.store.yielding import yield_gil
 
 MAX_INLINE_BYTES = 128 << 10
 """A request up to this size holds at most about 20,000 operations, whose validation takes tens of milliseconds."""
 MAX_INLINE_OPERATIONS = 4096
+
+
+class Copies:
+    """The puts with `ignore_value` in a list of operations, grouped by the branches of its transactions."""
+
+    __slots__ = ("keys", "txns")
+
+    def __init__(self, operations: Iterable[rpc_pb2.RequestOp]) -> None:
+        yield_gil()
+        self.keys: list[bytes] = []
+        self.txns: list[tuple[Copies, Copies]] = []
+        for op in operations:
+            if op.HasField("request_txn"):
+                self.add_txn(op.request_txn)
+            elif op.request_put.ignore_value:
+                self.keys.append(op.request_put.key)
+
+    def add_txn(self, request: rpc_pb2.TxnRequest) -> None:
+        """Adds both branches of a transaction, unless neither copies a value."""
+        branches = Copies(request.success), Copies(request.failure)
+        if any(branch.keys or branch.txns for branch in branches):
+            self.txns.append(branches)
+
+    def max_bytes(self, value_bytes: Mapping[bytes, int]) -> int:
+        """Returns the size of the copies if each transaction takes its larger branch."""
+        return sum(value_bytes.get(key, 0) for key in self.keys) + sum(
+            max(success.max_bytes(value_bytes), failure.max_bytes(value_bytes)) for success, failure in self.txns
+        )
 
 
 class CheckedWrite(bytes):
@@ -22,12 +53,21 @@ class CheckedWrite(bytes):
     error: EtcdError | None = None
     copied_keys: tuple[bytes, ...] = ()
     """The keys that the request may put with `ignore_value`, which copies their stored values."""
+    copies: Copies | None = None
+    """The branches that put those keys. Set only for a valid transaction that has such keys."""
 
 
-def with_result(message: bytes, error: EtcdError | None, copied_keys: set[bytes]) -> CheckedWrite:
-    """Attaches the result of its validation to a request."""
+def with_result(
+    message: bytes, error: EtcdError | None, copied_keys: set[bytes], txn: rpc_pb2.TxnRequest | None = None
+) -> CheckedWrite:
+    """Attaches the result of its validation to a request, unless it has one. `txn` is the parsed transaction."""
+    if isinstance(message, CheckedWrite):
+        return message
     result = CheckedWrite(message)
     result.error, result.copied_keys = error, tuple(copied_keys)
+    if txn is not None and error is None and copied_keys:
+        result.copies = Copies(())
+        result.copies.add_txn(txn)
     return result
 
 
@@ -47,5 +87,6 @@ def is_slow_to_check(message: bytes, limit_bytes: int) -> bool:
 def checked(message: bytes, max_txn_ops: int) -> CheckedWrite:
     """Validates a request for which `is_slow_to_check` is true."""
     copied_keys: set[bytes] = set()
-    error = check_txn(rpc_pb2.TxnRequest.FromString(message), max_txn_ops, copied_keys)
-    return with_result(message, error, copied_keys)
+    request = rpc_pb2.TxnRequest.FromString(message)
+    error = check_txn(request, max_txn_ops, copied_keys)
+    return with_result(message, error, copied_keys, request)

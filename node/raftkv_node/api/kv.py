@@ -172,7 +172,7 @@ def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max
         elif not is_read_only(request):
             txns.parsed_writes.append((call_id, request))
             txns.writes.call_ids.append(call_id)
-            txns.writes.payloads.append(with_result(payload, None, copied_keys) if copied_keys else payload)
+            txns.writes.payloads.append(with_result(payload, None, copied_keys, request) if copied_keys else payload)
             if copied_keys:
                 txns.writes.has_copies = True
         elif is_serializable(request):

@@ -52,8 +52,8 @@ class CopyLimits:
         has_copies = False
         errors: Errors = []
         for call_id, payload, caller in writes.next_requests():
-            keys = payload.copied_keys if isinstance(payload, CheckedWrite) else ()
-            size_bytes = self._value_bytes(keys, caller) if keys else 0
+            copying = payload if isinstance(payload, CheckedWrite) and payload.copied_keys else None
+            size_bytes = 0 if copying is None else self._copied_bytes(copying, caller)
             entry_bytes += len(payload)
             if (requests or errors) and entry_bytes > writes.limits.max_batch_bytes:
                 break
@@ -69,7 +69,7 @@ class CopyLimits:
                 requests += 1
                 copied_bytes += size_bytes
                 entry_bytes += size_bytes
-                has_copies = has_copies or bool(keys)
+                has_copies = has_copies or copying is not None
         if errors:
             writes.cancel({call_id for call_id, _ in errors})
             fail(errors)
@@ -84,11 +84,15 @@ class CopyLimits:
             )
         return proposal
 
-    def _value_bytes(self, keys: tuple[bytes, ...], encoded_caller: bytes) -> int:
-        """Returns the size of the values that the caller may write. An error must reveal nothing about other keys."""
+    def _copied_bytes(self, write: CheckedWrite, encoded_caller: bytes) -> int:
+        """Returns the maximum size of a request's copies.
+
+        Only keys that the caller may write count, because an error must reveal nothing about other keys.
+        """
         index, accounts, caller = self._store.mvcc.index, self._store.accounts, decode_caller(encoded_caller)
-        return sum(
-            size_bytes
-            for key in keys
+        value_bytes = {
+            key: size_bytes
+            for key in write.copied_keys
             if (size_bytes := index.value_bytes(key)) and (not accounts.enabled or may_put(accounts, caller, key))
-        )
+        }
+        return sum(value_bytes.values()) if write.copies is None else write.copies.max_bytes(value_bytes)

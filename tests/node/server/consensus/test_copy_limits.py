@@ -114,3 +114,15 @@ def test_a_caller_without_permission_learns_nothing_about_the_size_of_values(lon
     lone.member.store.accounts.enabled = True
     large, missing = results(lone, send(lone, Method.TXN, [copy_of(KEYS), copy_of([b"missing"])], "nobody"))
     assert large == missing != OK
+
+
+@pytest.mark.parametrize("prepare", [bytes, lambda payload: checked(payload, 128)], ids=["inline", "worker"])
+def test_only_the_larger_branch_of_each_transaction_counts(lone, prepare):
+    write(lone, KEYS)
+    puts = [RequestOp(request_put=PutRequest(key=key, ignore_value=True)) for key in KEYS]
+    either = TxnRequest(success=puts[:11], failure=puts[11:])
+    nested = TxnRequest(success=[RequestOp(request_txn=either)])
+    both = TxnRequest(success=puts[:1], failure=[*puts[:11], RequestOp(request_txn=TxnRequest(failure=puts[11:]))])
+    payloads = [prepare(request.SerializeToString()) for request in (either, nested, both)]
+    *accepted, rejected = results(lone, send(lone, Method.TXN, payloads))
+    assert accepted == [OK, OK] and "memory limit" in rejected
