@@ -1,7 +1,8 @@
 """Logs TLS and protocol errors with the remote address and the reason, in etcd's wording where it has one.
 
 All clients may fail at once, each many times per second. Each combination of host and reason is therefore logged once
-per minute, with at most `MAX_LINES_PER_MINUTE` lines in total. Suppressed failures are counted.
+per minute, with at most `MAX_LINES_PER_MINUTE` lines for each of the `EVENTS`, so that failing clients cannot hide a
+failing peer. Suppressed failures are counted.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ class FailureLog:
         self._suppressed += others
         for side, remote, reason, times in failures:
             key = side, remote.rpartition(":")[0], reason
-            if key in self._logged or len(self._logged) >= MAX_LINES_PER_MINUTE:
+            if key in self._logged or sum(logged[0] == side for logged in self._logged) >= MAX_LINES_PER_MINUTE:
                 self._suppressed += times
                 continue
             self._logged.add(key)

@@ -181,10 +181,18 @@ def test_refused_handshakes_are_a_few_lines_a_minute() -> None:
     engine.others = 1000
     for second in range(2, int(MINUTE_SECONDS), 2):
         lines.check(float(second))
-    assert log.getvalue().count("\n") == MAX_LINES_PER_MINUTE
+    assert log.getvalue().count("client endpoint") == MAX_LINES_PER_MINUTE
     engine.failures, engine.others = [], 0
     lines.check(MINUTE_SECONDS + 1)
     assert (
         "more connections and requests failed in the last minute than were logged times="
         in log.getvalue().splitlines()[-1]
     )
+
+
+def test_client_failures_do_not_suppress_peer_failures() -> None:
+    engine, log = Failing(), io.StringIO()
+    engine.failures = [(side, f"10.0.{n}.1:1", "EOF", 1) for side in ("client", "request") for n in range(64)]
+    engine.failures += [("peer", "10.1.0.1:1", "EOF", 1), ("link", "10.1.0.1:1", "EOF", 1)]
+    FailureLog(engine, Logger(stream=log)).check(1.0)
+    assert log.getvalue().count("10.1.0.1") == 2
