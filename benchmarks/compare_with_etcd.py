@@ -36,7 +36,7 @@ from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Row, Setup
 from benchmarks.targets import COLUMNS, ROWS, STAGES, chosen
-from tools.debian import PackageUnavailable
+from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
 _ROUNDS = 2

@@ -26,7 +26,7 @@ from benchmarks.dashboard_svg import DashboardImage, Event, Series
 from tests.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
 from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
 from tests.e2e.trials import DISK, RING, Trial
-from tools.debian import PackageUnavailable
+from tools import PackageUnavailable
 
 _SCRAPE_SECONDS = 5
 _VARIABLES = {

@@ -28,7 +28,7 @@ from benchmarks.stages import STALL_AFTER_SECONDS, STALL_SECONDS, Session, Wante
 from benchmarks.svg import Axis, Line, chart
 from benchmarks.target_types import Setup
 from benchmarks.targets import COLUMNS
-from tools.debian import PackageUnavailable
+from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
 _COLUMNS = ("etcd", "adr", "disk", "etcd-nofsync")

@@ -29,7 +29,7 @@ from benchmarks.scale_stages import WRITES_PER_SECOND, ScaleRun, Store
 from benchmarks.snapshot_save import RAFTKV
 from benchmarks.stages import Figures
 from tests.support.server.containers import docker_is_available
-from tools.debian import PackageUnavailable
+from tools import PackageUnavailable
 
 _FILE_BYTES_PER_BYTE = 1.2
 """The size of a database file or a backup relative to its values. Both stores round a pod up to whole pages."""

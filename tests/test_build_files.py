@@ -4,9 +4,7 @@ import re
 import subprocess
 from pathlib import Path
 
-import pytest
-
-from tools.conda import PackageUnavailable, installed
+from tools.conda import installed
 
 ROOT = Path(__file__).parents[1]
 WORKFLOWS = sorted((ROOT / ".github" / "workflows").glob("*.yaml"))
@@ -42,9 +40,6 @@ def test_the_workflows_call_only_existing_targets() -> None:
 
 
 def test_actionlint_accepts_the_workflows() -> None:
-    try:
-        actionlint = installed("actionlint") / "actionlint"
-    except PackageUnavailable as error:
-        pytest.skip(f"actionlint is not available: {error}")
+    actionlint = installed("actionlint") / "actionlint"
     result = subprocess.run([actionlint, *WORKFLOWS], cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr

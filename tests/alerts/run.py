@@ -22,7 +22,7 @@ from tests.alerts.operator_scenarios import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
 from tests.alerts.standalone_scenarios import BY_HAND
 from tests.e2e.kube import Kubectl, playground
 from tests.support.prometheus import prometheus, shipped_jobs
-from tools.debian import PackageUnavailable
+from tools import PackageUnavailable
 
 EXIT_UNABLE = 77
 NODE_GRACE_SECONDS = 21

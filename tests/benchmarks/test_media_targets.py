@@ -15,7 +15,6 @@ from benchmarks.media_targets import MEDIA_COLUMNS, MEDIA_ROWS, on_slow_volumes
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Setup
 from tests.support.server.etcd_process import etcd_programs
-from tools.debian import PackageUnavailable
 
 
 @pytest.fixture
@@ -25,10 +24,7 @@ def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
     for name in ("fast", "slow"):
         (tmp_path / name).mkdir()
     slow: Any = SimpleNamespace(directory=tmp_path / "slow")
-    try:
-        return Setup(etcd_programs(), tmp_path / "fast", slow)
-    except PackageUnavailable as error:
-        pytest.skip(str(error))
+    return Setup(etcd_programs(), tmp_path / "fast", slow)
 
 
 @pytest.mark.parametrize(("column", "pattern"), [("local-slow", "*.ring"), ("etcd-wal-slow", "*.wal")])

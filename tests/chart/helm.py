@@ -14,7 +14,8 @@ from typing import Any
 
 import yaml
 
-from tools.conda import PackageUnavailable, installed
+from tools import PackageUnavailable
+from tools.conda import installed
 
 CHART = Path(__file__).parents[2] / "charts" / "raftkv-operator"
 _PACKAGE = "kubernetes-helm=4.2"

@@ -7,11 +7,10 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 from raftkv_operator import metrics
 
-from tools.debian import PackageUnavailable, unpacked
+from tools.debian import unpacked
 
 ROOT = Path(__file__).parents[2]
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yaml"
@@ -115,10 +114,7 @@ def _case(changes: dict[str, str], fires: str) -> dict[str, Any]:
 
 
 def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
-    try:
-        promtool = unpacked(("promtool",)) / "promtool"
-    except PackageUnavailable as error:
-        pytest.skip(f"no promtool: {error}")
+    promtool = unpacked(("promtool",)) / "promtool"
     assert sorted(_ILL) == sorted(rule["alert"] for rule in _rules())
     cases = [_case({}, ""), *(_case(changes, name) for name, changes in _ILL.items())]
     cases.append(_case({f"up{{{_MEMBER}": "0+0x60"}, ""))  # the operator tells of pods

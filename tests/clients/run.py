@@ -25,7 +25,8 @@ from tests.clients import patroni_members
 from tests.clients.applications import APPLICATIONS
 from tests.clients.known_failures import KNOWN
 from tests.clients.suites import SUITES, Suite
-from tools.debian import PackageUnavailable, unpacked
+from tools import PackageUnavailable
+from tools.debian import unpacked
 
 OWN_NETWORK = (
     *("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"),

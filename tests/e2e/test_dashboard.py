@@ -17,7 +17,6 @@ import pytest
 from tests.e2e.known_workload import PUTS, RANGES, REFUSED, VALUE_BYTES, Work
 from tests.e2e.kube import NAME, Kubectl, member_pods, wait_until
 from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
-from tools.debian import PackageUnavailable
 
 _DATA_SECONDS = 120.0
 _HOUR = 3600.0
@@ -151,10 +150,7 @@ class Scraped:
 def scraped(live_cluster: Kubectl, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scraped]:
     """Known work on the live cluster, while a Prometheus scrapes it by the shipped job."""
     with ExitStack() as stack:
-        try:
-            prometheus = stack.enter_context(scraping(live_cluster, tmp_path_factory.mktemp("prometheus"), 1))
-        except PackageUnavailable as error:
-            pytest.skip(f"no Prometheus with Kubernetes service discovery: {error}")
+        prometheus = stack.enter_context(scraping(live_cluster, tmp_path_factory.mktemp("prometheus"), 1))
         result = Scraped(Work(member_pods(live_cluster)), prometheus, live_cluster.namespace)
         result.work.begin()
         twice = "count_over_time(etcd_server_has_leader{job='raftkv'}[1h]) > 1"  # a rate needs a beginning

@@ -14,7 +14,6 @@ from tests.e2e.trials import DISK, Trial
 from tests.e2e.writer import Writer, check_writes
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import EtcdProcess
-from tools.debian import PackageUnavailable
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -22,10 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[EtcdProcess]:
     """One of a single member."""
-    try:
-        source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
-    except PackageUnavailable as error:
-        pytest.skip(f"there is no etcd: {error}")
+    source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
     source.arguments = ["--initial-cluster", f"etcd={source.peer_url}", "--unsafe-no-fsync"]
     source.start()
     try:

@@ -14,7 +14,6 @@ from tests.e2e.trials import DISK, Trial
 from tests.e2e.writer import History, check_writes
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import EtcdProcess
-from tools.debian import PackageUnavailable
 
 pytestmark = pytest.mark.slow
 
@@ -96,10 +95,7 @@ def test_a_cluster_under_writes_is_restored_under_another_name_and_namespace(
 
 
 def test_a_cluster_begins_with_a_snapshot_of_etcd(own_processes: Kubectl, elsewhere: Kubectl, tmp_path: Path) -> None:
-    try:
-        source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
-    except PackageUnavailable as error:
-        pytest.skip(str(error))
+    source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
     source.arguments = ["--initial-cluster", f"etcd={source.peer_url}", "--unsafe-no-fsync"]
     keys = {f"/numbered/{number:08d}": f"value-{number}" for number in range(20)}
     source.start()

@@ -10,26 +10,19 @@ import pytest
 from tests.conformance.etcd.run import EtcdProcess
 from tests.kubernetes.control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer, programs, running
 from tests.support.server.processes import Cluster, cluster
-from tools import conda, debian
 
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three members."""
-    try:
-        programs()
-    except conda.PackageUnavailable as error:
-        pytest.skip(f"no Kubernetes: {error}")
+    programs()
     folder = tmp_path_factory.mktemp("store")
     if os.environ.get("STORE") != "etcd":
         with cluster(folder, 3, "adr") as made:
             yield made
         return
-    try:
-        with cluster(folder, 3, "disk", make=EtcdProcess) as made:
-            yield made
-    except debian.PackageUnavailable as error:
-        pytest.skip(f"no etcd: {error}")
+    with cluster(folder, 3, "disk", make=EtcdProcess) as made:
+        yield made
 
 
 @pytest.fixture(scope="module")

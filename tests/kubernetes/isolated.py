@@ -13,7 +13,8 @@ import sys
 
 from tests.chart import helm
 from tests.kubernetes.control_plane import programs
-from tools.debian import PackageUnavailable, unpacked
+from tools import PackageUnavailable
+from tools.debian import unpacked
 
 POD_NETWORK = "10.77.0.0/20"
 _INSIDE = "TEST_ISOLATED"

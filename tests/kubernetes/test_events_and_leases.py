@@ -22,7 +22,6 @@ from tests.support.engine.certificates import Authority
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, cluster, wait_until
-from tools import conda, debian
 
 pytestmark = pytest.mark.slow
 
@@ -117,11 +116,8 @@ class Stores:
 
 @pytest.fixture
 def stores(tmp_path: Path) -> Iterator[Stores]:
-    try:
-        programs()
-        etcd_programs()
-    except (conda.PackageUnavailable, debian.PackageUnavailable) as error:
-        pytest.skip(str(error))
+    programs()
+    etcd_programs()
     with tempfile.TemporaryDirectory(dir="/dev/shm") as buffers:
         made = Stores(tmp_path, Path(buffers))
         with made.running():

@@ -6,21 +6,15 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.kubernetes.control_plane import ApiServer, programs, running
 from tests.support.server.processes import RAFTKV, cluster, wait_until
-from tools import conda
 
 MAPS = "/api/v1/namespaces/default/configmaps"
 BUMP = 1_000_000_000_000
 
 
 def test_watchers_begin_anew_after_a_restore(tmp_path: Path) -> None:
-    try:
-        programs()
-    except conda.PackageUnavailable as error:
-        pytest.skip(f"no Kubernetes: {error}")
+    programs()
 
     def snapshot(*arguments: str) -> None:
         subprocess.run([RAFTKV, "snapshot", *arguments], check=True, timeout=60)

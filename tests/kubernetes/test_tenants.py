@@ -26,17 +26,13 @@ from tests.kubernetes.tenants import (
 )
 from tests.support.server.processes import wait_until
 from tests.support.server.users import SECONDS, refusal
-from tools import conda
 
 PHASE_SECONDS = 5.0
 
 
 @pytest.mark.long
 def test_a_flood_and_a_full_quota_cause_no_error_for_the_other_tenants(tmp_path: Path) -> None:
-    try:
-        programs()
-    except conda.PackageUnavailable as error:
-        pytest.skip(f"no Kubernetes: {error}")
+    programs()
     with hosted_tenants(tmp_path) as tenants:
         for flood in FLOODS:
             phase = tenants.contended(flood, PHASE_SECONDS)

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-import pytest
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.source import Rate, Source
@@ -23,7 +22,6 @@ from raftkv_node.remote.client import Access, Remote
 
 from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster, wait_until
-from tools.debian import PackageUnavailable
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 
@@ -218,14 +216,11 @@ class Move:
 @contextmanager
 def move(directory: Path, *replica_flags: str) -> Iterator[Move]:
     """Runs an etcd and an empty RaftKV cluster with one member each."""
-    try:
-        with (
-            cluster(directory / "etcd", 1, "disk", (), EtcdProcess) as etcd,
-            cluster(directory / "replica", 1, "disk", replica_flags) as replica,
-        ):
-            yield Move(etcd, replica, directory)
-    except PackageUnavailable as error:
-        pytest.skip(f"there is no etcd: {error}")
+    with (
+        cluster(directory / "etcd", 1, "disk", (), EtcdProcess) as etcd,
+        cluster(directory / "replica", 1, "disk", replica_flags) as replica,
+    ):
+        yield Move(etcd, replica, directory)
 
 
 def fill(client: Client, seed: int, keys: int) -> None:

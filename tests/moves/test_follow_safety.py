@@ -14,16 +14,12 @@ from raftkv_node.store.encoding import record, record_id
 from tests.moves.harness import Client, Follow, assert_same, new_replicator, urls, wait_level
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import cluster, wait_until
-from tools.debian import PackageUnavailable
 
 
 @pytest.fixture
 def etcd(tmp_path):
-    try:
-        with cluster(tmp_path / "etcd", 1, "disk", (), EtcdProcess) as made:
-            yield made
-    except PackageUnavailable as error:
-        pytest.skip(f"there is no etcd: {error}")
+    with cluster(tmp_path / "etcd", 1, "disk", (), EtcdProcess) as made:
+        yield made
 
 
 def write(client, numbers, value):

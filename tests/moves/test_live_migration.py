@@ -34,7 +34,6 @@ from tests.moves.harness import (
 )
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import Cluster, cluster, wait_until
-from tools.debian import PackageUnavailable
 
 FULL = os.environ.get("MOVES") == "full"
 SIZE = 3 if FULL else 1
@@ -45,11 +44,8 @@ long = pytest.mark.skipif(not FULL, reason="make test-moves runs it")
 
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[Cluster]:
-    try:
-        with cluster(tmp_path / "etcd", SIZE, "disk", (), EtcdProcess) as made:
-            yield made
-    except PackageUnavailable as error:
-        pytest.skip(f"there is no etcd: {error}")
+    with cluster(tmp_path / "etcd", SIZE, "disk", (), EtcdProcess) as made:
+        yield made
 
 
 @pytest.fixture

@@ -26,7 +26,8 @@ from tests.conformance.etcd.responses import Hashes, Normal, differences
 from tests.conformance.etcd.servers import Answer, Side
 from tests.conformance.etcd.shrinking import fewest
 from tests.support.server.processes import NodeProcess, cluster, wait_until
-from tools.debian import PackageUnavailable, unpacked
+from tools import PackageUnavailable
+from tools.debian import unpacked
 
 SERIES = 250
 """Number of operations in a series."""

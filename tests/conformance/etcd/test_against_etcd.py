@@ -12,17 +12,13 @@ from tests.conformance.etcd.responses import differences
 from tests.conformance.etcd.run import compare, pair
 from tests.conformance.etcd.servers import Answer
 from tests.conformance.etcd.shrinking import fewest
-from tools.debian import PackageUnavailable
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operations", [1500, pytest.param(5000, marks=pytest.mark.long)])
 def test_the_same_operations_are_answered_alike(tmp_path: Path, operations: int) -> None:
-    try:
-        with pair(tmp_path) as both:
-            assert not compare(both, seed=1, operations=operations)
-    except PackageUnavailable as error:
-        pytest.skip(f"no etcd to compare with: {error}")
+    with pair(tmp_path) as both:
+        assert not compare(both, seed=1, operations=operations)
 
 
 def test_what_is_answered_otherwise_is_told_by_its_field() -> None:

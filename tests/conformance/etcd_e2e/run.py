@@ -100,7 +100,7 @@ def main() -> int:
     try:
         binary, sources = build()
         etcd_programs()
-    except (debian.PackageUnavailable, conda.PackageUnavailable) as error:
+    except debian.PackageUnavailable as error:
         print(f"etcd's tests cannot run here: {error}", file=sys.stderr)
         return EXIT_UNAVAILABLE
     listed = subprocess.run([binary, "-test.list=."], cwd=sources, capture_output=True, text=True, check=True).stdout

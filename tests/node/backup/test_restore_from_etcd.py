@@ -17,7 +17,7 @@ from raftkv_node.pb import admin_pb2, rpc_pb2
 from tests.support.backup.etcd_server import etcd
 from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 from tests.support.server.users import Client, add_user, enable
-from tools.conda import PackageUnavailable, installed
+from tools.conda import installed
 
 LEASES = {77: 600, -5: 1200}
 ALL = {"key": b"\0", "range_end": b"\0"}
@@ -105,10 +105,7 @@ def test_a_data_folder_of_etcd_is_refused_for_the_log_beside_it(
 
 
 def test_an_older_etcd_is_taken_by_snapshot_and_not_followed(tmp_path: Path) -> None:
-    try:
-        programs = installed("etcd")  # conda-forge has 3.4
-    except PackageUnavailable as error:
-        pytest.skip(str(error))
+    programs = installed("etcd")  # conda-forge has 3.4
     file, password = tmp_path / "snapshot.db", tmp_path / "password"
     password.write_text("pw")
     with etcd(tmp_path / "old", programs=programs) as source:

@@ -28,7 +28,6 @@ from raftkv_node.server.membership.members import initial_cluster_of
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports, wait_until
 from tests.support.server.startup_errors import _read_only_mounts, refused, ring_file, used
-from tools.debian import PackageUnavailable
 
 
 @pytest.fixture
@@ -215,10 +214,7 @@ def test_a_running_member_ends_well_by_either_signal(node: NodeProcess) -> None:
 @pytest.mark.parametrize("inner", ["", "member"])
 def test_the_data_folder_of_an_etcd(node: NodeProcess, inner: str) -> None:
     """It is whole, and etcd's: whoever moves to RaftKV is told how, and can go back."""
-    try:
-        program = etcd_programs() / "etcd"
-    except PackageUnavailable as error:
-        pytest.skip(f"there is no etcd: {error}")
+    program = etcd_programs() / "etcd"
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     node.folder.mkdir(parents=True)
     folder = node.folder / "etcd"

@@ -9,7 +9,7 @@ import yaml
 from raftkv_operator.observe.interfaces import KubeError
 
 from tests.support.operator.world import World, sample, settled
-from tools.conda import PackageUnavailable, installed
+from tools.conda import installed
 
 PATCH = yaml.safe_load((Path(__file__).parents[3] / "deploy/argocd/health.yaml").read_text())
 SCRIPT = PATCH["data"]["resource.customizations.health.raftkv.dev_RaftKVCluster"]
@@ -25,10 +25,7 @@ def literal(value):
 
 @pytest.fixture(scope="module")
 def health():
-    try:
-        lua = installed("lua=5.4") / "lua"
-    except PackageUnavailable as error:
-        pytest.skip(f"no Lua: {error}")
+    lua = installed("lua=5.4") / "lua"
 
     def check(world):
         # Argo CD runs the script without the string library.

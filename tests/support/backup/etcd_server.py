@@ -6,21 +6,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from tests.support.machine import free_ports
 from tests.support.server import etcd_process
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import wait_until
-from tools.debian import PackageUnavailable
 
 
 def etcd_programs() -> Path:
     """Returns the directory of etcd, etcdctl and etcdutl. Skips the test if they are unavailable."""
-    try:
-        return etcd_process.etcd_programs()
-    except PackageUnavailable as error:
-        pytest.skip(str(error))
+    return etcd_process.etcd_programs()
 
 
 @contextmanager

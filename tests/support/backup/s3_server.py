@@ -18,9 +18,8 @@ from pathlib import Path
 from unittest.mock import patch
 
 import boto3
-import pytest
 
-from tools.conda import PackageUnavailable, installed
+from tools.conda import installed
 
 KEY, SECRET = "tests-only", "tests-only-secret"
 _START_SECONDS = 60
@@ -68,10 +67,7 @@ class S3Server:
 @contextmanager
 def s3_server(folder: Path, **settings: str) -> Iterator[S3Server]:
     """Starts MinIO. Skips the test if MinIO is unavailable."""
-    try:
-        program = installed("minio-server") / "minio"
-    except PackageUnavailable as why:
-        pytest.skip(f"no S3-compatible server: {why}")
+    program = installed("minio-server") / "minio"
     folder.mkdir(parents=True, exist_ok=True)
     with only_tests_credentials(folder):
         environment = {

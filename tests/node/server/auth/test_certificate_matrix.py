@@ -16,7 +16,6 @@ from tests.support.engine.harness import Harness, wait_for
 from tests.support.engine.tls_client import client_context, status
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import free_ports, wait_until
-from tools.debian import PackageUnavailable
 
 VERSIONS = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
 
@@ -48,10 +47,7 @@ def test_each_client_certificate_is_accepted_or_refused_with_cause_and_remedy(ma
 
 def test_the_recorded_verdicts_are_those_of_etcd(matrix, tmp_path):
     port, plain_port, peer_port = free_ports(3)
-    try:
-        etcd = EtcdProcess("etcd", tmp_path, plain_port, peer_port)
-    except PackageUnavailable as error:
-        pytest.skip(str(error))
+    etcd = EtcdProcess("etcd", tmp_path, plain_port, peer_port)
     etcd.arguments = [
         *("--listen-client-urls", f"http://{etcd.endpoint},https://127.0.0.1:{port}"),
         *("--initial-cluster", f"etcd={etcd.peer_url}", "--trusted-ca-file", matrix.ca_file),
