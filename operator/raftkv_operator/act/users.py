@@ -61,6 +61,8 @@ class UserReconciler:
     """The certificate Secrets that this pass has read, by name."""
     _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
     """Verified passwords by user name, as (cluster ID, password, time of the check)."""
+    _assigned: dict[str, str] = field(default_factory=dict, repr=False)
+    """Passwords that were set in preparation for enabling authentication, by user name."""
 
     def begin_pass(self, *, forget: bool = False) -> None:
         """Discards the last pass's steps. ``forget`` also discards its findings, which may be about earlier data."""
@@ -101,6 +103,12 @@ class UserReconciler:
             if self.found.enabled is not False:
                 return
         state = await self._accounts(ready, owner.cluster_id, members, leader)
+        if auth.enabled and not state.enabled:
+            # No login can verify a password yet, so every password that this process has not set counts as wrong.
+            unset = (name for name in ready & state.users.keys() if self._assigned.get(name) != self._passwords[name])
+            state = replace(state, wrong_passwords=tuple(sorted(unset)))
+        else:
+            self._assigned.clear()
         self.found = replace(self.found, enabled=state.enabled, undeclared_roots=state.undeclared_roots(auth))
         if state.passwordless:
             self.found = replace(self.found, problem=self.found.problem or _passwordless_problem(state.passwordless[0]))
@@ -251,6 +259,8 @@ class UserReconciler:
         token = "" if step == Step("SetPassword", ROOT) else await self._login(members, leader, ROOT)
         rpc, request = _call(step, self._passwords.get(step.name, ""))
         await members.auth(leader, rpc, request, token if isinstance(token, str) else "")
+        if step.kind in _WITH_PASSWORD:
+            self._assigned[step.name] = self._passwords[step.name]
 
 
 def _passwordless_problem(name: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from typing import Any
 
 import pytest
 from cryptography import x509
@@ -283,3 +284,22 @@ def test_read_and_write_permissions_for_the_same_keys_are_combined() -> None:
     world = World({**sample(1), "auth": {"roles": [{"name": "both", "permissions": permissions}]}})
     _run(world, 35)
     assert _is_open(world) and world.accounts.roles["both"] == {(b"a", b""): ACCESSES.index("ReadWrite")}
+
+
+@pytest.mark.parametrize("roles", [[], ["shop"]])
+def test_existing_passwords_are_reset_before_roles_are_granted_or_enforced(roles: list[str]) -> None:
+    world = settled(1)
+    accounts, loop = world.accounts, world.operator()
+    accounts.users, accounts.passwords = {"root": ["root"], "shop": list(roles)}, {"root": "old", "shop": "old"}
+    change, resets = accounts._UserChangePassword, {}
+
+    def record(request: Any) -> None:
+        resets[request.name] = (accounts.enabled, set(accounts.users[request.name]) - {MARKER_ROLE})
+        change(request)
+
+    accounts._UserChangePassword = record  # type: ignore[method-assign]
+    _edit(world, auth=AUTH)
+    for _ in range(25):
+        world.step(loop)
+    assert resets == {"root": (False, {"root"}), "shop": (False, set(roles))}
+    assert accounts.enabled and "shop" in accounts.users["shop"]
