@@ -45,7 +45,7 @@ from raftkv_operator.decide.actions.objects import (
     WriteCertificate,
 )
 from raftkv_operator.decide.decisions import Action, MemberAction
-from raftkv_operator.decide.membership.node_requests import DeleteNodeRequest, RequestNode
+from raftkv_operator.decide.membership.node_requests import CheckHost, DeleteNodeRequest, RequestNode
 from raftkv_operator.decide.quotas import DeleteQuota, SetQuota
 from raftkv_operator.decide.storage import buffer_claims, claims
 from raftkv_operator.observe.interfaces import (
@@ -64,7 +64,7 @@ from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, metadata_patch, owner_reference
-from raftkv_operator.resources.node_request import node_request
+from raftkv_operator.resources.node_request import host_check, node_request
 from raftkv_operator.resources.shared import Shared, in_place, managed_service_fields, shared_objects
 
 BufferClaimAction = (
@@ -113,7 +113,7 @@ class Executor:
             policy = "AlwaysAllow" if action.budget.unready_pods else None
             patch = {"spec": {"maxUnavailable": action.budget.max_unavailable, "unhealthyPodEvictionPolicy": policy}}
             await self.kube.merge(DISRUPTION_BUDGETS, self.observed.namespace, name, patch)
-        elif isinstance(action, (RequestNode, DeleteNodeRequest)):
+        elif isinstance(action, (RequestNode, CheckHost, DeleteNodeRequest)):
             await self._node_request(action)
         elif isinstance(action, MakeLastBackup):
             await self._make_last_backup(action)
@@ -284,14 +284,16 @@ class Executor:
             values = {constants.ANNOTATION_CANNOT_GROW: action.size}
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": values}})
 
-    async def _node_request(self, action: RequestNode | DeleteNodeRequest) -> None:
+    async def _node_request(self, action: RequestNode | CheckHost | DeleteNodeRequest) -> None:
         namespace, generation = self.observed.namespace, self.observed.generation
         if isinstance(action, DeleteNodeRequest):
             await self.kube.delete(PODS, namespace, action.name, action.uid)
             return
-        pod = node_request(
-            self.spec, self._owner(), action.number, generation, action.volumes, own_host=action.own_host
-        )
+        owner = self._owner()
+        if isinstance(action, CheckHost):
+            pod = host_check(self.spec, owner, action.number, generation, action.host, action.pod_uid)
+        else:
+            pod = node_request(self.spec, owner, action.number, generation, action.volumes, own_host=action.own_host)
         await self.kube.create(PODS, namespace, pod)
 
     async def _restart(self, action: RestartMember) -> None:

@@ -58,9 +58,10 @@ class Destinations:
         observed = await self._observe_moves(spec, observed)
         if spec.desired_voters == 1 or len(voter_hosts(observed)) == 1:
             await self._read_volumes(observed)
-        if observed.destinations or self._may_have_requests:
+        may_check_host = observed.evictions is not None and not observed.evictions.max_unavailable
+        if observed.destinations or may_check_host or self._may_have_requests:
             requests = await read_node_requests(self._kube, observed.namespace, observed.name, observed.uid)
-            self._may_have_requests = bool(observed.destinations or requests)
+            self._may_have_requests = bool(observed.destinations or may_check_host or requests)
             observed = replace(observed, node_requests=requests)
         zone = critical_zone(observed)
         other_zones = await self._zones_besides(spec, observed, zone) if zone else frozenset()

@@ -14,6 +14,8 @@ from raftkv_operator.observe.timestamps import parse_time
 APPLICATION: Final = "raftkv-node-request"
 ANNOTATION_REQUEST: Final = "raftkv.dev/node-request"
 """``NUMBER GENERATION``: the member, and the generation of the spec from which the pod was built."""
+ANNOTATION_HOST_OF: Final = "raftkv.dev/host-of"
+"""UID of the member pod whose host the request checks. It is absent from a request for another host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +29,7 @@ class NodeRequestView:
     scheduled: bool
     deleting: bool
     blocked_reason: str
+    host_of: str
 
 
 async def read_node_requests(kube: Kube, namespace: str, cluster: str, uid: str) -> dict[int, NodeRequestView]:
@@ -35,7 +38,8 @@ async def read_node_requests(kube: Kube, namespace: str, cluster: str, uid: str)
     found = {}
     for pod in await kube.select(PODS, namespace, selector):
         meta = pod["metadata"]
-        number, _, generation = (meta.get("annotations") or {}).get(ANNOTATION_REQUEST, "").partition(" ")
+        annotations = meta.get("annotations") or {}
+        number, _, generation = annotations.get(ANNOTATION_REQUEST, "").partition(" ")
         if controller_uid(pod) == uid and number.isdecimal() and generation.isdecimal():
             found[int(number)] = NodeRequestView(
                 name=meta["name"],
@@ -45,5 +49,6 @@ async def read_node_requests(kube: Kube, namespace: str, cluster: str, uid: str)
                 scheduled=bool(pod["spec"].get("nodeName")),
                 deleting="deletionTimestamp" in meta,
                 blocked_reason=blocked_reason(pod.get("status") or {}),
+                host_of=annotations.get(ANNOTATION_HOST_OF, ""),
             )
     return found

@@ -9,7 +9,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.affinity import volume_terms
-from raftkv_operator.observe.node_requests import ANNOTATION_REQUEST, APPLICATION
+from raftkv_operator.observe.node_requests import ANNOTATION_HOST_OF, ANNOTATION_REQUEST, APPLICATION
 from raftkv_operator.resources import common, helper_pods
 from raftkv_operator.resources.member import node_affinity
 
@@ -20,8 +20,28 @@ def node_request(
     spec: ClusterSpec, owner: common.Owner, number: int, generation: int, volumes: Iterable[Object], *, own_host: bool
 ) -> Object:
     """Builds a pod that has a member's resources, fits only where ``volumes`` can be used, and exits immediately."""
+    pod = _pod(spec, owner, number, generation, dict(spec.resources))
+    pod["spec"] |= {
+        "nodeSelector": dict(spec.node_selector),
+        "affinity": {"nodeAffinity": _reaching(node_affinity(spec, ""), volumes)},
+        "topologySpreadConstraints": [_without_members(owner)] if own_host else [],
+        **({"priorityClassName": spec.pod.priority_class} if spec.pod.priority_class else {}),
+    }
+    return pod
+
+
+def host_check(spec: ClusterSpec, owner: common.Owner, number: int, generation: int, host: str, pod_uid: str) -> Object:
+    """Builds a request that fits only on ``host``. It omits the member's resources, which the member still occupies."""
+    pod = _pod(spec, owner, number, generation, {})
+    pod["metadata"]["annotations"][ANNOTATION_HOST_OF] = pod_uid
+    term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [host]}]}
+    pod["spec"]["affinity"] = {"nodeAffinity": {REQUIRED_AFFINITY: {"nodeSelectorTerms": [term]}}}
+    return pod
+
+
+def _pod(spec: ClusterSpec, owner: common.Owner, number: int, generation: int, resources: Object) -> Object:
     names, user = owner.names, helper_pods.runs_as(spec)
-    container = helper_pods.container("request", ["--version"], user, (), (), dict(spec.resources))
+    container = helper_pods.container("request", ["--version"], user, (), (), resources)
     metadata = {
         "name": f"{names.member(number)}-node-request",
         "namespace": names.namespace,
@@ -31,13 +51,7 @@ def node_request(
     }
     body = {**helper_pods.pod(user, ()), "restartPolicy": "Never", "containers": [container]}
     pod = helper_pods.customize({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": body}, user)
-    pod["spec"] |= {
-        "nodeSelector": dict(spec.node_selector),
-        "tolerations": list(spec.tolerations),
-        "affinity": {"nodeAffinity": _reaching(node_affinity(spec, ""), volumes)},
-        "topologySpreadConstraints": [_without_members(owner)] if own_host else [],
-        **({"priorityClassName": spec.pod.priority_class} if spec.pod.priority_class else {}),
-    }
+    pod["spec"]["tolerations"] = list(spec.tolerations)
     return pod
 
 

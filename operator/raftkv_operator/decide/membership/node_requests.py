@@ -3,6 +3,8 @@
 An autoscaler adds a node only for a Pending pod that would fit on it. A member that must move has no such pod, because
 it is still running, or because its pod is tied to the host of its log buffer. A node request has the member's resources
 and node constraints, mounts no claim, and exits immediately. Once it is scheduled, a host with enough capacity exists.
+
+A host check is a node request for the member's current host. It detects a cordon without permission to read Nodes.
 """
 
 from __future__ import annotations
@@ -16,9 +18,13 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, MemberAction, Wait
 from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.observe.node_requests import NodeRequestView
+from raftkv_operator.observe.object_views import PodView
 
 MAX_AGE: Final = timedelta(minutes=2)
 """Age at which a scheduled request is renewed, because other pods may have taken the capacity that it found."""
+MAX_HOST_CHECK_AGE: Final = timedelta(seconds=30)
+"""Age at which a scheduled host check is renewed, because the host may have been cordoned since."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +37,18 @@ class RequestNode(MemberAction):
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
         return f"requesting a host to which {self.member} can move"
+
+
+@dataclass(frozen=True, slots=True)
+class CheckHost(MemberAction):
+    """Creates a node request for ``host``, on which the member's pod ``pod_uid`` runs."""
+
+    host: str
+    pod_uid: str
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"checking that host {self.host} accepts new pods before {self.member} restarts"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +68,9 @@ def maintain(view: ClusterView) -> Iterator[Action]:
     observed = view.observed
     moving = {member.number: member for member in view.counted if _needs_host(view, member)}
     for number, request in sorted(observed.node_requests.items()):
-        expired = request.scheduled and request.created is not None and observed.now - request.created > MAX_AGE
-        if not request.deleting and (number not in moving or expired or request.generation != observed.generation):
+        pod = observed.pods.get(number)
+        needed = not request.host_of if number in moving else pod is not None and pod.uid == request.host_of
+        if not request.deleting and (not needed or _is_outdated(view, request)):
             yield DeleteNodeRequest(number, view.names.member(number), request.name, request.uid)
     for number, member in moving.items():
         if number not in observed.node_requests and not observed.destinations[number]:
@@ -70,10 +89,32 @@ def await_capacity(view: ClusterView, member: MemberView) -> Action | Wait | Non
         action = _request(view, member)
         rejected = action.task in view.observed.deferred_actions
         return None if rejected and view.observed.destinations[member.number] else action
-    if request.scheduled and not request.deleting:
+    if request.scheduled and not request.deleting and not request.host_of:
         return None
     text = f"{member.name} keeps running until pod {request.name} finds a host for it"
     return Wait("Move", f"{text}: {request.blocked_reason}" if request.blocked_reason else text, member.name)
+
+
+def await_host_check(view: ClusterView, member: MemberView, pod: PodView) -> Action | Wait | None:
+    """Returns the next step to prove that the host of the only voter's pod accepts new pods, or None once it does."""
+    if _needs_host(view, member):
+        return None  # the member moves with its disk
+    request = view.observed.node_requests.get(member.number)
+    if request is None:
+        return CheckHost(member.number, member.name, pod.host, pod.uid)
+    if request.scheduled and request.host_of == pod.uid and not request.deleting and not _is_outdated(view, request):
+        return None
+    text = (
+        f"{member.name} is the only voter, and its host {pod.host} may be cordoned. "
+        f"It restarts when pod {request.name} is scheduled there"
+    )
+    return Wait("Restart", f"{text}: {request.blocked_reason}" if request.blocked_reason else text, member.name)
+
+
+def _is_outdated(view: ClusterView, request: NodeRequestView) -> bool:
+    max_age = MAX_HOST_CHECK_AGE if request.host_of else MAX_AGE
+    expired = request.scheduled and request.created is not None and view.observed.now - request.created > max_age
+    return expired or request.generation != view.observed.generation
 
 
 def _needs_host(view: ClusterView, member: MemberView) -> bool:

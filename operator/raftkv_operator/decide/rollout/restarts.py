@@ -13,7 +13,7 @@ from raftkv_operator.decide.actions.objects import RestartMember, TicketRequest
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
-from raftkv_operator.decide.membership.node_requests import await_capacity
+from raftkv_operator.decide.membership.node_requests import await_capacity, await_host_check
 from raftkv_operator.decide.membership.relocation import must_move
 from raftkv_operator.decide.membership.stop_safety import (
     crashed_pod_remedy,
@@ -176,28 +176,27 @@ def _restart_reason(view: ClusterView, member: MemberView, conf: Configuration) 
     return why
 
 
-def _await_own_host(view: ClusterView, member: MemberView) -> Wait | None:
+def _await_own_host(view: ClusterView, member: MemberView) -> Action | Wait | None:
     """Postpones the restart of a single voter that could not return to its disk, which would let a drain complete.
 
-    An operator that may not read Nodes cannot detect a drain. It restarts the voter, or no edit would ever roll out.
+    If the operator cannot read the Node or locate the volume, the scheduler must first accept a pod for the host.
     """
-    name = view.observed.disk_hosts.get(member.number, "")
-    volume = view.observed.persistent_volumes.get(member.claim.volume) if member.claim is not None else None
-    if (
-        not name
-        and member.pod is not None
-        and volume is not None
-        and is_node_local(volume)
-        and not locating_labels(volume)
-    ):
-        name = member.pod.host
-    host = view.observed.hosts.get(name)
-    if member.pod is None or member.pod.host != name:
+    observed, pod = view.observed, member.pod
+    if pod is None or not pod.host or member.number in observed.buffer_hosts:
         return None
-    if host is None or member.number in view.observed.buffer_hosts or not view.may_vote(member):
+    if not view.may_vote(member) or not guards_single_voter(view):
+        return None
+    name = observed.disk_hosts.get(member.number, "")
+    volume = observed.persistent_volumes.get(member.claim.volume) if member.claim is not None else None
+    if not name and volume is not None and is_node_local(volume) and not locating_labels(volume):
+        name = pod.host
+    host = observed.hosts.get(name)
+    if host is None:
+        return await_host_check(view, member, pod) if volume is None or is_node_local(volume) else None
+    if pod.host != name:
         return None
     why = "is listed in scheduling.leaveHosts" if name in view.spec.leave_hosts else host.closed(view.spec)
-    if not why or not guards_single_voter(view):
+    if not why:
         return None
     text = f"{member.name} is not restarted, because it is the only voter and its disk is on host {name}, which {why}"
     return Wait("Restart", text, member.name)

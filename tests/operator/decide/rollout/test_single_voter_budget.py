@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, PERSISTENT_VOLUMES, KubeError, Resource
+from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, NODES, PERSISTENT_VOLUMES, KubeError, Resource
 
 from tests.support.operator.fakes import FakeKube
-from tests.support.operator.hosts import HOSTS
+from tests.support.operator.hosts import HOSTS, NODE_REQUESTS
 from tests.support.operator.log_buffers import BUFFERS, edit, numbers, pod_uids, run
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.world import World, sample, settled
@@ -109,3 +111,63 @@ def test_three_voters_get_the_usual_budget(policy: str) -> None:
     world.settle()
     (budget,) = world.of(DISRUPTION_BUDGETS)
     assert (budget["spec"]["maxUnavailable"], budget["spec"].get("unhealthyPodEvictionPolicy")) == (1, None)
+
+
+@pytest.fixture
+def namespaced(monkeypatch: pytest.MonkeyPatch) -> World:
+    """A single member on a local disk, whose operator may read neither Nodes nor PersistentVolumes."""
+
+    def forbid(verb: str) -> None:
+        allowed = getattr(FakeKube, verb)
+
+        async def read(self: FakeKube, resource: Resource, *args: str) -> object:
+            if resource in (NODES, PERSISTENT_VOLUMES):
+                raise KubeError(403, "Forbidden", "the operator is limited to namespaces")
+            return await allowed(self, resource, *args)
+
+        monkeypatch.setattr(FakeKube, verb, read)
+
+    forbid("get")
+    forbid("select")
+    return settled(1, local_disks=True)
+
+
+@pytest.mark.parametrize("crashed", [False, True])
+def test_a_namespaced_operator_restarts_the_voter_only_on_an_uncordoned_host(namespaced: World, crashed: bool) -> None:
+    world, before = namespaced, pod_uids(namespaced)
+    if crashed:
+        world.refusals[claim_uid(world, 1)] = (1, "crashed")
+    world.cordon(HOSTS[0])
+    edit(world, pod={"annotations": {"edit": "1"}})
+    run(world, 40)
+    assert pod_uids(world) == before and (crashed or "may be cordoned" in world.status["message"])
+    (request,) = world.of(NODE_REQUESTS)
+    assert not request["spec"]["containers"][0].get("resources")
+    world.cordon(HOSTS[0], False)
+    run(world, 15)
+    assert pod_uids(world) != before and not world.of(NODE_REQUESTS)
+
+
+def test_an_old_host_check_does_not_allow_a_restart(namespaced: World) -> None:
+    world, before = namespaced, pod_uids(namespaced)
+    edit(world, pod={"annotations": {"edit": "1"}})
+    for _ in range(5):
+        if not world.of(NODE_REQUESTS):
+            run(world, 1)
+    world.run_hosts()
+    assert world.of(NODE_REQUESTS)[0]["spec"]["nodeName"] == HOSTS[0]
+    world.now += timedelta(minutes=1)
+    world.cordon(HOSTS[0])
+    run(world, 10)
+    assert pod_uids(world) == before
+
+
+def test_a_rejected_host_check_blocks_the_restart_until_the_budget_is_overridden(namespaced: World) -> None:
+    world, before = namespaced, pod_uids(namespaced)
+    world.refused["create Pod demo-1-node-request"] = KubeError(403, "Forbidden", "exceeded quota")
+    edit(world, pod={"annotations": {"edit": "1"}})
+    run(world, 20)
+    assert pod_uids(world) == before and "exceeded quota" in world.status["message"]
+    edit(world, disruptionBudget={"singleVoter": "Allow"})
+    world.settle()
+    assert pod_uids(world) != before
