@@ -72,6 +72,7 @@ from raftkv_operator.observe.interfaces import (
 from raftkv_operator.observe.object_views import ClaimView, controller_uid
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
+from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.restore_sources import last_backup, located
 from raftkv_operator.observe.secret_reader import SecretReader
 from raftkv_operator.observe.state import Observed
@@ -409,15 +410,21 @@ class ClusterLoop:
         inactive = spec.paused or spec.hibernates or observed.deleting_since is not None
         if inactive or cluster_identity is None or not leader:
             return
-        # A replica cluster has its source's users until it stops following the source.
-        if spec.auth is None or (observed.following is not None and observed.following.in_progress):
+        by_tls = accepts_tls(spec, (cluster.get("status") or {}).get("members") or ())
+        following, awaits_auth = observed.following, conf is not None and conf.settings.awaits_auth
+        # A replica cluster has its source's users until the cutover is done. If it awaits authentication, its clients
+        # need their Secrets before the cutover, and their users as soon as the source is fenced.
+        needs_secrets = awaits_auth and following is not None and following.is_in(FollowPhase.FOLLOWING)
+        needs_users = awaits_auth and following is not None and following.is_in(FollowPhase.TAKING_OVER)
+        if spec.auth is None or (following is not None and following.in_progress and not needs_users):
             if is_open:
                 await self._users.probe(self._members(), leader)
+            if spec.auth is not None and needs_secrets and not self._users.found.enabled:
+                await self._users.observe(spec.auth, self._owner(observed), None, leader, by_tls=by_tls, tls=spec.tls)
             return
         accepts_calls = is_open or ClusterView(spec, observed, cluster_identity).sets_up_auth_while_closed
         if not accepts_calls and spec.follow is not None:
             return
-        by_tls = accepts_tls(spec, (cluster.get("status") or {}).get("members") or ())
         members = self._members() if accepts_calls else None
         await self._users.observe(
             spec.auth, self._owner(observed), members, leader, by_tls=by_tls, tls=spec.tls, closed=is_closed

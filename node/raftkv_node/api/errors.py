@@ -16,6 +16,7 @@ def _error(code: int, text: str) -> EtcdError:
 
 
 NOT_OPEN = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients yet")
+AWAITS_AUTH = EtcdError(UNAVAILABLE, "raftkv: the cluster rejects clients until authentication is enabled")
 
 # Membership.
 MEMBER_NOT_FOUND = _error(NOT_FOUND, "member not found")

@@ -20,6 +20,7 @@ from raftkv_operator.decide.membership.evidence import (
 )
 from raftkv_operator.decide.membership.removal import replaceable, surplus
 from raftkv_operator.observe.admin_types import Configuration, NodeIdentity, Settings
+from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.state import Observed
 
 
@@ -197,13 +198,15 @@ class ClusterView:
         if replicas > conf.settings.replicas and any(m.state is None for m in self.staying):
             replicas = conf.settings.replicas
         # An adopted identity is Opened even if its members have never served a client (M3).
-        awaits_auth = self.sets_up_auth_while_closed and not self.observed.auth.enforced
+        stays_closed = self.sets_up_auth_while_closed and not self.observed.auth.enforced
+        opened = self.cluster_identity.phase == "Opened" and not stays_closed
         return Settings(
             replicas=replicas,
             max_voters=self.spec.max_voters,
             promote_after_milliseconds=self.spec.promote_after_milliseconds,
             leaving=tuple(sorted(m.entry.member_id for m in self.leaving if m.state is not None)),
-            opened=self.cluster_identity.phase == "Opened" and not awaits_auth,
+            opened=opened,
+            awaits_auth=opened and self._awaits_auth(conf),
             leader_preference=self.spec.leader_preference,
             zones=self._zones(conf),
             finalize_after_seconds=self._finalize_after_seconds(conf),
@@ -213,13 +216,28 @@ class ClusterView:
     def sets_up_auth_while_closed(self) -> bool:
         """Whether the members still reject clients, and must do so until authentication is enabled (M2).
 
-        A replica cluster cannot wait, because it has its source's users until the cutover.
+        A replica cluster cannot wait, because it has its source's users until the cutover. See ``_awaits_auth``.
         """
         auth, conf = self.spec.auth, self.configuration
         if auth is None or not auth.enabled or conf is None or conf.settings.opened:
             return False
         if self.spec.follow is not None and not self.cluster_identity.restoring_in_place:
             return False
+        return self._supports_closed_setup
+
+    def _awaits_auth(self, conf: Configuration) -> bool:
+        """Returns whether a new replica cluster must admit only the admin token while authentication is disabled."""
+        auth, following = self.spec.auth, self.observed.following
+        if auth is None or not auth.enabled:
+            return False
+        if not conf.settings.opened:
+            return self.spec.follow is not None and self._supports_closed_setup
+        # The setting also makes spec.auth apply during the takeover, which lasts until the source is stopped.
+        takes_over = following is not None and following.is_in(FollowPhase.TAKING_OVER)
+        return conf.settings.awaits_auth and (takes_over or not self.observed.auth.enabled)
+
+    @property
+    def _supports_closed_setup(self) -> bool:
         return all(node.highest_feature_level >= CLOSED_SETUP_LEVEL for node in self.observed.nodes.values())
 
     def _zones(self, conf: Configuration) -> tuple[tuple[int, str], ...]:

@@ -59,6 +59,8 @@ class Settings:
     finalize_after_seconds: int = 0
     """How long every member must have supported a higher feature level before the level is raised. If 0, it is never
     raised. Release 0.1.0 drops this setting."""
+    awaits_auth: bool = False
+    """Whether the members require the admin token from clients while authentication is disabled (M2)."""
 
     def zone(self, member_id: int) -> str:
         """Returns the zone in which a member was last known to run, or an empty string if it is unknown."""

@@ -84,6 +84,10 @@ class Following:
         state = self.state
         return state is None or not (state.phase is FollowPhase.OPENED or state.has_own_data)
 
+    def is_in(self, phase: FollowPhase) -> bool:
+        """Returns whether the leader has reported ``phase``."""
+        return self.state is not None and self.state.phase is phase
+
 
 StagePhase = Literal[
     "Ignored",

@@ -64,14 +64,19 @@ def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[Object]
 
 
 def unenforced_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
-    """Returns the condition for a cluster that serves anonymous clients although ``spec.auth`` forbids that."""
+    """Returns the condition for a cluster that has opened without the authentication that ``spec.auth`` requires."""
     is_open = any(node.phase is NodePhase.OPENED for node in observed.nodes.values())
     if spec.auth is None or not spec.auth.enabled or observed.auth.enabled is not False or not is_open:
         return None
-    text = "the cluster is open to anonymous clients until authentication is enabled"
+    conf = observed.configuration
+    if conf is None and observed.following is not None:
+        return None  # only a leader reports whether a replica cluster rejects clients
+    reason, text = "AuthNotEnforced", "the cluster is open to anonymous clients until authentication is enabled"
+    if conf is not None and conf.settings.awaits_auth:
+        reason, text = "ClientsRejected", "the cluster rejects clients until authentication is enabled"
     if observed.following is not None and observed.following.in_progress:
-        text += " in its source, or until the cutover is done"
-    return Condition(AUTH_ENFORCED, "False", "AuthNotEnforced", text)
+        text += " in its source, or by spec.auth after the cutover"
+    return Condition(AUTH_ENFORCED, "False", reason, text)
 
 
 def _undeclared_roots(users: tuple[str, ...]) -> Condition:

@@ -6,14 +6,19 @@ import subprocess
 from pathlib import Path
 
 import grpc
+import pytest
 from raftkv_node.pb import admin_pb2, rpc_pb2
 
-from tests.support.server.operated import Cluster, settings
+from tests.support.server.operated import TOKEN, Cluster, settings
 from tests.support.server.processes import RAFTKV, cluster, wait_until
 from tests.support.server.users import Client
 
 
-def test_an_operated_cluster_follows_and_takes_over(tmp_path: Path) -> None:
+@pytest.mark.parametrize("awaits_auth", [False, True])
+def test_an_operated_cluster_follows_and_takes_over(tmp_path: Path, awaits_auth: bool) -> None:
+    opened = settings(1, opened=True)
+    opened.awaits_auth = awaits_auth
+    metadata = [("authorization", f"Bearer {TOKEN}")] if awaits_auth else []
     (node,) = (made := Cluster(tmp_path, 1)).nodes
     with cluster(tmp_path / "source", 1, "disk") as source:
         (old,) = source.members
@@ -21,18 +26,18 @@ def test_an_operated_cluster_follows_and_takes_over(tmp_path: Path) -> None:
         node.start()
         try:
             node.call("Bootstrap", admin_pb2.BootstrapRequest(identity=node.identity(), settings=settings(1)))
-            made.change("SetSettings", settings=settings(1, opened=True))
+            made.change("SetSettings", settings=opened)
             follow = [
                 *(RAFTKV, "follow", "--source", old.endpoint, "--endpoints", node.endpoint),
                 *("--admin-token-file", str(tmp_path / "token"), "--buffer"),
             ]
             follower = subprocess.Popen([*follow, str(tmp_path / "follow")])
             try:
-                here = Client(node).kv
+                here = Client(node).kv.stub
 
                 def has(value: bytes) -> bool:
                     try:
-                        found = here.Range(rpc_pb2.RangeRequest(key=b"k")).kvs
+                        found = here.Range(rpc_pb2.RangeRequest(key=b"k"), metadata=metadata, timeout=60).kvs
                     except grpc.RpcError as error:
                         assert "is loading a snapshot" in error.details()
                         return False
@@ -43,7 +48,7 @@ def test_an_operated_cluster_follows_and_takes_over(tmp_path: Path) -> None:
                 wait_until("what was written meanwhile", lambda: has(b"meanwhile"))
                 over = [*follow, str(tmp_path / "cutover"), "--cutover", "--source-is-closed"]
                 subprocess.run(over, check=True, timeout=60)
-                here.Put(rpc_pb2.PutRequest(key=b"k", value=b"after"))
+                here.Put(rpc_pb2.PutRequest(key=b"k", value=b"after"), metadata=metadata, timeout=60)
                 assert follower.wait(30) == 0, "it ends by itself"
             finally:
                 follower.kill()

@@ -136,6 +136,8 @@ class Member:
         ).SerializeToString(deterministic=True)
         self._committed: Configuration | None = None
         self._opened = False
+        self._awaits_auth = False
+        self._awaits_auth_read_from: bytes | None = None
         self._last_leader = 0
         self.had_leader = False
         """Whether this member has known a leader at any time since it started."""
@@ -331,6 +333,17 @@ class Member:
                 configuration = Configuration.decode(self.store.configuration or self._initial_configuration)
             self._opened = settings(configuration.settings).opened
         return self._opened
+
+    @property
+    def awaits_auth(self) -> bool:
+        """Whether client calls require the admin token, according to the applied state (M2)."""
+        if not self.config.operated or self.store.accounts.enabled:
+            return False
+        encoded = self.store.configuration or self._initial_configuration
+        if encoded is not self._awaits_auth_read_from:  # cached, because this is read for every batch of calls
+            self._awaits_auth = settings(Configuration.decode(encoded).settings).awaits_auth
+            self._awaits_auth_read_from = encoded
+        return self._awaits_auth
 
     @property
     def leader_id(self) -> int:

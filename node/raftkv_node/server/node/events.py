@@ -8,7 +8,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv_node import _engine
-from raftkv_node.api.errors import NO_LEADER
+from raftkv_node.api.errors import AWAITS_AUTH, NO_LEADER
 from raftkv_node.api.methods import BY_NUMBER, Method
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.node.unary_calls import learner_refusal
@@ -119,7 +119,9 @@ class EventDispatcher:
         member = self._node.member
         needs_leader = metadata is not None and metadata[HAS_LEADER] == b"true"
         if refusal is None and member is not None:
-            if member.is_learner and method != Method.SNAPSHOT:
+            if member.awaits_auth and not self._node.has_admin_token(metadata):
+                refusal = AWAITS_AUTH
+            elif member.is_learner and method != Method.SNAPSHOT:
                 refusal = learner_refusal(metadata)
             elif member.feature_level < BY_NUMBER[method].level and not member.level_may_rise:
                 refusal = member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level)

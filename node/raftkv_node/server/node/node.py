@@ -52,6 +52,7 @@ from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.auth import AuthService
 from raftkv_node.server.services.auth_gate import (
     API_VERSION_HEADER,
+    AUTHORIZATION,
     AuthGate,
 )
 from raftkv_node.server.services.cluster import ClusterService
@@ -443,6 +444,11 @@ class Node:
         if self.checks_for_corruption:
             return INITIAL_CHECK_PENDING
         return None if self.member.opened else NOT_OPEN
+
+    def has_admin_token(self, metadata: _engine.Metadata) -> bool:
+        """Returns whether a call carries the admin token."""
+        authorization = metadata[AUTHORIZATION] if metadata is not None else None
+        return authorization is not None and self.admin.token.has(authorization)
 
     def is_about_to_serve(self) -> bool:
         """Whether the refusal ends with the member's start, so that unary calls wait instead of failing.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from raftkv_node import _engine
-from raftkv_node.api.errors import NO_LEADER, NOT_OPEN, learner_error
+from raftkv_node.api.errors import AWAITS_AUTH, NO_LEADER, NOT_OPEN, learner_error
 from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, AUTH, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.clients import host_of
@@ -180,11 +180,7 @@ class UnaryDispatcher:
             is_closed = refusal is NOT_OPEN and self._node.config.operated
             if is_closed and metadata is not None and BY_NUMBER[method].service == AUTH:
                 # The operator enables authentication before it opens the cluster (M2).
-                token = self._node.admin.token
-                clients = [values is None or not token.has(values[AUTHORIZATION]) for values in metadata]
-                call_ids, messages, metadata = self._reject_flagged(
-                    clients, NOT_OPEN, method, call_ids, messages, metadata
-                )
+                call_ids, messages, metadata = self._reject_clients(NOT_OPEN, method, call_ids, messages, metadata)
             elif refusal is not None and not (refusal is REPLICA_LOADING and method == Method.AUTHENTICATE):
                 calls = _WaitingCalls(method, call_ids, messages, metadata, now, awaits_start=True)
                 if not (self._node.is_about_to_serve() and self._wait(calls)):
@@ -192,6 +188,8 @@ class UnaryDispatcher:
                 return
             member = self._node.member
             assert member is not None
+            if member.awaits_auth and method != Method.AUTHENTICATE:  # a login only reports that auth is disabled
+                call_ids, messages, metadata = self._reject_clients(AWAITS_AUTH, method, call_ids, messages, metadata)
             if metadata is not None and not member.leader_id and not self._node.is_starting(now):
                 requires_leader = [values is not None and values[HAS_LEADER] == b"true" for values in metadata]
                 call_ids, messages, metadata = self._reject_flagged(
@@ -376,6 +374,18 @@ class UnaryDispatcher:
         """Fails the calls with `error`."""
         self._node.metrics.handled(method, error.grpc_code, len(call_ids))
         self._node.answers.errors([(call_id, error) for call_id in call_ids])
+
+    def _reject_clients(
+        self,
+        error: EtcdError,
+        method: int,
+        call_ids: list[int],
+        messages: list[bytes],
+        metadata: list[_engine.Metadata] | None,
+    ) -> tuple[list[int], list[bytes], list[_engine.Metadata] | None]:
+        """Rejects the calls that lack the admin token with `error`, and returns the remaining calls."""
+        clients = [metadata is None or not self._node.has_admin_token(metadata[at]) for at in range(len(call_ids))]
+        return self._reject_flagged(clients, error, method, call_ids, messages, metadata)
 
     def _reject_flagged(
         self,

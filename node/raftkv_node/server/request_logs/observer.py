@@ -14,7 +14,7 @@ from raftkv_node.server.request_logs.slow_requests import TIMED_METHODS, SlowReq
 from raftkv_node.server.runtime.faults import REQUEST_FAULTS
 from raftkv_node.server.runtime.output import Output
 from raftkv_node.server.services.admin import AdminService
-from raftkv_node.server.services.auth_gate import AUTHORIZATION, AuthGate
+from raftkv_node.server.services.auth_gate import AuthGate
 from raftkv_node.server.services.host import NodeContext
 
 
@@ -114,5 +114,4 @@ class RequestLogs:
 
     def has_admin_token(self, metadata: _engine.Metadata) -> bool:
         """Returns whether a call carries the token from `--admin-token-file`."""
-        authorization = metadata[AUTHORIZATION] if metadata is not None else None
-        return authorization is not None and self._node.admin.token.has(authorization)
+        return self._node.has_admin_token(metadata)

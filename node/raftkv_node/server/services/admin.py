@@ -302,7 +302,8 @@ class AdminService(UnaryService):
             text = f"raftkv: zones allows at most {MAX_ZONED_MEMBERS} members and {MAX_ZONE_CHARACTERS} characters each"
             call.error(EtcdError(INVALID_ARGUMENT, text))
             return
-        if settings(member.configuration.settings).opened and not desired.opened:
+        current = settings(member.configuration.settings)
+        if current.opened and (not desired.opened or (desired.awaits_auth and not current.awaits_auth)):
             call.error(_failed_precondition("a cluster that is open to clients cannot be closed again"))
             return
         encoded = encode_settings(desired)
