@@ -201,11 +201,15 @@ class ClaimTemplate:
         return json.dumps({"spec": self.spec, "labels": self.labels, "annotations": self.annotations}, sort_keys=True)
 
     @classmethod
-    def decode(cls, text: str, suffix: str) -> Self | None:
-        """Parses the output of ``encode``. Returns None unless the template has this ``suffix``."""
+    def decode(cls, text: str, suffix: str, claim_spec: Mapping[str, Any]) -> Self | None:
+        """Parses the output of ``encode``. Returns None unless the template has this ``suffix``.
+
+        Only ``claim_spec``, the spec of the annotated claim, shows whether a default request was raised.
+        """
         try:
             template = cls(**json.loads(text))
-            return template if template.suffix == suffix else None
+            actual, named = (whole_bytes(s["resources"]["requests"]["storage"]) for s in (claim_spec, template.spec))
+            return replace(template, has_default_request=actual > named) if template.suffix == suffix else None
         except (KeyError, TypeError, ValueError):
             return None
 

@@ -64,7 +64,9 @@ class BufferClaimView:
             number=int(number),
             resource_version=meta.get("resourceVersion", ""),
             issued_for=annotations.get(constants.ANNOTATION_ISSUED_FOR, ""),
-            template=ClaimTemplate.decode(annotations.get(constants.ANNOTATION_CLAIM_TEMPLATE, ""), template_suffix),
+            template=ClaimTemplate.decode(
+                annotations.get(constants.ANNOTATION_CLAIM_TEMPLATE, ""), template_suffix, raw.get("spec") or {}
+            ),
             volume=(raw.get("spec") or {}).get("volumeName") or "",
             lost=(raw.get("status") or {}).get("phase") == "Lost",
             drained=constants.ANNOTATION_DRAINED in annotations,
