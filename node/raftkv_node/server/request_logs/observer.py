@@ -13,7 +13,6 @@ from raftkv_node.server.request_logs.audit_policy import AuditPolicy
 from raftkv_node.server.request_logs.slow_requests import TIMED_METHODS, SlowRequestLog
 from raftkv_node.server.runtime.faults import REQUEST_FAULTS
 from raftkv_node.server.runtime.output import Output
-from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.auth_gate import AuthGate
 from raftkv_node.server.services.host import NodeContext
 
@@ -21,11 +20,13 @@ from raftkv_node.server.services.host import NodeContext
 class ObservedNode(NodeContext, Protocol):
     """The parts of the node that the request logs use."""
 
-    admin: AdminService
     auth_gate: AuthGate
     """Exists only while the node has a member."""
 
     def log_fault(self, error: Exception, number: int) -> None: ...
+
+    def has_admin_token(self, metadata: _engine.Metadata) -> bool:
+        """Returns whether a call carries the admin token."""
 
 
 class RequestLogs:
