@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -27,7 +28,7 @@ def installed(package: str, cache: Path = CACHE) -> Path:
             try:
                 subprocess.run(command, cwd=ROOT, check=True, timeout=_INSTALL_SECONDS, capture_output=True, text=True)
             except subprocess.CalledProcessError as error:
-                reason = " ".join(error.stderr.split())[-200:]
+                reason = " ".join(error.stderr.split())[-200:] or f"exit code {error.returncode}"
                 raise PackageUnavailable(f"cannot install {package} from conda-forge: {reason}") from error
             except subprocess.TimeoutExpired as error:
                 raise PackageUnavailable(f"cannot install {package} within {_INSTALL_SECONDS} s") from error
@@ -48,3 +49,4 @@ if __name__ == "__main__":
         asyncio.run(_install(sys.argv[1], Path(sys.argv[2])))
     except Exception as failure:  # rattler's exceptions have no common base class.
         sys.exit(str(failure))
+    os._exit(0)  # rattler's threads can crash an interpreter that is shutting down.
