@@ -22,9 +22,8 @@ from tests.alerts.operator_scenarios import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
 from tests.alerts.standalone_scenarios import BY_HAND
 from tests.e2e.kube import Kubectl, playground
 from tests.support.prometheus import prometheus, shipped_jobs
-from tools import PackageUnavailable
+from tools import EXIT_UNAVAILABLE, PackageUnavailable
 
-EXIT_UNABLE = 77
 NODE_GRACE_SECONDS = 21
 """A kubelet reports every ten seconds."""
 
@@ -115,7 +114,7 @@ def main() -> int:
         code = run([name for name in arguments.parse_args().only.split(",") if name])
     except PackageUnavailable as error:
         print(f"no Prometheus: {error}", file=sys.stderr)
-        return EXIT_UNABLE
+        return EXIT_UNAVAILABLE
     print(f"\n{time.monotonic() - began:.0f} s")
     return code
 

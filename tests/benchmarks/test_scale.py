@@ -14,7 +14,7 @@ from benchmarks import scale, scale_stages, stages
 from benchmarks.clusters import Cluster, Member, RaftKVCluster
 from benchmarks.scale_stages import ScaleRun, Store
 from benchmarks.snapshot_save import RAFTKV
-from tests.support.backup.etcd_server import etcd_programs
+from tests.support.server.etcd_process import etcd_programs
 
 
 def test_the_tables_judge_the_ratio_to_etcd_and_the_growth_between_sizes() -> None:

@@ -25,7 +25,7 @@ from tests.clients import patroni_members
 from tests.clients.applications import APPLICATIONS
 from tests.clients.known_failures import KNOWN
 from tests.clients.suites import SUITES, Suite
-from tools import PackageUnavailable
+from tools import EXIT_UNAVAILABLE, PackageUnavailable
 from tools.debian import unpacked
 
 OWN_NETWORK = (
@@ -39,7 +39,6 @@ processes and shared memory are removed with the namespaces.
 """
 PATRONI = "patroni"
 SECONDS = 1200
-CANNOT = 77
 SERVERS = ("etcd", "raftkv")
 _WORDS = 200
 
@@ -152,7 +151,7 @@ def main() -> int:
         parser.error(f"there is no {', '.join(unknown)}, only {', '.join(every)}")
     if lack := missing(chosen):
         print(f"clients: skipped, {lack}")
-        return CANNOT
+        return EXIT_UNAVAILABLE
     suites = [suite for suite in SUITES if suite.name in chosen]
     if suites:
         print("| suite | tests | passed on etcd | passed on RaftKV |\n| --- | --- | --- | --- |", flush=True)

@@ -46,6 +46,7 @@ from tests.dax.kernel import KernelUnavailable, kernel
 from tests.dax.load import History, Load, contents, wait_for_answers
 from tests.dax.machine import GuestFailed, Machine
 from tests.support.machine import free_ports
+from tools import EXIT_UNAVAILABLE
 
 NVDIMM_BYTES = 256 << 20
 DISK_BYTES = 1 << 30
@@ -57,7 +58,6 @@ MOST_LOAD_SECONDS = 6.0
 DRAIN_INTERVALS = ("50ms", "500ms", "2s")
 LONGEST_FLUSH_SECONDS = 0.05
 EXIT_DURABILITY = 69
-SKIPPED = 77
 PACKAGES = "qemu-system-x86 busybox-static e2fsprogs ndctl"
 _MOUNTS = "mount -t ext4 -o dax=always /dev/pmem0 /run/pmem && mount -t ext4 /dev/vda /run/disk"
 
@@ -387,7 +387,7 @@ def main() -> int:
         trial = run(chosen.cuts, seed, chosen.plant, medium=chosen.medium)
     except Unavailable as error:
         print(f"test-dax: skipped: {error}")
-        return SKIPPED
+        return EXIT_UNAVAILABLE
     for name, text in trial.facts.items():
         print(f"[{name}]\n{text.rstrip()}")
     print(trial.table())

@@ -26,12 +26,11 @@ from tests.conformance.etcd.responses import Hashes, Normal, differences
 from tests.conformance.etcd.servers import Answer, Side
 from tests.conformance.etcd.shrinking import fewest
 from tests.support.server.processes import NodeProcess, cluster, wait_until
-from tools import PackageUnavailable
+from tools import EXIT_UNAVAILABLE, PackageUnavailable
 from tools.debian import unpacked
 
 SERIES = 250
 """Number of operations in a series."""
-SKIPPED = 77
 FLAGS = ("--bcrypt-cost", "4")
 
 
@@ -184,7 +183,7 @@ def _main() -> int:
                 found = compare(both, options.seed, options.operations, options.findings)
     except PackageUnavailable as error:
         print(f"skipped, no etcd: {error}")
-        return SKIPPED
+        return EXIT_UNAVAILABLE
     for known in KNOWN:
         print(f"{both.known[known.name]:7} {known.name}: {known.reason}")
     print(

@@ -21,14 +21,13 @@ from pathlib import Path
 
 from tests.conformance.etcd_e2e.excluded import EXCLUDED
 from tests.support.server.etcd_process import etcd_programs
-from tools import conda, debian
+from tools import EXIT_UNAVAILABLE, conda, debian
 
 ROOT = Path(__file__).parents[3]
 LOGS = ROOT / "build" / "etcd-e2e"
 PACKAGES = ("golang-etcd-server-dev", "golang-github-stretchr-testify-dev")
 TEST_TIMEOUT_SECONDS = 180
 BUILD_TIMEOUT_SECONDS = 1800
-EXIT_UNAVAILABLE = 77
 OTHER_ADDRESS = re.compile(r'"\w+://(?!(localhost|127\.0\.0\.\d+|0\.0\.0\.0|etcd\.unix)\b)[\w-]+(\.[\w-]+)+')
 # The process namespace ends the members that a failed test leaves behind.
 ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--fork", "--kill-child")

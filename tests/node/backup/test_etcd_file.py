@@ -14,7 +14,7 @@ from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.store.encoding import LEASE, LEASE_ID, signed
 
 from tests.support.backup.bolt import write_bolt
-from tests.support.backup.etcd_server import etcd_programs
+from tests.support.server.etcd_process import etcd_programs
 from tests.support.store.driver import Driver, Remaining
 
 

@@ -7,14 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.machine import free_ports
-from tests.support.server import etcd_process
-from tests.support.server.etcd_process import EtcdProcess
+from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.processes import wait_until
-
-
-def etcd_programs() -> Path:
-    """Returns the directory of etcd, etcdctl and etcdutl. Skips the test if they are unavailable."""
-    return etcd_process.etcd_programs()
 
 
 @contextmanager
