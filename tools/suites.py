@@ -51,11 +51,11 @@ class Suite:
 SUITES = (
     Suite("unit", check="test-unit", note="part of `sources` and `compiled`"),
     # Builds finish before any test with a timeout starts, so that they do not compete for the CPUs.
-    Suite(BUILD, test_ci="compiled", test_all="compiled"),
+    Suite(BUILD, test_all="compiled", note="part of `artifacts`"),
     Suite("lint", check="lint", test_all="lint", note="part of `artifacts`"),
     Suite(
         ARTIFACTS,
-        test_ci="--jobs=2 --output-sync --keep-going SHORT=1 cluster-images lint releases test-rust",
+        test_ci="--jobs=2 --output-sync --keep-going SHORT=1 cluster-images compiled lint releases test-rust",
         test_all="--jobs=2 --output-sync --keep-going cluster-images releases test-rust",
     ),
     Suite(
