@@ -470,7 +470,7 @@ def test_reads_race_with_appends_drains_laps_and_releases(either: Member) -> Non
             index += 3
             if index % 300 == 0:
                 log.release(index - 40)
-                until(lambda: log.durable_lsn and log.pressure() < 0.9)
+                until(lambda: reads[0] and log.durable_lsn and log.pressure() < 0.9)
     finally:
         stop.set()
         for reader in readers:
