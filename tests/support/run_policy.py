@@ -80,6 +80,19 @@ LONGEST = (
 )
 """Tests that take minutes. They start first, so that no worker is left running alone (`--no-loadscope-reorder`)."""
 
+SLOW = (
+    "tests/benchmarks/",
+    "tests/kubernetes/",
+    "tests/node/adr/test_state_exploration.py",
+    "tests/node/backup/test_archive.py",
+    "tests/node/backup/test_operator_commands.py",
+    "tests/node/backup/test_save_",
+    "tests/node/backup/test_snapshot_rpc.py",
+    "tests/playground/e2e/",
+    "tests/simulation/",
+)
+"""Paths whose tests are all marked `slow`, because they take long together or download large binaries."""
+
 NEVER_RETRIED = ("Contradiction", "Violation", "ViolationError", "LostWritesError")
 """The exceptions of the durability and consistency checkers. They are final even in a timing test."""
 
@@ -126,6 +139,11 @@ def pytest_configure(config: pytest.Config) -> None:
     for variable, plugin in (("FAILURE_LIST", FailureList), ("SKIP_LIST", SkipList)):
         if path := os.environ.pop(variable, ""):
             config.pluginmanager.register(plugin(Path(path)))
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.nodeid.startswith(SLOW):
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
