@@ -36,7 +36,12 @@ class Starting:
         vars(self.node).update(
             config=parse_arguments(["--memory-limit=256Mi"], {}),
             member=SimpleNamespace(
-                is_learner=False, opened=True, removed_from_cluster=False, feature_level=FEATURE_LEVEL, store=store
+                is_learner=False,
+                opened=True,
+                awaits_auth=False,
+                removed_from_cluster=False,
+                feature_level=FEATURE_LEVEL,
+                store=store,
             ),
             metrics=Metrics(),
             stopping=False,

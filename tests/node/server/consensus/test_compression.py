@@ -129,7 +129,7 @@ def test_l5_nothing_is_compressed_below_feature_level_2(feature_level: int, vers
     forwarded: list[bytes] = []
     raft = SimpleNamespace(leader_id=2, transferee=0, is_leader=False, term=1)
     raft.forward = lambda data, _context: forwarded.append(data)
-    replica: Any = SimpleNamespace(raft=raft, log=SimpleNamespace(pressure=lambda: 0.0))
+    replica: Any = SimpleNamespace(raft=raft, full=False, log=SimpleNamespace(pressure=lambda: 0.0))
     unused: Any = None
     writes = Writes(1, WriteLimits(), 5.0)
     writes.accept(commands.PUT, [1], [put(TEXT)[1]], 0.0)

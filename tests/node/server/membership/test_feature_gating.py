@@ -50,6 +50,7 @@ class Early:
         self.member = SimpleNamespace(
             is_learner=False,
             opened=True,
+            awaits_auth=False,
             removed_from_cluster=False,
             feature_level=0,
             level_may_rise=True,

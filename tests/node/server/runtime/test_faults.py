@@ -45,6 +45,7 @@ def _node(error: Exception) -> tuple[Node, _Recorder]:
     node.member = SimpleNamespace(
         is_learner=False,
         opened=True,
+        awaits_auth=False,
         removed_from_cluster=False,
         feature_level=0,
         store=SimpleNamespace(accounts=SimpleNamespace(enabled=False), follows=False),

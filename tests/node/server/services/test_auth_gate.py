@@ -41,6 +41,7 @@ def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple
         leader_id=leader_id,
         had_leader=True,  # before its first leader, a member lets such calls wait
         opened=True,
+        awaits_auth=False,
         removed_from_cluster=False,
         feature_level=99,
         store=SimpleNamespace(accounts=SimpleNamespace(enabled=True), follows=False),

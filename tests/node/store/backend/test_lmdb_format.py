@@ -16,6 +16,7 @@ from raftkv_node.store.backend.database import Database
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
 root = Path(sys.argv[1])
+(root / "backend").mkdir()
 Database(root / "backend", 1 << 20)
 Database(root / "defrag.mdb", 1 << 20, subdir=False)
 SnapshotSink(root / "snapshot", 1, 1 << 20)
