@@ -87,7 +87,7 @@ def _document(path: Path) -> tuple[Mapping[Any, Any], list[str]]:
 
     repeated: set[str] = set()
 
-    class Loader(yaml.SafeLoader):
+    class Loader(yaml.SafeLoader):  # type: ignore[misc, unused-ignore]  # Builds lack the stubs.
         """Records repeated keys, of which the YAML library silently keeps the last."""
 
         def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:

@@ -178,7 +178,7 @@ class Database:
         self.env = lmdb.open(
             str(path),
             # None detects the format. The binding documents that value, but its type stub omits it.
-            lib_version=None if _file_bytes(file) else LMDB_LIB_VERSION,  # type: ignore[arg-type]
+            lib_version=None if _file_bytes(file) else LMDB_LIB_VERSION,  # type: ignore[arg-type, unused-ignore]
             subdir=subdir,
             map_size=map_bytes,
             max_dbs=MAX_TABLES,
