@@ -71,8 +71,9 @@ LMDB_LIB_VERSION = 0
 DEFAULT_QUOTA_BYTES = 2 << 30
 UNLIMITED_QUOTA_BYTES = 1 << 40
 """The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
-MAP_HEADROOM_BYTES = 64 << 30
-"""Address space for entries that exceed the quota. Members with other quotas or releases may have proposed them."""
+MAP_HEADROOM_BYTES = 16 << 30
+"""Address space for entries that exceed the quota. Members with other quotas or releases may have proposed them.
+A much larger range cannot be mapped under valgrind."""
 MIN_MAP_HEADROOM_BYTES = 1 << 30
 """Replaces `MAP_HEADROOM_BYTES` if the address space of the process is limited (`ulimit -v`)."""
 SLICE_RECORDS = 1024
