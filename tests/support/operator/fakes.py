@@ -336,7 +336,7 @@ class FakeMembers:
         return raft
 
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
-        node = await self.describe(address)
+        node = await self._node_view(address)
         if node.phase is not NodePhase.OPENED and node.highest_feature_level < 3:
             raise MemberError("UNAVAILABLE", "raftkv: the cluster is not open to clients yet")
         if rpc in (*READS, "Authenticate"):
@@ -348,6 +348,9 @@ class FakeMembers:
         return self.world.move.state()
 
     async def describe(self, address: str, peers: Any = None) -> NodeView:
+        return await self._node_view(address)
+
+    async def _node_view(self, address: str) -> NodeView:
         pod, disk = self._disk(address)
         number = int(pod["metadata"]["labels"][constants.LABEL_NUMBER])
         level = highest_level(pod)
