@@ -22,6 +22,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
+from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.snapshots import receiver, sender
 from raftkv_node.store import Store
 from raftkv_node.store.backend import snapshot
@@ -235,7 +236,11 @@ class CombinedWorld(LeaseWorld):
 
     def must_serve(self, call: Call) -> bool:
         """Whether no fault excuses a failure of the call."""
-        return call.sent_at >= self._settled_at and self._is_healthy(call.member)
+        if call.sent_at < self._settled_at or not self._is_healthy(call.member):
+            return False
+        # An initial corruption check whose hash request was lost ends only at its time limit.
+        is_checking = self.nodes[call.member].node.checks_for_corruption
+        return not is_checking or self.now >= self._settled_at + STARTUP_WAIT_SECONDS * SECOND
 
     # -- progress ------------------------------------------------------------------------------------------------------
 
