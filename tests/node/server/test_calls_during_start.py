@@ -1,4 +1,4 @@
-"""Unary calls that arrive while a member starts wait, because etcd's client does not retry a rejected write."""
+"""Calls that arrive while a member starts wait, because etcd's client does not retry a rejected write."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Starting:
         self.calls.tick()
 
 
-def test_a_put_during_the_initial_corruption_check_succeeds(tmp_path: Path) -> None:
+def test_a_put_and_a_stream_during_the_initial_corruption_check_succeed(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk") as running:
         (restarted,) = running.members
         # The check waits for a connection to this learner, which never starts.
@@ -71,7 +71,10 @@ def test_a_put_during_the_initial_corruption_check_succeeds(tmp_path: Path) -> N
         restarted.arguments.append("--initial-corrupt-check")
         restarted.start()
         with channel(restarted.endpoint) as connection:
-            response = rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"k"), 60, wait_for_ready=True)
+            kv = rpc_pb2_grpc.KVStub(connection)
+            stream = kv.RangeStream(rpc_pb2.RangeRequest(key=b"key"), 60, wait_for_ready=True)
+            response = kv.Put(rpc_pb2.PutRequest(key=b"k"), 60, wait_for_ready=True)
+            assert [pair.value for chunk in stream for pair in chunk.range_response.kvs] == [b"value"]
         assert response.header.revision == 3
 
 

@@ -80,8 +80,8 @@ class ResponseChecks:
             self._checks.write_settled(call.request)
         cause = self._limit_behind(call) or self._state_behind(call)
         if not cause:
-            # Clients retry a rejected stream. A unary call must wait while its member starts.
-            may_fail = call.method.kind != UNARY or self._world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND
+            # A call must wait while its member starts.
+            may_fail = self._world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND
             is_starting = may_fail and call.error == INITIAL_CHECK_PENDING.message
             self._require("UNEXPLAINED_ERROR", call.error in UNAVAILABLE or is_starting, call)
             self._require("AVAILABLE", not self._world.must_serve(call), call)

@@ -17,6 +17,7 @@ from raftkv_node.server.services.auth_gate import (
     HAS_LEADER,
     Opened,
 )
+from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import (
     TOO_MANY_REQUESTS,
@@ -38,6 +39,9 @@ _CLIENT_EVENTS: Final = frozenset(
 )
 _MAX_BUFFERED_EVENTS: Final = 100
 """Maximum number of events buffered for a stream that is not open yet. A stream that exceeds it is closed."""
+MAX_STARTING_BYTES: Final = 8 << 20
+"""Maximum memory of the streams that wait for the initial corruption check, and of their requests."""
+_EVENT_OVERHEAD_BYTES: Final = 512
 
 
 class EventDispatcher:
@@ -49,7 +53,33 @@ class EventDispatcher:
         self.cancelled: set[int] = set()
         """Unary calls that their clients cancelled in this turn."""
         self._opening: dict[int, list[tuple[Any, ...]]] = {}
-        """Streams that are waiting for authentication, with the events received on each in the meantime."""
+        """Streams that are not open yet, with the events received on each in the meantime."""
+        self._starting: dict[int, tuple[int, _engine.Metadata, float]] = {}
+        """Streams that wait for the initial corruption check, as (method, metadata, deadline)."""
+        self._starting_bytes = 0
+
+    def tick(self, now: float) -> None:
+        """Opens or rejects the streams that have waited for the initial corruption check."""
+        for call_id, (method, metadata, deadline) in list(self._starting.items()):
+            if now < deadline and self._awaits_check():
+                return
+            del self._starting[call_id]
+            events = self._opening.pop(call_id, None)
+            if events is not None:
+                self._admit_stream(call_id, method, metadata, now)
+                for event in events:
+                    self.dispatch(event, now)
+        self._starting_bytes = 0
+
+    def _awaits_check(self) -> bool:
+        return self._node.checks_for_corruption and self._node.is_about_to_serve()
+
+    def _reserve_while_starting(self, size_bytes: int) -> bool:
+        total_bytes = self._starting_bytes + _EVENT_OVERHEAD_BYTES + size_bytes
+        if total_bytes > MAX_STARTING_BYTES:
+            return False
+        self._starting_bytes = total_bytes
+        return True
 
     def dispatch(self, event: tuple[Any, ...], now: float) -> None:
         """Handles one event. An internal error in a client's event fails only that stream or HTTP request."""
@@ -114,7 +144,14 @@ class EventDispatcher:
         self._node.metrics.method(method).started += 1
         if method == Method.HEALTH_WATCH:
             self._health.open(call_id)
-            return
+        elif self._awaits_check() and self._reserve_while_starting(0):
+            deadline = now + STARTUP_WAIT_SECONDS + self._node.config.request_timeout_seconds
+            self._starting[call_id] = (method, metadata, deadline)
+            self._opening[call_id] = []
+        else:
+            self._admit_stream(call_id, method, metadata, now)
+
+    def _admit_stream(self, call_id: int, method: int, metadata: _engine.Metadata, now: float) -> None:
         refusal = self._node.refusal()
         member = self._node.member
         needs_leader = metadata is not None and metadata[HAS_LEADER] == b"true"
@@ -191,7 +228,10 @@ class EventDispatcher:
             del self._opening[number]
         elif kind not in (_engine.EV_STREAM_MESSAGE, _engine.EV_STREAM_HALF_CLOSE):
             return False
-        elif len(self._opening[number]) < _MAX_BUFFERED_EVENTS:
+        elif len(self._opening[number]) < _MAX_BUFFERED_EVENTS and (
+            number not in self._starting
+            or self._reserve_while_starting(len(event[2]) if kind == _engine.EV_STREAM_MESSAGE else 0)
+        ):
             self._opening[number].append(event)
         else:
             del self._opening[number]

@@ -387,6 +387,7 @@ class Node:
         elif self.discovery is not None:
             self.discovery.tick(now)
         self.calls.tick()
+        self.events.tick(now)
         self.metrics.password_queue_calls = self.passwords.waiting
         if self.health.streams:
             self.health.broadcast()
