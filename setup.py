@@ -45,6 +45,7 @@ COMPILED = (
     "server/consensus/writes",
     "server/fairness/clients",
     "server/fairness/queue",
+    "server/fairness/queues",
     "server/fairness/scheduler",
     "server/fairness/write_cost",
     "server/fairness/write_load",

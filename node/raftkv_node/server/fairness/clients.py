@@ -1,17 +1,20 @@
-"""Attributes calls to clients, and counts the calls that were throttled."""
+"""Attributes calls to clients, divides limits between them, and counts the calls that were throttled."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, Protocol
 
-from raftkv_node.server.fairness.queue import Client
 from raftkv_node.server.metrics.counters import Metrics
+
+Client = str | int
+"""A user's name, or the number of a connection whose calls have no user."""
 
 FAIR_SHARE: Final = "fair_share"
 RATE_LIMIT: Final = "rate_limit"
 MEMORY: Final = "memory"
 """The values of the metric label `reason`."""
+_RESERVE_DIVISOR: Final = 100
 
 
 class Connections(Protocol):
@@ -27,7 +30,7 @@ class Clients:
         self, connections: Connections, metrics: Metrics, weights: Mapping[str, int], limited_users: Collection[str]
     ) -> None:
         self._connections = connections
-        self._metrics = metrics
+        self.metrics = metrics
         self.weights = weights
         self._labelled_users = frozenset((*weights, *limited_users))
         """The users whose names appear in metrics. Anyone who can scrape the metrics can read these names."""
@@ -42,14 +45,53 @@ class Clients:
             return [(user, len(call_ids))]
         return self._connections.connection_runs(call_ids)
 
+    def admits(
+        self, client: Client, size: int, own: int, total: int, limit: int, reason: str = FAIR_SHARE, calls: int = 1
+    ) -> bool:
+        """Whether a client that holds `own` of `total` units may take `size` more. Counts the rejection otherwise.
+
+        Above `limit`, only clients with less than a hundredth of it are admitted, up to twice the limit. One client
+        therefore cannot cause the rejection of another.
+        """
+        if total + size <= limit or not total or (own * _RESERVE_DIVISOR < limit and total + size <= 2 * limit):
+            return True
+        self.count_rejected(client, reason, calls)
+        return False
+
     def count_delayed(self, client: Client, reason: str, calls: int = 1) -> None:
         """Counts calls that had to wait."""
-        self._count(self._metrics.delayed_requests, client, reason, calls)
+        self._count(self.metrics.delayed_requests, client, reason, calls)
 
     def count_rejected(self, client: Client, reason: str, calls: int = 1) -> None:
         """Counts calls that were rejected because they could not wait."""
-        self._count(self._metrics.rejected_requests, client, reason, calls)
+        self._count(self.metrics.rejected_requests, client, reason, calls)
 
     def _count(self, counts: dict[tuple[str, str], int], client: Client, reason: str, calls: int) -> None:
         labels = (client if isinstance(client, str) and client in self._labelled_users else "", reason)
         counts[labels] = counts.get(labels, 0) + calls
+
+
+class Shares:
+    """The bytes that each client holds of a limited amount of memory."""
+
+    def __init__(self, clients: Clients, max_bytes: int, reason: str = FAIR_SHARE) -> None:
+        self._clients = clients
+        self._max_bytes = max_bytes
+        self._reason = reason
+        self.total_bytes = 0
+        self.by_client: dict[Client, int] = {}
+        """Clients that hold nothing are omitted."""
+
+    def admits(self, client: Client, size_bytes: int, calls: int = 1) -> bool:
+        """Whether the client may take `size_bytes` more. Counts its calls as rejected otherwise."""
+        own = self.by_client.get(client, 0)
+        return self._clients.admits(client, size_bytes, own, self.total_bytes, self._max_bytes, self._reason, calls)
+
+    def add(self, client: Client, size_bytes: int) -> None:
+        """Records memory that the client has taken or, if `size_bytes` is negative, released."""
+        self.total_bytes += size_bytes
+        own = self.by_client.get(client, 0) + size_bytes
+        if own:
+            self.by_client[client] = own
+        else:
+            self.by_client.pop(client, None)
