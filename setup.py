@@ -39,6 +39,7 @@ COMPILED = (
     "server/consensus/prefetch",
     "server/consensus/applier",
     "server/consensus/compression",
+    "server/consensus/latency",
     "server/consensus/reads",
     "server/consensus/replica",
     "server/consensus/history_purge",

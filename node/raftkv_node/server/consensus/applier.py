@@ -16,7 +16,7 @@ from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetcher
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Proposal, Writes
-from raftkv_node.server.metrics.counters import STAGES, Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
@@ -106,9 +106,7 @@ class Applier:
         self._writes = writes
         self._answers = answers
         self._metrics = metrics
-        stages = metrics.stages
-        self._queue, self._append, self._replicate = stages["queue"], stages["append"], stages["replicate"]
-        self._quorum, self._applied, self._reply = stages["quorum"], stages["apply"], stages["reply"]
+        self._latency = replica.latency
         self._prefetcher = prefetcher
         self._workers = workers
         self._clock = clock
@@ -172,6 +170,7 @@ class Applier:
 
     def _apply(self, entry: Entry, committed_at: float) -> None:
         store = self._store
+        self._latency.applying(entry.index)
         if entry.type == CONFIG:
             removed = removed_members(store.configuration, entry.data)
             store.apply_configuration(entry.index, entry.term, entry.data, removed)
@@ -184,6 +183,8 @@ class Applier:
         decoded = needs.decoded if needs is not None else None
         origin, first_seq = commands.origin_of(entry.data)
         proposal = self._writes.find(first_seq) if origin == self._own_id else None
+        if origin and origin != self._own_id:
+            self._latency.record_forwarded(committed_at)
         if proposal is None:
             batch = commands.decode_batch(entry.data)
         else:
@@ -224,7 +225,8 @@ class Applier:
             if number:
                 self._metrics.handled(method, 0, number)
                 uncounted -= number
-        self._record_latency(proposal, committed_at, applied_at)
+        self._latency.record_own(proposal, committed_at, applied_at)
+        self._writes.record_commit(committed_at - proposal.proposed)
         for call_id in answered_later:
             self._metrics.stage_times.keep(call_id)
 
@@ -261,23 +263,6 @@ class Applier:
         except Full:
             read.close()
             answers.error(call_id, TIMEOUT)  # The write is applied, so the error must not suggest that it was rejected.
-
-    def _record_latency(self, proposal: Proposal, committed_at: float, applied_at: float) -> None:
-        """Records the entry's latency for each stage. A stage that it did not pass on this member counts as zero."""
-        weight = len(proposal.call_ids)
-        logged = proposal.logged or proposal.proposed
-        durable = max(logged, proposal.durable)
-        acknowledged = max(durable, proposal.acknowledged)
-        self._queue.add(logged - proposal.received, weight)
-        self._append.add(durable - logged, weight)
-        self._replicate.add(acknowledged - durable, weight)
-        self._quorum.add(max(0.0, committed_at - acknowledged), weight)
-        self._applied.add(applied_at - committed_at, weight)
-        self._reply.add(self._clock() - applied_at, weight)
-        self._metrics.commit.add(committed_at - proposal.received, weight)
-        boundaries = [logged, durable, acknowledged, committed_at, applied_at]
-        self._metrics.stage_times.note(proposal.call_ids, STAGES, boundaries)
-        self._writes.record_commit(committed_at - proposal.proposed)
 
     def finish_compactions(self) -> None:
         """Responds to physical compaction requests whose purge has finished."""

@@ -32,6 +32,7 @@ from raftkv_node.raft import (
 )
 from raftkv_node.raft import HardState as RaftHardState
 from raftkv_node.raft.messages import APPEND_RESPONSE, PROPOSE, VOTE_RESPONSE
+from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.descriptors import OUT_OF_DESCRIPTORS
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
@@ -95,10 +96,7 @@ class Replica:
         """Entries to apply, in order, each with the time at which it was known to be committed."""
         self.max_backlog_bytes = DEFAULT_BUDGET.waiting_write_bytes
         """Memory beyond the window for entries that are not applied or not durable yet."""
-        self.append_began = self.durable_at = 0.0
-        """Time at which the latest append began, and time at which the latest `Ready` became durable."""
-        self.acknowledged_index = 0
-        """Highest index of this member's log that another member has acknowledged."""
+        self.latency = WriteLatency(metrics, clock)
         self.receipts: dict[int, tuple[int, int]] = {}
         """The latest (term, index) that each member has acknowledged as durable since its last handshake (M5)."""
 
@@ -131,7 +129,8 @@ class Replica:
                 raft.step(message)
                 if not message.reject:
                     self._note_receipt(message)
-                    self.acknowledged_index = max(self.acknowledged_index, message.index)
+                    if message.index > before:
+                        self.latency.acknowledged(message.index)
                 if raft.commit_index != before:
                     completed = self._metrics.quorum_completed
                     completed[message.sender] = completed.get(message.sender, 0) + 1
@@ -220,6 +219,8 @@ class Replica:
         if ready.configuration is not None:
             index, configuration = ready.configuration
             batch.append(records.configuration(max(0, self.raft.term_at(index)), index, configuration.encode()))
+        if ready.entries:
+            self.latency.append_began(ready.number, ready.entries[0].index, self.raft.is_leader)
         return self._write(ready, batch)
 
     def _write(self, ready: Ready, batch: list[Record]) -> bool:
@@ -227,10 +228,8 @@ class Replica:
 
         A crash between two parts leaves a shorter log, which is safe because none of it was acknowledged.
         """
-        self.append_began = self._clock()
         try:
             lsn = self.log.append(batch)
-            self._metrics.append.add(self._clock() - self.append_began)
         except RingFull:
             number = self._fitting(batch)
             if number == len(batch) or not self._append_part(batch[:number]):
@@ -286,7 +285,7 @@ class Replica:
             self._durable(number, messages)
 
     def _durable(self, number: int, messages: Sequence[Message]) -> None:
-        self.durable_at = self._clock()
+        self.latency.durable(number)
         if messages:
             self._send(messages)
         self.raft.persisted(number)

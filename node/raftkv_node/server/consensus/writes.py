@@ -23,7 +23,7 @@ costs nothing when it is idle.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final, final
 
@@ -62,19 +62,15 @@ class Proposal:
     """An in-flight entry that this member proposed. Times are monotonic, in seconds, and 0 until the event occurs."""
 
     __slots__ = (
-        "acknowledged",
         "call_ids",
         "copied_bytes",
-        "durable",
         "first_seq",
-        "index",
         "kinds",
-        "logged",
         "payloads",
         "proposed",
         "received",
+        "requests",
         "submitted_term",
-        "term",
     )
 
     def __init__(
@@ -87,14 +83,8 @@ class Proposal:
         self.received = received
         """Arrival time of the entry's first request."""
         self.proposed = 0.0
-        self.logged = 0.0
-        """Time at which the local append began. By then the entry has also been sent to the other members."""
-        self.durable = 0.0
-        self.acknowledged = 0.0
-        """Time at which another member first acknowledged the entry."""
-        self.term = 0
-        """With `index`, the entry's position in the local log. Both are 0 if the proposal was forwarded."""
-        self.index = 0
+        self.requests = 0
+        """The number of writes, without the commands that only qualify them, such as their caller."""
         self.submitted_term = 0
         """The term in which the proposal was submitted. If it ever becomes an entry, the entry has this term."""
         self.copied_bytes = 0
@@ -144,7 +134,6 @@ class Writes:
         self.waiting = 0
         """Number of requests that are not proposed yet."""
         self._in_flight: dict[int, Proposal] = {}
-        self._by_index: deque[Proposal] = deque()
         self.pending = 0
         """Number of requests that are proposed but not answered."""
         self.passed_index = 0
@@ -229,7 +218,6 @@ class Writes:
         proposal.kinds = bytes((commands.COPY_LIMIT,)) + proposal.kinds
         proposal.call_ids.insert(0, NO_CALL)
         proposal.payloads.insert(0, payload)
-        self.pending += 1
         self._next_seq += 1
 
     def take(self, now: float, small: bool = False, max_requests: int = 0) -> Proposal:
@@ -240,6 +228,7 @@ class Writes:
         call_ids: list[int] = []
         kinds: list[bytes] = []
         payloads: list[bytes] = []
+        waiting_before = self.waiting
         received, current_caller = self._queue[0][3], b""
         requests, size = self.limits.max_batch_requests, self.limits.max_batch_bytes
         if small:
@@ -271,23 +260,14 @@ class Writes:
             taken = bytes_of(group)
             size -= taken
             self._waiting_bytes -= taken
-        self.pending += len(call_ids)
         proposal = Proposal(self._next_seq, call_ids, b"".join(kinds), payloads, received)
         proposal.proposed = now
+        proposal.requests = waiting_before - self.waiting
+        self.pending += proposal.requests
         self._next_seq += len(call_ids)
         self.entries_taken += 1
         self._in_flight[proposal.first_seq] = proposal
         return proposal
-
-    def appended(self, proposal: Proposal, term: int, index: int) -> None:
-        """Records the position at which this member, as the leader, appended the proposal to its log."""
-        proposal.term, proposal.index = term, index
-        proposal.submitted_term = term
-        self._by_index.append(proposal)
-
-    def appended_entries(self) -> Iterable[Proposal]:
-        """Returns the unsettled proposals that this member appended to its own log."""
-        return self._by_index
 
     def find(self, first_seq: int) -> Proposal | None:
         """Returns the in-flight proposal that starts at `first_seq`, or None."""
@@ -298,17 +278,14 @@ class Writes:
         proposal = self._in_flight.pop(first_seq, None)
         if proposal is None:
             return None
-        self.pending -= len(proposal.call_ids)
-        if proposal.index:
-            while self._by_index and self._by_index[0].index <= proposal.index:
-                self._by_index.popleft()
+        self.pending -= proposal.requests
         return proposal
 
     def refused(self, first_seq: int, error: EtcdError = LEADER_CHANGED) -> Errors:
         """Settles a proposal as failed, for example because the leader rejected it, and returns `error` for each
         call."""
         proposal = self.settle(first_seq)
-        return [] if proposal is None else [(call_id, error) for call_id in proposal.call_ids]
+        return [] if proposal is None else [(call_id, error) for group in proposal.groups() for call_id in group[1]]
 
     def requeue(self, first_seq: int) -> None:
         """Puts a proposal's requests back at the front of the queue.

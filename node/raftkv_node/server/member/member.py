@@ -563,8 +563,6 @@ class Member:
             self._install(now)
         if self.peers.dropped:
             self._report_dropped()
-        if self.writes.pending:
-            self._proposer.record_timings()
         self.store.set_durable_index(self.raft.durable_index)
         more = bool(self.replica.committed) and self.applier.run(self._clock() + APPLY_BUDGET_SECONDS)
         if self.store.follows and self.store.following.loading:

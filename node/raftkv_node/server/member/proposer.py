@@ -82,14 +82,13 @@ class Proposer:
             data = self._compressor.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
         else:
             data = commands.encode_batch(self._own_id, proposal.first_seq, proposal.kinds, proposal.payloads)
-        self._metrics.batch_requests.add(len(proposal.call_ids))
+        self._metrics.batch_requests.add(proposal.requests)
         proposal.proposed = self._clock()
+        proposal.submitted_term = self._raft.term
         try:
             if self._raft.is_leader:
-                ref = self._raft.propose(data)
-                writes.appended(proposal, ref.term, ref.index)
+                self._raft.propose(data)
             else:
-                proposal.submitted_term = self._raft.term
                 self._raft.forward(data, _CONTEXT.pack(proposal.first_seq))
         except ProposalError as error:
             self.fail(writes.refused(proposal.first_seq, refusal(error)))
@@ -106,18 +105,6 @@ class Proposer:
         else:
             error = NO_LEADER if reason == ProposalReason.NO_LEADER else refusal(_rejection(reason))
             self.fail(self._writes.refused(first_seq, error))
-
-    def record_timings(self) -> None:
-        """Records when this member's proposals were logged, became durable and were first acknowledged by a peer."""
-        now = self._clock()
-        durable, acknowledged = self._raft.durable_index, self._replica.acknowledged_index
-        for proposal in self._writes.appended_entries():
-            if not proposal.logged:
-                proposal.logged = self._replica.append_began
-            if not proposal.durable and proposal.index <= durable:
-                proposal.durable = self._replica.durable_at
-            if not proposal.acknowledged and proposal.index <= acknowledged:
-                proposal.acknowledged = now
 
     def fail(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
         """Counts failed proposals, and returns each error to its client if one is waiting."""

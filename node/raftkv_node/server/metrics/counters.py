@@ -18,7 +18,7 @@ COMMIT_BUCKETS = (
     5e-6, 10e-6, 20e-6, 50e-6, 100e-6, 200e-6, 500e-6,
     1e-3, 2e-3, 5e-3, 10e-3, 20e-3, 50e-3, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 )  # fmt: skip
-APPEND_BUCKETS = tuple(0.5e-6 * 2**power for power in range(16))
+APPEND_BUCKETS = tuple(0.5e-6 * 2**power for power in range(24))
 ETCD_BUCKETS = tuple(0.001 * 2**power for power in range(14))
 ROUND_TRIP_BUCKETS = tuple(0.0001 * 2**power for power in range(16))
 TURN_BUCKETS = (50e-6, 100e-6, 200e-6, 500e-6, 1e-3, 2e-3, 5e-3, 10e-3, 20e-3, 50e-3, 0.1, 0.5, 1.0)
@@ -178,6 +178,8 @@ class Metrics:
         self.stage_times = StageTimes()
         self.commit = Histogram(COMMIT_BUCKETS)
         """Time from receipt to commit, for the writes of this member's own clients."""
+        self.forwarded_stages = {stage: Histogram(COMMIT_BUCKETS) for stage in ("append", "replicate", "quorum")}
+        self.forwarded_commit = Histogram(COMMIT_BUCKETS)
         self.append = Histogram(APPEND_BUCKETS)
         self.turn = Histogram(TURN_BUCKETS)
         self.batch_requests = Histogram(BATCH_BUCKETS)

@@ -51,6 +51,15 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "stage",
         ),
         _histogram("adr_log_commit_duration_seconds", "Time from the receipt of a write until it is committed."),
+        _histogram(
+            "raftkv_forwarded_commit_duration_seconds",
+            "Time that the leader takes to commit a log entry that another member forwarded.",
+        ),
+        _histogram(
+            "raftkv_forwarded_stage_duration_seconds",
+            "Time that a forwarded log entry spends in each stage on the leader.",
+            "stage",
+        ),
         _counter(
             "raftkv_quorum_completed_total",
             "Commits for which this peer's acknowledgement completed the majority.",
@@ -61,7 +70,9 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
     ),
     "log": (
         _gauge("adr_durability_level", "1 for this member's durability level, and 0 for the other levels.", "level"),
-        _histogram("adr_log_append_duration_seconds", "Duration of one append to the log, including the memory fence."),
+        _histogram(
+            "adr_log_append_duration_seconds", "Time until one append to the log is durable, by a fence or a flush."
+        ),
         _counter(
             "adr_log_fence_total",
             "Memory fences on the log buffer, or syncs if it is on a local disk: one per batch and per header write.",

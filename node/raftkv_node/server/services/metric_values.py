@@ -106,6 +106,10 @@ def _event_loop(metrics: Metrics) -> Values:
     return {
         "raftkv_commit_duration_seconds": {(stage,): histogram for stage, histogram in metrics.stages.items()},
         "adr_log_commit_duration_seconds": metrics.commit,
+        "raftkv_forwarded_commit_duration_seconds": metrics.forwarded_commit,
+        "raftkv_forwarded_stage_duration_seconds": {
+            (stage,): histogram for stage, histogram in metrics.forwarded_stages.items()
+        },
         "adr_log_append_duration_seconds": metrics.append,
         "raftkv_quorum_completed_total": _by_member(metrics.quorum_completed),
         "etcd_disk_defrag_inflight": float(metrics.defragmentation.active),

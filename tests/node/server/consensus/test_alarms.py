@@ -17,6 +17,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import ConfigurationChange, Entry, EntryType, initial_configuration
 from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS, RETRY_SECONDS, ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
+from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
@@ -151,7 +152,9 @@ def test_a_restart_between_two_entries_changes_nothing_of_what_stands(tmp_path: 
 
 def applying(store: Store) -> Callable[[EntryType, bytes], None]:
     """A member's applier as it is when its process begins."""
-    replica: Any = SimpleNamespace(committed=deque(), applied=lambda index: None, installing=False)
+    replica: Any = SimpleNamespace(
+        committed=deque(), applied=lambda index: None, installing=False, latency=WriteLatency(Metrics(), lambda: 0.0)
+    )
     nobody: Any = SimpleNamespace(find=lambda seq: None, settle=lambda seq: None, passed=lambda index, term: [])
     prefetcher: Any = SimpleNamespace(ready=lambda entry: True, take=lambda entry: (None, {}))
     applier = Applier(

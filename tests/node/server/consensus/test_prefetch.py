@@ -18,6 +18,7 @@ from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus import prefetch as server_ahead
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.compression import Compressor
+from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.metrics.counters import Metrics
@@ -86,7 +87,12 @@ class Bench:
         self.writes = Writes(1, WriteLimits(), 5.0)
         self.answers = Responses()
         self.events: list[RevisionEvents] = []
-        self.replica: Any = SimpleNamespace(committed=deque(), applied=lambda index: None, installing=False)
+        self.replica: Any = SimpleNamespace(
+            committed=deque(),
+            applied=lambda index: None,
+            installing=False,
+            latency=WriteLatency(Metrics(), lambda: 0.0),
+        )
         pool: Any = self.pool
         answers: Any = self.answers
         self.prefetcher = Prefetcher(OWN, self.store, self.writes, pool, lambda: self.now)

@@ -62,7 +62,7 @@ def test_an_entry_says_whose_requests_it_has() -> None:
         [NO_CALL, 1, 2, NO_CALL, 3, NO_CALL, 4, 5, 6], [b"ann", b"a", b"b", b"bob", b"c", b"", b"d", b"e", b"f"],
     )  # fmt: skip
     assert first.kinds == bytes((CALLER, PUT, DELETE_RANGE, CALLER, PUT, CALLER, PUT, PUT, PUT))
-    assert (queue.waiting, queue.pending) == (1, 9)
+    assert (queue.waiting, queue.pending) == (1, 6)
     queue.requeue(first.first_seq)
     assert (queue.waiting, queue.pending) == (7, 0)
     again = queue.take(0.0)
@@ -132,7 +132,7 @@ def test_m16_what_a_later_term_passes_over_is_proposed_again_and_nothing_else() 
     forwarded.submitted_term = 3
     queue.accept(PUT, [4], [b"d"], 1.0)
     own = queue.take(1.0)
-    queue.appended(own, term=3, index=12)
+    own.submitted_term = 3
     queue.accept(PUT, [5], [b"e"], 0.4)
     assert queue.passed(10, term=3) == []
     assert (queue.pending, queue.waiting) == (4, 1), "an entry of the same term tells nothing"
