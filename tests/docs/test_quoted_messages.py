@@ -24,10 +24,8 @@ _FOREIGN = {
     "quantities must match the regular expression",
     "unable to validate against any security context constraint",
     "violates PodSecurity ... hostPath",
-    # Members that still run 0.2.0
-    "a snapshot needs ... bytes on the member's disk",
 }
-"""Quotes that other software or an earlier release prints."""
+"""Quotes that other software prints."""
 _VARIABLE = re.compile(
     r"\.\.\.|\b(?:X|N|[A-Z]{2,}(?:-[A-Z]+)*)\b|\S*[\d/]\S*|\bdemo\S*|^etcdserver: |[:;] "
     r"|Permission denied|Read-only file system|Too many open files|Cannot allocate memory|(?<=\.\.\. )in use"
