@@ -422,12 +422,10 @@ class ClusterLoop:
             if spec.auth is not None and needs_secrets and not self._users.found.enabled:
                 await self._users.observe(spec.auth, self._owner(observed), None, leader, by_tls=by_tls, tls=spec.tls)
             return
-        accepts_calls = is_open or ClusterView(spec, observed, cluster_identity).sets_up_auth_while_closed
-        if not accepts_calls and spec.follow is not None:
+        if not is_open and not ClusterView(spec, observed, cluster_identity).sets_up_auth_while_closed:
             return
-        members = self._members() if accepts_calls else None
         await self._users.observe(
-            spec.auth, self._owner(observed), members, leader, by_tls=by_tls, tls=spec.tls, closed=is_closed
+            spec.auth, self._owner(observed), self._members(), leader, by_tls=by_tls, tls=spec.tls, closed=is_closed
         )
 
     def _owner(self, observed: Observed) -> Owner:

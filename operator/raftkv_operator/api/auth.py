@@ -11,6 +11,7 @@ from raftkv_operator.api import crd_defaults
 ROOT: Final = "root"
 CLOSED_SETUP_LEVEL: Final = 3
 """Members that support this feature level accept the operator's Auth calls before the cluster is open."""
+CLOSED_SETUP_RELEASE: Final = "0.4.0"
 ACCESSES: Final = ("Read", "Write", "ReadWrite")
 """Permission types. The index of each is its value in etcd's ``Permission.Type`` enum."""
 

@@ -305,6 +305,11 @@ class ClusterSpec:
         return not set(self.compaction_retention).isdisjoint("123456789")
 
     @property
+    def requires_auth(self) -> bool:
+        """Whether clients must authenticate."""
+        return self.auth is not None and self.auth.enabled
+
+    @property
     def hibernates(self) -> bool:
         """Whether the spec requests hibernation, in which no member runs (M17)."""
         return self.replicas == 0

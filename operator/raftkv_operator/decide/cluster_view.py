@@ -198,7 +198,9 @@ class ClusterView:
         if replicas > conf.settings.replicas and any(m.state is None for m in self.staying):
             replicas = conf.settings.replicas
         # An adopted identity is Opened even if its members have never served a client (M3).
-        stays_closed = self.sets_up_auth_while_closed and not self.observed.auth.enforced
+        stays_closed = self.auth_requires_upgrade or (
+            self.sets_up_auth_while_closed and not self.observed.auth.enforced
+        )
         opened = self.cluster_identity.phase == "Opened" and not stays_closed
         return Settings(
             replicas=replicas,
@@ -213,13 +215,22 @@ class ClusterView:
         )
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the leader reports that the cluster has never admitted clients. No pod is ready in that state."""
+        return self.configuration is not None and not self.configuration.settings.opened
+
+    @property
+    def auth_requires_upgrade(self) -> bool:
+        """Whether the cluster stays closed, because its members could enable authentication only after opening (M2)."""
+        return self.spec.requires_auth and self.is_closed and not self._supports_closed_setup
+
+    @property
     def sets_up_auth_while_closed(self) -> bool:
         """Whether the members still reject clients, and must do so until authentication is enabled (M2).
 
         A replica cluster cannot wait, because it has its source's users until the cutover. See ``_awaits_auth``.
         """
-        auth, conf = self.spec.auth, self.configuration
-        if auth is None or not auth.enabled or conf is None or conf.settings.opened:
+        if not self.spec.requires_auth or not self.is_closed:
             return False
         if self.spec.follow is not None and not self.cluster_identity.restoring_in_place:
             return False
@@ -227,8 +238,8 @@ class ClusterView:
 
     def _awaits_auth(self, conf: Configuration) -> bool:
         """Returns whether a new replica cluster must admit only the admin token while authentication is disabled."""
-        auth, following = self.spec.auth, self.observed.following
-        if auth is None or not auth.enabled:
+        following = self.observed.following
+        if not self.spec.requires_auth:
             return False
         if not conf.settings.opened:
             return self.spec.follow is not None and self._supports_closed_setup

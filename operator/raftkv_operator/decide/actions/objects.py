@@ -279,7 +279,7 @@ class RestartMember(MemberAction):
     pauses: bool = False
     """Whether this restart, which a user requested (J10), costs the quorum. If so, an Event announces it first."""
     bypasses_budget: bool = False
-    """Whether the pod is deleted after the ticket is granted, because the budget of a single voter blocks evictions."""
+    """Whether the pod is deleted after the ticket is granted, because the budget would never allow an eviction."""
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

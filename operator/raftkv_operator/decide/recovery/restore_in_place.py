@@ -24,11 +24,13 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from raftkv_operator.api.auth import CLOSED_SETUP_RELEASE
 from raftkv_operator.api.last_backup import LastBackup, goal, name_of
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, hex_id
+from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.decide.actions.admin import LetWrite, StopWrites
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import MakeLastBackup
@@ -36,6 +38,7 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.stuck_pods import stuck_message
+from raftkv_operator.decide.security.users import upgrade_required
 from raftkv_operator.observe.timestamps import parse_time
 
 MAX_BACKUPS: Final = 10
@@ -99,6 +102,9 @@ def prepare(view: ClusterView) -> RuleResult | None:
         return _resume_writes(leader) or Stall(
             "RecoveryImpossible", f"the restore in place has not started: {unavailable}"
         )
+    version = view.spec.version
+    if view.spec.requires_auth and older(version, CLOSED_SETUP_RELEASE) and not leads_to(version, CLOSED_SETUP_RELEASE):
+        return _resume_writes(leader) or upgrade_required("the restore in place has not started")
     stuck = stuck_message(view, request)
     if stuck:
         return _resume_writes(leader) or Wait(

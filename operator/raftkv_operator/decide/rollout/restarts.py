@@ -145,9 +145,10 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
     member = order[0]
     others = [m for m in view.unmarked if m.number != member.number and not _can_wait(view, m)]
     in_transition = member.pod is None or member.pod.deleting or (is_returning(view, member) and not member.active)
-    if in_transition or not all(_is_healthy(m) for m in others):
+    if in_transition or not all(_is_healthy(view, m) for m in others):
         return waiting
-    if view.observed.evictions == BLOCKED and not guards_single_voter(view):
+    bypasses_budget = guards_single_voter(view) or view.is_closed
+    if view.observed.evictions == BLOCKED and not bypasses_budget:
         return waiting  # the budget would reject the eviction, which would waste the leader's ticket
     if step := _await_own_host(view, member) or await_capacity(view, member):
         return step
@@ -162,9 +163,7 @@ def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
                 else waiting
             )
     ticket = TicketRequest(leader.address, conf.index, member.entry.member_id)
-    return replace(
-        _restart(member, _restart_reason(view, member, conf), ticket), bypasses_budget=guards_single_voter(view)
-    )
+    return replace(_restart(member, _restart_reason(view, member, conf), ticket), bypasses_budget=bypasses_budget)
 
 
 def _restart_reason(view: ClusterView, member: MemberView, conf: Configuration) -> str:
@@ -225,7 +224,7 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
     if view.spec.anti_affinity == "Required":
         return None
     blocked = next((m for m in view.unmarked if _is_blocked_by_anti_affinity(m, view.observed.template)), None)
-    if blocked is None or blocked.pod is None or all(_is_healthy(m) or _can_wait(view, m) for m in view.unmarked):
+    if blocked is None or blocked.pod is None or all(_is_healthy(view, m) or _can_wait(view, m) for m in view.unmarked):
         return None
     blocking = [m for m in old if m.pod is not None and m.pod.requires_own_host and m.node is not None]
     by_approval = {f"{m.name}-{view.observed.template.pod_hash}": m for m in blocking}
@@ -287,10 +286,10 @@ def _is_down(member: MemberView, leader_known: bool) -> bool:
     return member.node is not None or not pod.running
 
 
-def _is_healthy(member: MemberView) -> bool:
+def _is_healthy(view: ClusterView, member: MemberView) -> bool:
     return (
         member.pod is not None
-        and member.pod.ready
+        and (member.pod.ready or view.is_closed)
         and not member.pod.deleting
         and member.state is not None
         and member.state.recent_active

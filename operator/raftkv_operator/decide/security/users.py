@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftkv_operator.api.auth import ROOT, Auth, Permission, Step, StepKind, User
+from raftkv_operator.api.auth import CLOSED_SETUP_RELEASE, ROOT, Auth, Permission, Step, StepKind, User
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Action, Wait
+from raftkv_operator.decide.decisions import Action, Stall, Wait
 
 MARKER_ROLE: Final = "declared-by-operator"
 """Marker role, without permissions, that is granted to every user declared in ``spec.auth``.
@@ -169,8 +169,21 @@ def revocations(view: ClusterView) -> Iterator[Action]:
         yield from map(ChangeAccounts, due)
 
 
-def accounts(view: ClusterView) -> Iterator[Action | Wait]:
+def upgrade_required(effect: str) -> Stall:
+    """Returns the stall for members that cannot enforce ``spec.auth`` on new or restored data."""
+    return Stall(
+        "AuthRequiresUpgrade",
+        f"{effect}: members older than {CLOSED_SETUP_RELEASE} would admit clients before spec.auth is enforced. "
+        f"Set spec.version to {CLOSED_SETUP_RELEASE} or later. To accept that risk instead, remove spec.auth until "
+        "the new cluster is ready",
+    )
+
+
+def accounts(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     """Yields the pending changes to users and roles. A step that is backing off does not delay the later ones."""
+    updating = any(view.observed.template.outdates(pod.template) for pod in view.observed.pods.values())
+    if view.auth_requires_upgrade and not updating:
+        yield upgrade_required("the cluster stays closed")
     if view.observed.auth.problem:
         yield Wait("Users", view.observed.auth.problem)
     yield from map(ChangeAccounts, view.observed.auth.due)
@@ -178,12 +191,9 @@ def accounts(view: ClusterView) -> Iterator[Action | Wait]:
 
 def allows_opening(view: ClusterView) -> bool:
     """Returns whether a new or restored cluster may open to clients, as far as ``spec.auth`` is concerned (M2)."""
-    progress, auth = view.observed.auth, view.spec.auth
+    progress = view.observed.auth
     if view.sets_up_auth_while_closed:
         # A backup may enable authentication with users and passwords that have since been revoked.
         attempted = all(ChangeAccounts(step).task in view.observed.deferred_actions for step in progress.due)
         return progress.enforced and attempted
-    if auth is None or not auth.enabled or view.spec.follow is not None:
-        return True
-    # Older members must open first. They wait for root's password, without which they would stay open.
-    return view.leader is not None and view.names.user_secret(ROOT) in view.observed.secrets
+    return not view.auth_requires_upgrade

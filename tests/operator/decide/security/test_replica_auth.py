@@ -75,3 +75,9 @@ def test_disabling_authentication_in_the_spec_admits_clients_permanently() -> No
         world.settle()
         assert not _awaits_auth(world)
     assert world.condition("AuthEnforced")["reason"] == "AuthNotEnforced"
+
+
+def test_a_replica_cluster_with_older_members_stays_closed() -> None:
+    world = World({**sample(1), "version": "0.3.0", "bootstrap": _follow(), "auth": AUTH})
+    _run(world)
+    assert world.condition("Stalled")["reason"] == "AuthRequiresUpgrade"

@@ -85,12 +85,33 @@ def test_a_cluster_stays_closed_without_the_root_password(adopted: bool) -> None
     world.check_settled()
 
 
-def test_older_members_open_only_when_the_root_password_exists() -> None:
-    world = World({**sample(1), "version": "0.3.0", "auth": NO_ROOT})
+@pytest.mark.parametrize(("replicas", "adopted"), [(1, True), (3, False)])
+def test_older_members_stay_closed_until_they_are_upgraded(replicas: int, adopted: bool) -> None:
+    world = World({**sample(replicas), "version": "0.3.0", "auth": AUTH})
+    _run(world, 60)
+    if adopted:
+        del world.cluster["status"]
+        _run(world, 20)
+    assert not _is_open(world) and world.condition("Stalled")["reason"] == "AuthRequiresUpgrade"
+    _edit(world, version="0.4.0")
+    _run(world, 60)
+    world.check_settled()
+
+
+def test_older_members_accept_authentication_that_is_added_after_they_have_opened() -> None:
+    world = World({**sample(1), "version": "0.3.0", "auth": AUTH})
     _run(world, 30)
+    world.apply({**sample(1), "version": "0.3.0"})
+    world.settle()
     _edit(world, auth=AUTH)
     world.settle()
     assert world.accounts.enabled
+
+    backup = {"from": {"s3": {"bucket": "backups", "path": "old.db"}}}
+    _edit(world, recovery={"clusterID": world.status["clusterID"], "backTo": backup})
+    _run(world, 5)
+    assert world.condition("Stalled")["reason"] == "AuthRequiresUpgrade", "the restored cluster could not open"
+    assert world.condition("Available")["status"] == "True"
 
 
 def test_a_cluster_with_authentication_disabled_opens() -> None:
