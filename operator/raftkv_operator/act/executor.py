@@ -64,7 +64,7 @@ from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, metadata_patch, owner_reference
-from raftkv_operator.resources.node_request import host_check, node_request
+from raftkv_operator.resources.node_request import host_check, host_check_budget, node_request
 from raftkv_operator.resources.shared import Shared, in_place, managed_service_fields, shared_objects
 
 BufferClaimAction = (
@@ -296,6 +296,20 @@ class Executor:
             pod = node_request(self.spec, owner, action.number, generation, action.volumes, own_host=action.own_host)
         await self.kube.create(PODS, namespace, pod)
 
+    async def _hold_host(self, number: int) -> None:
+        """Protects a member's host check, if it has one, and confirms that no drain has evicted that pod before."""
+        namespace, check = self.observed.namespace, self.observed.node_requests.get(number)
+        if check is None or not check.host_of or check.deleting:
+            return
+        try:
+            await self.kube.create(DISRUPTION_BUDGETS, namespace, host_check_budget(check))
+        except KubeError as error:
+            if error.code != 409:
+                raise
+        pod = await self.kube.get(PODS, namespace, check.name)
+        if pod is None or pod["metadata"]["uid"] != check.uid or "deletionTimestamp" in pod["metadata"]:
+            raise ActionDeniedError(f"pod {check.name} was evicted, so host {check.host} may be draining")
+
     async def _restart(self, action: RestartMember) -> None:
         """Restarts a member by evicting or deleting its pod (M11).
 
@@ -307,6 +321,7 @@ class Executor:
         """
         namespace = self.observed.namespace
         name = Names(namespace, self.observed.name).pod(action.number)
+        await self._hold_host(action.number)
         if action.ticket_request is None:
             pod = self.observed.pods.get(action.number)
             version = pod.resource_version if pod is not None else ""

@@ -14,7 +14,7 @@ from raftkv_operator.observe.timestamps import parse_time
 APPLICATION: Final = "raftkv-node-request"
 ANNOTATION_REQUEST: Final = "raftkv.dev/node-request"
 """``NUMBER GENERATION``: the member, and the generation of the spec from which the pod was built."""
-ANNOTATION_HOST_OF: Final = "raftkv.dev/host-of"
+LABEL_HOST_OF: Final = "raftkv.dev/host-of"
 """UID of the member pod whose host the request checks. It is absent from a request for another host."""
 
 
@@ -26,7 +26,8 @@ class NodeRequestView:
     uid: str
     generation: int
     created: datetime | None
-    scheduled: bool
+    host: str
+    phase: str
     deleting: bool
     blocked_reason: str
     host_of: str
@@ -46,9 +47,10 @@ async def read_node_requests(kube: Kube, namespace: str, cluster: str, uid: str)
                 uid=meta["uid"],
                 generation=int(generation),
                 created=parse_time(meta.get("creationTimestamp")),
-                scheduled=bool(pod["spec"].get("nodeName")),
+                host=pod["spec"].get("nodeName") or "",
+                phase=(pod.get("status") or {}).get("phase", "Pending"),
                 deleting="deletionTimestamp" in meta,
                 blocked_reason=blocked_reason(pod.get("status") or {}),
-                host_of=annotations.get(ANNOTATION_HOST_OF, ""),
+                host_of=meta["labels"].get(LABEL_HOST_OF, ""),
             )
     return found

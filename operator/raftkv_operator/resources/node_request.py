@@ -9,7 +9,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.affinity import volume_terms
-from raftkv_operator.observe.node_requests import ANNOTATION_HOST_OF, ANNOTATION_REQUEST, APPLICATION
+from raftkv_operator.observe.node_requests import ANNOTATION_REQUEST, APPLICATION, LABEL_HOST_OF, NodeRequestView
 from raftkv_operator.resources import common, helper_pods
 from raftkv_operator.resources.member import node_affinity
 
@@ -33,10 +33,23 @@ def node_request(
 def host_check(spec: ClusterSpec, owner: common.Owner, number: int, generation: int, host: str, pod_uid: str) -> Object:
     """Builds a request that fits only on ``host``. It omits the member's resources, which the member still occupies."""
     pod = _pod(spec, owner, number, generation, {})
-    pod["metadata"]["annotations"][ANNOTATION_HOST_OF] = pod_uid
     term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [host]}]}
     pod["spec"]["affinity"] = {"nodeAffinity": {REQUIRED_AFFINITY: {"nodeSelectorTerms": [term]}}}
+    pod["metadata"]["labels"][LABEL_HOST_OF] = pod_uid
+    pod["spec"]["containers"][0] |= {"image": spec.image, "command": ["sleep"], "args": ["infinity"]}
+    pod["spec"]["terminationGracePeriodSeconds"] = 1  # as PID 1, sleep ignores SIGTERM
     return pod
+
+
+def host_check_budget(check: NodeRequestView) -> Object:
+    """Builds the PodDisruptionBudget that blocks the eviction of a host check, and is deleted with that pod."""
+    owner = {"apiVersion": "v1", "kind": "Pod", "name": check.name, "uid": check.uid}
+    return {
+        "apiVersion": "policy/v1",
+        "kind": "PodDisruptionBudget",
+        "metadata": {"name": f"{check.name}-{check.uid[-8:]}", "ownerReferences": [owner]},
+        "spec": {"minAvailable": 1, "selector": {"matchLabels": {LABEL_HOST_OF: check.host_of}}},
+    }
 
 
 def _pod(spec: ClusterSpec, owner: common.Owner, number: int, generation: int, resources: Object) -> Object:

@@ -14,6 +14,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+_BASE_PROGRAMS = {"sleep": ("/bin/sleep",)}
+"""Commands of the base image that the operator uses."""
+
 
 @dataclass(frozen=True, slots=True)
 class Image:
@@ -60,7 +63,7 @@ def raftkv_image() -> Image:
     raftkv = (str(directory / "raftkv"),)
     return Image(
         entrypoint=raftkv,
-        programs={"raftkv": raftkv, "kubectl-raftkv": (str(directory / "kubectl-raftkv"),)},
+        programs={"raftkv": raftkv, "kubectl-raftkv": (str(directory / "kubectl-raftkv"),), **_BASE_PROGRAMS},
         env={"PYTHONUNBUFFERED": "1"},
     )
 
@@ -74,7 +77,9 @@ def parse_rule(rule: str) -> tuple[str, Image]:
     words = tuple(shlex.split(command))
     if not separator or not name or not words:
         raise ValueError(f"--image must have the form NAME=COMMAND, got {rule!r}")
-    return name, Image(entrypoint=words, programs={name.split(":", 1)[0]: words}, env={"PYTHONUNBUFFERED": "1"})
+    return name, Image(
+        entrypoint=words, programs={name.split(":", 1)[0]: words, **_BASE_PROGRAMS}, env={"PYTHONUNBUFFERED": "1"}
+    )
 
 
 def image_map(rules: Iterable[str] = ()) -> dict[str, Image]:

@@ -38,7 +38,7 @@ from raftkv_operator.observe.replication import FollowState
 from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.accounts import READS
-from tests.support.operator.hosts import NODE_REQUESTS
+from tests.support.operator.hosts import HOST_BUDGETS, NODE_REQUESTS
 from tests.support.operator.recoveries import check_given_up
 from tests.support.operator.world import (
     FIRST_OF_LEVEL,
@@ -70,7 +70,7 @@ class FakeKube:
     async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
         self._stays_at_home(resource, namespace)
         self.world.requests += 1
-        return copy_of(self.world.get(resource, name))
+        return copy_of(self.world.get(_stored_as(resource, name), name))
 
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:
         self._stays_at_home(resource, namespace)
@@ -285,7 +285,8 @@ NO_LESS = "spec.resources.requests.storage: Forbidden: field can not be less tha
 
 
 def _stored_as(resource: Resource, name_or_selector: str) -> Resource:
-    return NODE_REQUESTS if resource is PODS and "-node-request" in name_or_selector else resource
+    separate = {PODS: NODE_REQUESTS, DISRUPTION_BUDGETS: HOST_BUDGETS}
+    return separate.get(resource, resource) if "-node-request" in name_or_selector else resource
 
 
 def _matches(term: str, labels: Object) -> bool:

@@ -20,7 +20,15 @@ from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import DefragmentationState, NodeIdentity
 from raftkv_operator.observe.affinity import reaches
-from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS, Resource
+from raftkv_operator.observe.interfaces import (
+    CLAIMS,
+    DISRUPTION_BUDGETS,
+    NODES,
+    PERSISTENT_VOLUMES,
+    PODS,
+    STATEFUL_SETS,
+    Resource,
+)
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_playground.controllers.scheduling import ClusterState, choose
 
@@ -30,6 +38,7 @@ LOCAL_CLASS = "nvme"
 """The storage class whose volumes are always local to a host."""
 NODE_REQUESTS = replace(PODS, plural="node requests")
 """Node request pods are stored separately, because the model takes every object of ``PODS`` for a member."""
+HOST_BUDGETS = replace(DISRUPTION_BUDGETS, plural="node request budgets")
 DISK_MODE = "disk mode"
 EVICTION = timedelta(seconds=300)
 """Time from a host's last heartbeat until its pods are marked for deletion."""
@@ -258,6 +267,21 @@ class Machines:
         self._collect_stateful_sets()
         for request in self.of(NODE_REQUESTS):
             request["spec"]["nodeName"] = request["spec"].get("nodeName") or self.best_host(request)
+            if request["spec"]["nodeName"] and request["spec"]["containers"][0].get("command"):
+                request["status"] = {"phase": "Running"}
+        owners = {request["metadata"]["uid"] for request in self.of(NODE_REQUESTS)}
+        for budget in self.of(HOST_BUDGETS):
+            if budget["metadata"]["ownerReferences"][0]["uid"] not in owners:
+                del self.objects[HOST_BUDGETS.plural, budget["metadata"]["name"]]
+
+    def is_held(self, host: str) -> bool:
+        """Returns whether a host runs a node request that a budget protects from eviction."""
+        return any(
+            budget["spec"]["selector"]["matchLabels"].items() <= request["metadata"]["labels"].items()
+            for budget in self.of(HOST_BUDGETS)
+            for request in self.of(NODE_REQUESTS)
+            if request["spec"].get("nodeName") == host and request.get("status")
+        )
 
     def best_host(self, pod: Object) -> str | None:
         """Returns the host that the playground's scheduler selects for a pod, regardless of its claims."""

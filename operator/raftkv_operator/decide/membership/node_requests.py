@@ -5,6 +5,8 @@ it is still running, or because its pod is tied to the host of its log buffer. A
 and node constraints, mounts no claim, and exits immediately. Once it is scheduled, a host with enough capacity exists.
 
 A host check is a node request for the member's current host. It detects a cordon without permission to read Nodes.
+It keeps running under a budget of its own while the only voter restarts, because the members' budget cannot block the
+drain of a host that has no member pod.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from raftkv_operator.observe.object_views import PodView
 MAX_AGE: Final = timedelta(minutes=2)
 """Age at which a scheduled request is renewed, because other pods may have taken the capacity that it found."""
 MAX_HOST_CHECK_AGE: Final = timedelta(seconds=30)
-"""Age at which a scheduled host check is renewed, because the host may have been cordoned since."""
+"""Age at which an unused host check is renewed, because the host may have been cordoned since."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +65,21 @@ class DeleteNodeRequest(MemberAction):
         return f"deleting the node request of {self.member}"
 
 
-def maintain(view: ClusterView) -> Iterator[Action]:
+def maintain(view: ClusterView) -> Iterator[Action | Wait]:
     """Deletes node requests that are outdated or not needed, and creates them for members without a destination."""
     observed = view.observed
     moving = {member.number: member for member in view.counted if _needs_host(view, member)}
     for number, request in sorted(observed.node_requests.items()):
         pod = observed.pods.get(number)
+        if number not in moving and _holds_host(view, number, request):
+            if pod is not None and not pod.host and pod.blocked_reason:
+                name = view.names.member(number)
+                text = (
+                    f"pod {request.name} blocks drains of host {request.host} until the only voter {name} runs again. "
+                    f"If the host is cordoned, run kubectl uncordon {request.host}"
+                )
+                yield Wait("Restart", text, name)
+            continue
         needed = not request.host_of if number in moving else pod is not None and pod.uid == request.host_of
         if not request.deleting and (not needed or _is_outdated(view, request)):
             yield DeleteNodeRequest(number, view.names.member(number), request.name, request.uid)
@@ -89,7 +100,7 @@ def await_capacity(view: ClusterView, member: MemberView) -> Action | Wait | Non
         action = _request(view, member)
         rejected = action.task in view.observed.deferred_actions
         return None if rejected and view.observed.destinations[member.number] else action
-    if request.scheduled and not request.deleting and not request.host_of:
+    if request.host and not request.deleting and not request.host_of:
         return None
     text = f"{member.name} keeps running until pod {request.name} finds a host for it"
     return Wait("Move", f"{text}: {request.blocked_reason}" if request.blocked_reason else text, member.name)
@@ -102,18 +113,30 @@ def await_host_check(view: ClusterView, member: MemberView, pod: PodView) -> Act
     request = view.observed.node_requests.get(member.number)
     if request is None:
         return CheckHost(member.number, member.name, pod.host, pod.uid)
-    if request.scheduled and request.host_of == pod.uid and not request.deleting and not _is_outdated(view, request):
+    is_recent = request.host_of == pod.uid and not _is_outdated(view, request)
+    if request.phase == "Running" and not request.deleting and (is_recent or _holds_host(view, member.number, request)):
         return None
     text = (
         f"{member.name} is the only voter, and its host {pod.host} may be cordoned. "
-        f"It restarts when pod {request.name} is scheduled there"
+        f"It restarts when pod {request.name} runs there"
     )
     return Wait("Restart", f"{text}: {request.blocked_reason}" if request.blocked_reason else text, member.name)
 
 
+def _holds_host(view: ClusterView, number: int, request: NodeRequestView) -> bool:
+    """Returns whether a host check stands in for a restarting voter. No budget protects a pod before it has started."""
+    if not request.host_of or request.phase != "Running" or view.cluster_identity.member(number) is None:
+        return False
+    if view.spec.hibernates or view.spec.single_voter_eviction == "Allow":
+        return False
+    pod = view.observed.pods.get(number)
+    return pod is None or pod.deleting or not (pod.running or pod.has_exited)
+
+
 def _is_outdated(view: ClusterView, request: NodeRequestView) -> bool:
     max_age = MAX_HOST_CHECK_AGE if request.host_of else MAX_AGE
-    expired = request.scheduled and request.created is not None and view.observed.now - request.created > max_age
+    succeeded = request.phase != "Pending" if request.host_of else bool(request.host)
+    expired = succeeded and request.created is not None and view.observed.now - request.created > max_age
     return expired or request.generation != view.observed.generation
 
 

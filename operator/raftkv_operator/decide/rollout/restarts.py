@@ -178,7 +178,7 @@ def _restart_reason(view: ClusterView, member: MemberView, conf: Configuration) 
 def _await_own_host(view: ClusterView, member: MemberView) -> Action | Wait | None:
     """Postpones the restart of a single voter that could not return to its disk, which would let a drain complete.
 
-    If the operator cannot read the Node or locate the volume, the scheduler must first accept a pod for the host.
+    A host check must run on the host first. It blocks a drain that starts during the restart.
     """
     observed, pod = view.observed, member.pod
     if pod is None or not pod.host or member.number in observed.buffer_hosts:
@@ -196,7 +196,7 @@ def _await_own_host(view: ClusterView, member: MemberView) -> Action | Wait | No
         return None
     why = "is listed in scheduling.leaveHosts" if name in view.spec.leave_hosts else host.closed(view.spec)
     if not why:
-        return None
+        return await_host_check(view, member, pod)
     text = f"{member.name} is not restarted, because it is the only voter and its disk is on host {name}, which {why}"
     return Wait("Restart", text, member.name)
 

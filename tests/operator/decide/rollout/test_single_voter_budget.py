@@ -9,7 +9,7 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, NODES, PERSISTENT_VOLUMES, KubeError, Resource
 
 from tests.support.operator.fakes import FakeKube
-from tests.support.operator.hosts import HOSTS, NODE_REQUESTS
+from tests.support.operator.hosts import HOST_BUDGETS, HOSTS, NODE_REQUESTS
 from tests.support.operator.log_buffers import BUFFERS, edit, numbers, pod_uids, run
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.world import World, sample, settled
@@ -70,7 +70,7 @@ def test_an_edit_restarts_a_protected_voter_unless_its_host_is_being_drained() -
     world.cordon(HOSTS[0], unschedulable=False)
     world.settle()
     assert pod_uids(world) != before
-    assert not [write for write in world.writes if "PodDisruptionBudget" in write]
+    assert not [write for write in world.writes if "merge PodDisruptionBudget" in write]
 
 
 @pytest.mark.parametrize(
@@ -171,3 +171,26 @@ def test_a_rejected_host_check_blocks_the_restart_until_the_budget_is_overridden
     edit(world, disruptionBudget={"singleVoter": "Allow"})
     world.settle()
     assert pod_uids(world) != before
+
+
+@pytest.mark.parametrize("is_namespaced", [False, True])
+@pytest.mark.parametrize("passes", range(9))
+def test_a_drain_that_starts_during_a_restart_does_not_complete(
+    request: pytest.FixtureRequest, is_namespaced: bool, passes: int
+) -> None:
+    world = request.getfixturevalue("namespaced") if is_namespaced else settled(1, local_disks=True)
+    world.start_time = world.stop_time = timedelta(seconds=2)
+    before = pod_uids(world)
+    edit(world, pod={"annotations": {"edit": "1"}})
+    run(world, passes)
+    world.cordon(HOSTS[0])
+    for _ in range(12):
+        staying = [pod for pod in world.pods_on(HOSTS[0]) if "deletionTimestamp" not in pod["metadata"]]
+        assert world.is_held(HOSTS[0]) or not all(map(world.may_evict, staying))
+        run(world, 1)
+        world.now += timedelta(seconds=15)
+    if not world.pods_on(HOSTS[0]):
+        assert f"kubectl uncordon {HOSTS[0]}" in world.status["message"]
+    world.cordon(HOSTS[0], False)
+    world.settle()
+    assert pod_uids(world) != before and not world.of(NODE_REQUESTS) and not world.of(HOST_BUDGETS)
