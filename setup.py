@@ -97,7 +97,6 @@ COMPILED = (
     "store/mvcc/purge",
     "store/mvcc/quotas",
     "store/mvcc/state",
-    "store/reads/reader",
     "store/store",
     "store/validate",
     "store/watch/catch_up",

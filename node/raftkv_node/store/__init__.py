@@ -27,7 +27,7 @@ from raftkv_node.store.errors import (
     UnknownCommand,
 )
 from raftkv_node.store.mvcc.compaction import PendingCompaction
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.reads.cold import ColdRead
 from raftkv_node.store.store import Store
 
 __all__ = [

@@ -8,10 +8,11 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Sequence
 from functools import lru_cache
 from heapq import merge
-from itertools import chain, islice
+from itertools import islice
 from operator import attrgetter, itemgetter
 
 from raftkv_node.pb import rpc_pb2
@@ -20,7 +21,6 @@ from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION
 
 RangeRequest = rpc_pb2.RangeRequest
 _KEY = RangeRequest.KEY
-_NONE = RangeRequest.NONE
 _DESCEND = RangeRequest.DESCEND
 _SORT_FIELDS = {
     RangeRequest.VERSION: "version",
@@ -28,6 +28,7 @@ _SORT_FIELDS = {
     RangeRequest.MOD: "mod_revision",
 }
 _first = itemgetter(0)
+UNLIMITED = sys.maxsize
 SLICE_RECORDS = 4096
 """Maximum records that are sorted or framed in one call. Such a call holds the GIL, and thus blocks the event loop."""
 LARGE_RECORD_BYTES = 2048
@@ -105,12 +106,12 @@ def _filter(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:
 def _sort(records: Sequence[bytes], request: RangeRequest, limit: int) -> list[bytes]:
     """Sorts records, given in key order, as the request specifies. Ties stay in key order.
 
-    Records after the first `limit` may be omitted, unless it is 0.
+    Returns the first `limit` records, or all if it is 0.
     """
     descend = request.sort_order == _DESCEND
     target = request.sort_target
     if target == _KEY:
-        return list(reversed(records)) if descend else list(records)
+        return list(islice(reversed(records) if descend else records, limit or None))
     sort_key = attrgetter(_SORT_FIELDS.get(target, "value"))
     runs = []
     for start in range(0, len(records), SLICE_RECORDS):
@@ -126,80 +127,46 @@ def _record_head(size_bytes: int) -> bytes:
     return b"\x12" + varint(size_bytes)
 
 
-def count_response(header: bytes, total: int) -> bytes:
-    """Encodes the response to a `count_only` range."""
-    return header + b"\x20" + varint(total) if total else header
-
-
-def range_response(request: RangeRequest, header: bytes, records: Sequence[bytes], total: int) -> bytes:
-    """Filters, sorts and limits `records` as requested, and encodes the RangeResponse.
-
-    `header` is the encoded field 1. `records` are in key order and truncated to `scan_limit`. `total` is the number of
-    keys in the range.
-    """
-    limit = int(request.limit)
-    if needs_all(request):
-        if has_filters(request):
-            records = _filter(records, request)
-        more = 0 < limit < len(records)
-        if request.sort_target != _KEY or request.sort_order != _NONE:
-            records = _sort(records, request, max(limit, 0))
-        if more:
-            records = records[:limit]
-    else:
-        more = 0 < limit < total
-    if request.keys_only:
-        records = [without_value(record) for record in records]
-    return b"".join(_response_parts(header, records, more, total))
-
-
-def stream_piece(header: bytes, records: Sequence[bytes], *, more: bool, total: int) -> bytes:
-    """Encodes a RangeStreamResponse, whose only field is a partial RangeResponse."""
-    parts = _response_parts(header, records, more, total)
-    return b"".join((b"\x0a", varint(sum(map(len, parts))), *parts))
-
-
-def range_piece(header: bytes, records: Sequence[bytes], *, more: bool, total: int) -> bytes:
-    """Encodes one piece of a RangeResponse. The concatenated pieces form the whole message."""
-    return b"".join(_response_parts(header, records, more, total))
-
-
-def _framed(records: Sequence[bytes]) -> Iterator[bytes]:
-    return chain.from_iterable(zip(map(_record_head, map(len, records)), records, strict=True))
-
-
-def _response_end(more: bool, total: int) -> bytes:
-    return count_response(b"\x18\x01" if more else b"", total)
-
-
-def _response_parts(header: bytes, records: Sequence[bytes], more: bool, total: int) -> list[bytes]:
-    parts = [header]
-    for start in range(0, len(records), SLICE_RECORDS):
-        parts += _framed(records[start : start + SLICE_RECORDS])
-    parts.append(_response_end(more, total))
-    return parts
-
-
 class ResponseBuilder:
-    """Encodes the response to a range without sorting or filters while its records are being read.
+    """Encodes a RangeResponse from slices of records in key order.
 
     Each slice of small records is joined at once, while it is in the CPU's cache. Joining or freeing a list of all
     records would hold the GIL for milliseconds, and every write would wait for that several times.
     """
 
-    def __init__(self, request: RangeRequest, header: bytes) -> None:
+    def __init__(self, request: RangeRequest, in_key_order: bool = False) -> None:
+        """With `in_key_order`, the request's sort options and filters are ignored."""
         self._request = request
-        self._parts = [header]
+        self._unsorted: list[bytes] | None = None if in_key_order or not needs_all(request) else []
+        self.scan_limit = max(request.limit, 0) if self._unsorted is None else 0
+        """The number of records that must be added, or 0 for all."""
+        self.parts: list[bytes] = []
+        self.record_bytes = 0
+        """The size of the records in `parts`."""
 
     def add(self, records: list[bytes]) -> None:
         """Appends the next records."""
+        if self._unsorted is None:
+            self._encode(records)
+        else:
+            self._unsorted += _filter(records, self._request) if has_filters(self._request) else records
+
+    def _encode(self, records: list[bytes]) -> None:
         if self._request.keys_only:
             records = list(map(without_value, records))
-        if sum(map(len, records)) < LARGE_RECORD_BYTES * len(records):
-            self._parts.append(b"".join(_framed(records)))
-        else:
-            self._parts += _framed(records)
+        sizes = list(map(len, records))
+        framed = records * 2
+        framed[::2], framed[1::2] = map(_record_head, sizes), records
+        size_bytes = sum(sizes)
+        self.record_bytes += size_bytes
+        self.parts += [b"".join(framed)] if size_bytes < LARGE_RECORD_BYTES * len(records) else framed
 
-    def finish(self, total: int) -> bytes:
-        """Returns the response, given the number of keys in the range."""
-        return b"".join((*self._parts, _response_end(0 < self._request.limit < total, total)))
+    def finish(self, header: bytes, total: int) -> list[bytes]:
+        """Returns the parts of the response. `header` is the encoded field 1, and `total` the range's key count."""
+        request, matching = self._request, total
+        if self._unsorted is not None:
+            matching, records = len(self._unsorted), _sort(self._unsorted, request, max(request.limit, 0))
+            for start in range(0, len(records), SLICE_RECORDS):
+                self._encode(records[start : start + SLICE_RECORDS])
+        more = 0 < request.limit < matching and not request.count_only
+        return [header, *self.parts, b"\x18\x01" if more else b"", b"\x20" + varint(total) if total else b""]

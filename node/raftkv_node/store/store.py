@@ -8,12 +8,13 @@ One thread owns the store: the member's event loop, also called the apply thread
 Applied changes are visible immediately and become durable later. `applied_index` runs ahead of `committed_index`, the
 applied index of the last synced transaction, and the log is replayed from there after a crash.
 
-`StateMachine` applies entries, `Compactor` removes history, and `Reader` starts reads.
+`StateMachine` applies entries, `Compactor` removes history, and `Cursor` reads ranges.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,16 +34,13 @@ from raftkv_node.store.errors import (
 )
 from raftkv_node.store.lease.state import Leases
 from raftkv_node.store.mvcc.compaction import SWEEP_KEYS, PendingCompaction
+from raftkv_node.store.mvcc.cursor import INLINE_KEYS, AllowanceExceeded, CachedView, read_range
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.quotas import Quotas
-from raftkv_node.store.ranges import (
-    has_filters,
-)
-from raftkv_node.store.reads.cold_keys import ColdKeys
-from raftkv_node.store.reads.hash_kv import no_pause
-from raftkv_node.store.reads.range_stream import RangeCursor
-from raftkv_node.store.reads.reader import Reader
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.ranges import has_filters, interval_end, resolve_revision, scan_limit
+from raftkv_node.store.reads.cold import ColdKeys, ColdRead, PinnedView, oldest_revision, read_deferred, read_only_txn
+from raftkv_node.store.reads.hash_kv import hash_records, no_pause
+from raftkv_node.store.reads.range_stream import RangePieces
 from raftkv_node.store.recovery import recover
 from raftkv_node.store.validate import is_read_only
 
@@ -62,7 +60,6 @@ class Store(StateMachine):
         self.listed: MonitoredPrefixes | None = None
         """The key prefixes that have their own metrics."""
         self.ranges_total = 0
-        self._reader = Reader(self.mvcc, self._pins)
 
     # Lifecycle.
 
@@ -134,6 +131,7 @@ class Store(StateMachine):
         old, before, compactor = self.backend, self.mvcc, self._compactor
         mvcc = other.mvcc
         mvcc.collect_events, mvcc.collect_prev = before.collect_events, before.collect_prev
+        mvcc.drops_total += before.drops_total
         mvcc.puts_total += before.puts_total
         mvcc.deletes_total += before.deletes_total
         mvcc.delete_ranges_total += before.delete_ranges_total
@@ -147,7 +145,7 @@ class Store(StateMachine):
         self.configuration, self.configuration_index = other.configuration, other.configuration_index
         self.members, self.alarms = other.members, other.alarms
         self.following, self.follows = other.following, other.follows
-        self._view, self._pins, self._reader = other._view, other._pins, other._reader
+        self._view, self._pins = other._view, other._pins
         self._compactor = other._compactor
         self._compactor.inherit(compactor)
         self._paused, self._steps = None, None  # The snapshot includes the paused entry.
@@ -350,11 +348,7 @@ class Store(StateMachine):
         client.
         """
         found = self.start_one_of_many(request)
-        if not isinstance(found, Entry):
-            return found
-        keys = self.start_keys([found])
-        keys.close()  # The `ColdRead` pins the same revision.
-        return ColdRead(self._pins, self.revision, lambda: next(keys.responses())[0])
+        return self.start_keys([found]) if isinstance(found, Entry) else found
 
     def start_one_of_many(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead | Entry:
         """Starts one of a turn's range reads. Returns the encoded response, or a `ColdRead` for a worker.
@@ -367,30 +361,55 @@ class Store(StateMachine):
         if not request.range_end and request.revision <= 0 and not (request.keys_only or request.count_only):
             # Fast path for nearly every read: one key at the current revision.
             entry = mvcc.index.entries.get(request.key)
-            if entry is not None and entry.version and entry.main <= mvcc.revision and not has_filters(request):
+            if entry is None or (not entry.version and entry.main <= mvcc.revision):
+                return self.header()
+            if entry.main <= mvcc.revision and not has_filters(request):
                 record = entry.record
                 return entry if record is None else one_record_response(self._header.field(mvcc.revision), record)
-        return self._reader.start_range(request, self.header())
+        header = self.header()
+        revision, total = self._resolve(request)
+        # At a past revision, even a small range may have to examine any number of other keys.
+        if total is not None and (revision >= mvcc.read_revision or not request.range_end):
+            try:
+                if total <= INLINE_KEYS or request.count_only or 0 < scan_limit(request) <= INLINE_KEYS:
+                    return read_range(CachedView(mvcc), request, header, revision, total)
+            except AllowanceExceeded:
+                pass
+        view = PinnedView(mvcc)
+        return ColdRead(self._pins, revision, partial(read_range, view, request, header, revision, total), view)
+
+    def _resolve(self, request: rpc_pb2.RangeRequest) -> tuple[int, int | None]:
+        """Returns the revision that a range reads, and its number of keys if that is known without a scan."""
+        mvcc, key = self.mvcc, request.key
+        revision = resolve_revision(request.revision, mvcc.revision, mvcc.compact_revision)
+        with mvcc.lock:
+            total = mvcc.known_count(key, interval_end(request.range_end, key), revision)
+        return revision, total
 
     def start_keys(self, entries: list[Entry]) -> ColdKeys:
         """Returns a worker job that reads these keys at the current revision."""
-        return ColdKeys(self.mvcc, self.header(), [entry.rid for entry in entries], self.pin(self.revision))
+        return ColdKeys(self._pins, PinnedView(self.mvcc), self.header(), [entry.rid for entry in entries])
 
-    def open_range(self, request: rpc_pb2.RangeRequest, answer: bool = False) -> RangeCursor:
+    def open_range(self, request: rpc_pb2.RangeRequest, answer: bool = False) -> RangePieces:
         """Returns a cursor that reads a range of the applied state in pieces. Raises `EtcdError` for a bad revision.
 
         The pieces are stream messages, or with `answer` the parts of one RangeResponse. The revision of such a
-        response is pinned until `RangeCursor.unpin` is called.
+        response is pinned until `RangePieces.unpin` is called.
         """
         self.ranges_total += 1
-        return self._reader.open_range(request, self.header(), answer)
+        revision, total = self._resolve(request)
+        pins = self._pins if answer else None
+        return RangePieces(request, self.header(), revision, total, self.mvcc.drops_total, pins)
 
-    def start_piece(self, cursor: RangeCursor, piece_bytes: int) -> ColdRead:
+    def start_piece(self, cursor: RangePieces, piece_bytes: int) -> ColdRead:
         """Returns a worker job that reads the cursor's next piece of about `piece_bytes`.
 
         Raises `EtcdError` if the cursor's revision is not pinned and has been compacted.
         """
-        return self._reader.start_piece(cursor, piece_bytes)
+        if cursor.pins is not self._pins:  # A pin does not carry over to the state of a snapshot.
+            resolve_revision(cursor.revision, self.revision, self.compact_revision)
+        view = PinnedView(self.mvcc, cursor.drops_total)
+        return ColdRead(self._pins, cursor.revision, partial(cursor.read, view, piece_bytes), view)
 
     def start_txn(self, request: rpc_pb2.TxnRequest) -> ColdRead:
         """Returns a job that runs a read-only transaction (`validate.is_read_only`) on the applied state.
@@ -400,19 +419,26 @@ class Store(StateMachine):
         if not is_read_only(request):
             raise ValueError("a transaction that writes must go through the log")
         self.txns_total += 1
-        return self._reader.start_txn(request, self.header())
+        view, compacted = PinnedView(self.mvcc), self.compact_revision
+        requested = [op.request_range.revision for branch in (request.success, request.failure) for op in branch]
+        oldest = min([self.revision] + [revision for revision in requested if revision >= max(compacted, 1)])
+        return ColdRead(self._pins, oldest, partial(read_only_txn, view, request, self.header(), compacted), view)
 
     def start_deferred(self, response: DeferredRange | DeferredMessage) -> ColdRead:
         """Returns a worker job that completes a deferred result of `apply`. Call it before `background` runs again."""
-        return self._reader.start_deferred(response)
+        view = PinnedView(self.mvcc)
+        return ColdRead(self._pins, oldest_revision(response), lambda: b"".join(read_deferred(view, response)), view)
 
     def start_hash(self, revision: int = 0, rest: Callable[[float], object] = no_pause) -> ColdRead:
         """Returns a worker job that computes HashKV at `revision` (0 means the current revision).
 
         The job calls `rest` after each slice with its duration. Raises `EtcdError` for a future or compacted revision.
         """
-        return self._reader.start_hash(revision, self.header(), rest)
+        compacted = self.compact_revision
+        revision = resolve_revision(revision, self.revision, compacted)
+        work = partial(hash_records, self.mvcc, self.header(), revision, compacted, rest)
+        return ColdRead(self._pins, max(compacted, 0), work)  # The hash covers all history.
 
     def pin(self, revision: int) -> Callable[[], None]:
         """Protects the records of `revision` from compaction until the returned function is called."""
-        return self._reader.pin(revision)
+        return self._pins.hold(revision)

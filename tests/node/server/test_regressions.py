@@ -33,7 +33,7 @@ from raftkv_node.store import commands
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.errors import NO_SPACE
 from raftkv_node.store.mvcc.pins import Pins
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.reads.cold import ColdRead
 from raftkv_node.store.store import Store
 
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until

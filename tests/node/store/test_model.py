@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import PendingCompaction
 from raftkv_node.store.backend.database import VERSION_KEY
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.reads.cold import ColdRead
 
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain
 from tests.support.store.driver import TERM, Driver, batch_of, fast_folder

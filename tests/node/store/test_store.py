@@ -31,7 +31,7 @@ from raftkv_node.store.backend import database as backend
 from raftkv_node.store.backend import install
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.mvcc import compaction, range_counts
-from raftkv_node.store.reads import views
+from raftkv_node.store.mvcc import cursor as cursor_module
 from raftkv_node.util.threads import NICE
 
 from tests.support.store.driver import CLUSTER, MEMBER, TERM, Driver, batch_of
@@ -558,7 +558,7 @@ def test_a_limited_read_of_more_keys_than_are_looked_up_at_once(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
     """It failed, and was never answered: once it had its keys, it cut what was only to be counted to none."""
-    monkeypatch.setattr(views, "SLICE_KEYS", 3)
+    monkeypatch.setattr(cursor_module, "SLICE_KEYS", 3)
     for n in range(30):
         driver.put(b"k%02d" % n, b"v%d" % n)
     past = driver.store.revision
@@ -710,14 +710,15 @@ def test_a_list_in_pages_looks_at_each_key_once_while_they_are_written(
     driver.delete(b"k0100", range_end=b"k0120")
     driver.commit()
     looked_at = 0
-    select = type(driver.store.mvcc.index).select
+    candidates = cursor_module.Cursor._candidates
 
-    def counted(index: object, keys: list[bytes], revision: int) -> object:
+    def counted(*arguments: Any) -> object:
         nonlocal looked_at
-        looked_at += len(keys)
-        return select(index, keys, revision)  # type: ignore[arg-type]
+        found = candidates(*arguments)
+        looked_at += len(found[0])
+        return found
 
-    monkeypatch.setattr(type(driver.store.mvcc.index), "select", counted)
+    monkeypatch.setattr(cursor_module.Cursor, "_candidates", counted)
     turn = iter(range(10_000))
 
     def write() -> None:

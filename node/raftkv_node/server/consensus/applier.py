@@ -26,7 +26,7 @@ from raftkv_node.store.apply.state_machine import ApplyResult, Result
 from raftkv_node.store.errors import EtcdError, UnknownCommand
 from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.mvcc.state import RevisionEvents, SkippedRevision
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.reads.cold import ColdRead
 from raftkv_node.store.store import Store
 
 METHOD_OF_KIND: Final = {

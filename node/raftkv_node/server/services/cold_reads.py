@@ -14,8 +14,8 @@ from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS, Job, Workers
 from raftkv_node.store.errors import EtcdError
-from raftkv_node.store.reads.cold_keys import ColdKeys
-from raftkv_node.store.reads.views import UNLIMITED, ColdRead
+from raftkv_node.store.ranges import UNLIMITED
+from raftkv_node.store.reads.cold import ColdKeys, ColdRead
 
 SMALL_RESPONSE_BYTES = 64 << 10
 """A response up to this size is sent even if unread responses have used up their memory budget."""
@@ -99,6 +99,8 @@ class ColdKeyReads:
                         break
                     self._answers.many_ok_now(remaining[: len(messages)], messages)
                     del remaining[: len(messages)]
+        except EtcdError as error:
+            fail_remaining(error)
         finally:
             cold.close()
             self._workers.done.append(partial(self._batch_done, client, len(call_ids)))

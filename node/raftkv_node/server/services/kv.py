@@ -36,7 +36,7 @@ from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import authorize_read, encode_caller
 from raftkv_node.store.errors import REPLICA_LOADING, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.entry import Entry
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.reads.cold import ColdRead
 from raftkv_node.store.store import Store
 
 READS_PER_SLICE: Final = 64

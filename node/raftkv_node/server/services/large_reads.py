@@ -29,8 +29,8 @@ from raftkv_node.server.runtime.workers import Job, Workers
 from raftkv_node.server.services.cold_reads import SMALL_RESPONSE_BYTES, cold_job
 from raftkv_node.server.streams.chunked_ranges import ChunkedRanges
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.ranges import needs_all
-from raftkv_node.store.reads.views import UNLIMITED, ColdRead
+from raftkv_node.store.ranges import UNLIMITED, needs_all
+from raftkv_node.store.reads.cold import ColdRead
 
 COPIES: Final = 3
 """A response needs this multiple of its size: for the records, the encoded message and the engine's copy."""

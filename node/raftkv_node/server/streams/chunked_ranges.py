@@ -13,18 +13,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from queue import Full
 from time import monotonic
 from typing import Protocol
 
-from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.queue import has_space
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import StreamTransport
-from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET, MemoryBudget
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.range_streams import STALL_SECONDS, RangeStreams, Stream
@@ -32,8 +29,8 @@ from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES
 from raftkv_node.store.auth.checks import authorize_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.ranges import needs_all
-from raftkv_node.store.reads.range_stream import RangeCursor
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.reads.cold import ColdRead
+from raftkv_node.store.reads.range_stream import RangePieces
 from raftkv_node.store.store import Store
 
 MAX_CHUNKED_RESPONSES = 64
@@ -151,39 +148,18 @@ class ChunkedRanges(RangeStreams):
         stream.client, stream.cursor = self._client_of(call_id, user), cursor
         self._register(call_id, stream, needs_leader=False)
         self._served[call_id] = stream
-        mvcc, release = store.mvcc, store.pin(cursor.revision)  # The job may outlast the call and its pin.
-
-        def job() -> None:
-            try:
-                with fault_guard(Method.RANGE, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
-                    size = cursor.measure(mvcc, self._memory.chunk_bytes // MAX_CHUNKED_RESPONSES)
-            finally:
-                release()
-            self._workers.done.append(partial(self._start_response, call_id, stream, cursor, size))
-
-        try:
-            self._submit(stream, job)
-        except Full:
-            release()
-            self.end(call_id, TOO_MANY_REQUESTS)
-        else:
-            stream.reading = True
-
-    def _start_response(self, call_id: int, stream: Stream, cursor: RangeCursor, size: int) -> None:
-        if self._streams.get(call_id) is not stream:
-            return
-        stream.reading = False
-        if size > MAX_MESSAGE_BYTES:
-            self.end(call_id, TOO_LARGE)
-            return
-        stream.announced_bytes = size
-        self._engine.reply_in_parts(call_id)
         self._read_next_chunk(call_id, stream, cursor)
 
     def _send_chunk(self, call_id: int, stream: Stream, message: bytes) -> int:
-        announced, stream.announced_bytes = stream.announced_bytes, 0
-        return self._transport.stream_send_part(call_id, announced, message)
+        if stream.announced_bytes:
+            return self._transport.stream_send_part(call_id, 0, message)
+        assert stream.cursor is not None
+        stream.announced_bytes = stream.cursor.response_bytes
+        if stream.announced_bytes > MAX_MESSAGE_BYTES:
+            raise TOO_LARGE.fresh()
+        self._engine.reply_in_parts(call_id)
+        return self._transport.stream_send_part(call_id, stream.announced_bytes, message)
 
-    def _chunk_sent(self, call_id: int, stream: Stream, cursor: RangeCursor, queued_bytes: int) -> None:
+    def _chunk_sent(self, call_id: int, stream: Stream, cursor: RangePieces, queued_bytes: int) -> None:
         super()._chunk_sent(call_id, stream, cursor, queued_bytes)
         self.advance()

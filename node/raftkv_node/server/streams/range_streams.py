@@ -32,7 +32,7 @@ from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.auth.checks import authorize_read, user_for_key_access
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.reads.range_stream import RangeCursor
+from raftkv_node.store.reads.range_stream import RangePieces
 from raftkv_node.store.store import Store
 
 MAX_RANGE_STREAMS = 128
@@ -73,12 +73,12 @@ class Stream:
         """Hash of the auth token with which the stream was opened. Empty if there was none."""
         self.client: Client = 0
         self.announced_bytes = 0
-        """If all chunks form one message, its length. It is reset to 0 when the first chunk is sent."""
+        """If all chunks form one message, its length, once that has been sent."""
         self.opened_at = now
         self.progressed_at = now
         """Time at which the stream was opened, or at which the client had last read enough to get another chunk."""
         self.has_request = False
-        self.cursor: RangeCursor | None = None
+        self.cursor: RangePieces | None = None
         self.reading = False
         """Whether a chunk was requested from a worker and the event loop has not yet learned that it was sent."""
         self.drained = False
@@ -271,7 +271,7 @@ class RangeStreams(ClientStreams[Stream]):
         else:
             self._jobs.submit(stream.client, job)
 
-    def _read_next_chunk(self, call_id: int, stream: Stream, cursor: RangeCursor) -> None:
+    def _read_next_chunk(self, call_id: int, stream: Stream, cursor: RangePieces) -> None:
         """Submits a worker job that reads the next chunk and passes it to the engine."""
         try:
             chunk = self._store.start_piece(cursor, self._chunk_bytes())
@@ -279,10 +279,16 @@ class RangeStreams(ClientStreams[Stream]):
             self.end(call_id, failure)
             return
 
+        def fail(error: EtcdError) -> None:
+            self._workers.done.append(partial(self.end, call_id, error))
+
         def job() -> None:
-            with fault_guard(Method.RANGE_STREAM, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
-                message = chunk.run()
-            queued = self._send_chunk(call_id, stream, message)
+            try:
+                with fault_guard(Method.RANGE_STREAM, fail):
+                    queued = self._send_chunk(call_id, stream, chunk.run())
+            except EtcdError as error:
+                fail(error)
+                return
             self._workers.done.append(partial(self._chunk_sent, call_id, stream, cursor, queued))
 
         try:
@@ -298,7 +304,7 @@ class RangeStreams(ClientStreams[Stream]):
         thread."""
         return self._transport.stream_send([(call_id, message)])[0]
 
-    def _chunk_sent(self, call_id: int, stream: Stream, cursor: RangeCursor, queued_bytes: int) -> None:
+    def _chunk_sent(self, call_id: int, stream: Stream, cursor: RangePieces, queued_bytes: int) -> None:
         """Continues or finishes a stream after the engine has accepted a chunk. `queued_bytes` is the call's queue
         size."""
         stream.reading = False

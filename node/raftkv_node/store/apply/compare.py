@@ -12,9 +12,9 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.budget import BYTES_PER_KEY, Budget
 from raftkv_node.store.encoding import parse_record
+from raftkv_node.store.mvcc.cursor import View, read_records
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.mvcc.view import View
 from raftkv_node.store.ranges import interval_end
 
 Compare = rpc_pb2.Compare
@@ -35,8 +35,7 @@ def compare_holds(compare: Compare, view: View) -> bool:
         if target == Compare.CREATE:
             return _holds(compare.result, create, compare.create_revision)
         return _holds(compare.result, mod, compare.mod_revision)
-    end = interval_end(compare.range_end, compare.key)
-    records, _ = view.rows(compare.key, end, view.read_revision, 0)
+    records = read_records(view, compare.key, interval_end(compare.range_end, compare.key))
     if not records:
         return _holds_without_keys(compare)
     return all(_compare_kv(compare, parse_record(record)) for record in records)

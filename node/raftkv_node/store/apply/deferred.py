@@ -1,7 +1,7 @@
 """Responses to writes that a worker completes after the entry has been applied.
 
 The ranges of a transaction and the `prev_kv` of a write never affect what is written. If they are large, apply only
-notes what they must see, and later entries do not wait for them. `reads.deferred` reads them from the history.
+notes what they must see, and later entries do not wait for them. `reads.cold` reads them from the history.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final, final
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.budget import Budget
-from raftkv_node.store.encoding import field, record_id
+from raftkv_node.store.encoding import field
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.ranges import interval_end, scan_limit
 
@@ -29,7 +29,7 @@ MAX_INLINE_BYTES: Final = 16 << 20
 class DeferredRange:
     """A RangeResponse, DeleteRangeResponse or PutResponse whose records have not been read."""
 
-    __slots__ = ("before", "end", "head", "request", "revision", "total")
+    __slots__ = ("changes", "end", "head", "request", "revision", "total")
 
     def __init__(
         self, request: rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.PutRequest, head: bytes, mvcc: Mvcc
@@ -43,8 +43,8 @@ class DeferredRange:
         """The encoded fields that precede the records."""
         self.revision: Final = mvcc.revision
         """The last closed revision."""
-        self.before: Final = record_id(mvcc.main, mvcc.sub)
-        """The read sees exactly the records with a lower id, which include the transaction's earlier writes."""
+        self.changes: Final = mvcc.sub
+        """The number of the transaction's earlier changes, which the read also sees."""
         self.total: Final = mvcc.index.live.count(request.key, self.end)
         """The number of keys in the range at this position."""
 

@@ -35,8 +35,8 @@ from raftkv_node.store.backend.database import find
 from raftkv_node.store.commands import Batch
 from raftkv_node.store.encoding import simple_put
 from raftkv_node.store.lease.apply import EXPIRY_BYTES, expiring_lease_id
+from raftkv_node.store.mvcc.cursor import View
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.mvcc.view import View
 from raftkv_node.store.ranges import interval_end, scan_limit
 
 MAX_PREFETCH_RECORDS = 10_000

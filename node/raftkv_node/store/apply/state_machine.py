@@ -65,10 +65,10 @@ from raftkv_node.store.errors import (
 )
 from raftkv_node.store.lease.apply import apply_lease
 from raftkv_node.store.mvcc.compaction import Compactor, PendingCompaction
+from raftkv_node.store.mvcc.cursor import View
 from raftkv_node.store.mvcc.pins import Pins
 from raftkv_node.store.mvcc.quotas import COUNTED_KEYS
 from raftkv_node.store.mvcc.state import Mvcc, RevisionEvents, SkippedRevision
-from raftkv_node.store.mvcc.view import ApplyView
 from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
 _REQUEST_TYPES: dict[int, Callable[[bytes], Message]] = {
@@ -158,7 +158,7 @@ class StateMachine:
         self._cluster_id = 0
         self._member_id = 0
         self._header = HeaderEncoder(0, 0, 0)
-        self._view = ApplyView(self.mvcc)
+        self._view = View(self.mvcc)
         self._caller: Caller | None = None
         """The caller of the requests that are currently being applied."""
         self._copy_limit = CopyLimit()

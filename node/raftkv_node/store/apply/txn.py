@@ -28,9 +28,9 @@ from raftkv_node.store.apply.deferred import (
 from raftkv_node.store.budget import Budget
 from raftkv_node.store.encoding import field, inner_header, parse_record, varint
 from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, StoreError
+from raftkv_node.store.mvcc.cursor import View, read_range
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.mvcc.view import View
-from raftkv_node.store.ranges import count_response, interval_end, range_response, resolve_revision, scan_limit
+from raftkv_node.store.ranges import interval_end
 
 
 class TxnPath:
@@ -103,16 +103,6 @@ def check_ranges(path: TxnPath, revision: int, compacted: int) -> None:
                 raise COMPACTED.fresh()
         elif kind == "request_txn":
             check_ranges(path.nested[i], revision, compacted)
-
-
-def range_body(request: rpc_pb2.RangeRequest, header: bytes, view: View, compacted: int) -> bytes:
-    """Reads a range from `view` and returns the encoded RangeResponse."""
-    revision = resolve_revision(request.revision, view.read_revision, compacted)
-    end = interval_end(request.range_end, request.key)
-    if request.count_only:
-        return count_response(header, view.count(request.key, end, revision))
-    records, total = view.rows(request.key, end, revision, scan_limit(request))
-    return range_response(request, header, records, total)
 
 
 def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest, budget: Budget) -> None:
@@ -217,13 +207,14 @@ def apply_path(
 def _read_or_defer(request: rpc_pb2.RangeRequest, mvcc: Mvcc, view: View, budget: Budget) -> Part:
     if must_defer(request, mvcc, budget):
         return DeferredRange(request, inner_header(view.read_revision), mvcc)
-    response = range_in_path(request, view, mvcc.compact_revision)
+    response = range_in_path(request, view)
     budget.count_response(len(response))
     if request.range_end:
         budget.spent_keys += MAX_INLINE_KEYS
     return response
 
 
-def range_in_path(request: rpc_pb2.RangeRequest, view: View, compacted: int) -> bytes:
-    """Returns the encoded RangeResponse for a range inside a transaction."""
-    return range_body(request, inner_header(view.read_revision), view, compacted)
+def range_in_path(request: rpc_pb2.RangeRequest, view: View) -> bytes:
+    """Returns the encoded RangeResponse for a range inside a transaction that has passed `check_ranges`."""
+    current = view.read_revision
+    return read_range(view, request, inner_header(current), request.revision or current)

@@ -24,9 +24,9 @@ _N: Final = RECORD_ID_BYTES
 _pack: Final = RECORD_ID.pack
 
 
-def visible(ids: bytes | bytearray, revision: int) -> int:
-    """Returns how many of the concatenated, sorted `ids` have a main revision of at most `revision`."""
-    bound = record_id(revision + 1)
+def visible(ids: bytes | bytearray, revision: int, changes: int = 0) -> int:
+    """Returns how many of the concatenated, sorted `ids` are at most `changes` changes past `revision`."""
+    bound = record_id(revision + 1, changes)
     low, high = 0, len(ids) // _N
     while low < high:
         middle = (low + high) // 2
@@ -84,19 +84,22 @@ class Entry:
         """Returns whether `rid` is the id of the newest record."""
         return self.main == main_of(rid) and self.sub == sub_of(rid)
 
-    def newest_at(self, revision: int) -> bytes | None:
-        """Returns the id of the last record at or before `revision`, which may be a tombstone, or None."""
-        if self.main <= revision:
+    def newest_at(self, revision: int, changes: int = 0) -> bytes | None:
+        """Returns the id of the last record at or before `revision`, which may be a tombstone, or None.
+
+        The first `changes` of the next revision are included.
+        """
+        if self.main <= revision or (self.main == revision + 1 and int(self.sub) < changes):
             return self.rid
         history = self.history
         if history is None:
             return None
-        position = visible(history, revision)
+        position = visible(history, revision, changes)
         return bytes(history[(position - 1) * _N : position * _N]) if position else None
 
-    def at(self, revision: int) -> bytes | None:
+    def at(self, revision: int, changes: int = 0) -> bytes | None:
         """Returns the id of the key's record at `revision`, or None if the key did not exist then."""
-        rid = self.newest_at(revision)
+        rid = self.newest_at(revision, changes)
         return None if rid is None or is_tombstone(rid) else rid
 
     def older_ids(self) -> bytes:

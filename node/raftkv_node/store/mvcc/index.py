@@ -159,8 +159,10 @@ class Index:
                 found += 1
         return found
 
-    def rows(self, keys: list[bytes], revision: int) -> tuple[list[bytes], list[bytes | None], list[bytes]]:
-        """Looks up `keys` at `revision`.
+    def rows(
+        self, keys: list[bytes], revision: int, changes: int
+    ) -> tuple[list[bytes], list[bytes | None], list[bytes]]:
+        """Looks up `keys` at `revision`, including the first `changes` of the next revision.
 
         Returns the keys that exist, their records (None where not cached), and the ids of the uncached records.
         """
@@ -171,7 +173,7 @@ class Index:
             entry = self.entries[key]
             record = entry.record if entry.main <= revision else None
             if record is None:
-                rid = entry.at(revision)
+                rid = entry.at(revision, changes)
                 if rid is None:
                     continue
                 missing.append(rid)

@@ -6,6 +6,7 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 
 class Pins:
@@ -25,6 +26,17 @@ class Pins:
     def release(self, revision: int) -> None:
         """Releases one pin of `revision`. It takes no lock, so a finalizer can call it on any thread."""
         self._released.append(revision)
+
+    def hold(self, revision: int) -> Callable[[], None]:
+        """Pins `revision` until the first call of the returned function."""
+        self.add(revision)
+        pending = [revision]
+
+        def release() -> None:
+            if pending:
+                self.release(pending.pop())
+
+        return release
 
     def lowest(self) -> int | None:
         """Returns the lowest pinned revision, or None if nothing is pinned."""

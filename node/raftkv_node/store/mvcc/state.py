@@ -438,6 +438,14 @@ class Mvcc:
                 raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")
         return found
 
+    def known_count(self, start: bytes, end: bytes | None, revision: int) -> int | None:
+        """Returns the number of keys in [start, end) at `revision`, or None if that needs a scan. Requires `lock`."""
+        if end == start + b"\0":
+            return 0 if self.index.at(start, revision) is None else 1
+        if revision >= self.read_revision:
+            return self.index.live.count(start, end)
+        return self.totals.get(start, end, revision)
+
     def cached_record(self, key: bytes, rid: bytes) -> bytes | None:
         """Returns record `rid` if it is the newest of `key` and is cached, otherwise None. Workers must hold `lock`."""
         entry = self.index.entries.get(key)

@@ -1,5 +1,5 @@
-"""Reads at a fixed revision, served from memory on the event loop or from the backend on a worker.
+"""Reads that a worker runs at a fixed revision. `Store` starts them on the event loop thread.
 
-`reader` starts each read. Workers run `views` (ranges and read-only transactions), `cold_keys` (batches of single
-keys), `range_stream` (ranges in pieces), `hash_kv` (checksums) and `usage` (storage per prefix).
+`cold` reads keys, ranges, read-only transactions and the responses to writes. `range_stream` reads a range in pieces.
+`hash_kv` computes checksums, and `usage` the storage per prefix.
 """

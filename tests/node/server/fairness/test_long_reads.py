@@ -10,8 +10,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.store import Store, commands
-from raftkv_node.store.reads import views
-from raftkv_node.store.reads.views import YIELDING_SLICE_KEYS, ColdRead
+from raftkv_node.store.mvcc.cursor import MIN_LOOKUP_KEYS, YIELDING_SLICE_KEYS, Cursor
+from raftkv_node.store.reads.cold import ColdRead
 from raftkv_node.store.yielding import LONG_READS
 
 KEYS = [b"k%04d" % number for number in range(3 * YIELDING_SLICE_KEYS + 1)]
@@ -30,19 +30,22 @@ def store(tmp_path: Path) -> Iterator[Store]:
 
 @pytest.mark.parametrize(
     ("urgent", "expected"),
-    [(False, [(views.SLICE_KEYS, False)]), (True, [(YIELDING_SLICE_KEYS, False), *[(YIELDING_SLICE_KEYS, True)] * 3])],
+    [
+        (False, [(len(KEYS), False)]),
+        (True, [(YIELDING_SLICE_KEYS, False), *[(YIELDING_SLICE_KEYS, True)] * 2, (MIN_LOOKUP_KEYS, True)]),
+    ],
 )
 def test_a_range_is_read_in_short_exclusive_slices_only_while_writes_are_urgent(
     store: Store, monkeypatch: pytest.MonkeyPatch, urgent: bool, expected: list[tuple[int, bool]]
 ) -> None:
     slices: list[tuple[int, bool]] = []
-    look_up = views.look_up
+    look_up = Cursor._candidates
 
-    def recorded(*arguments: Any) -> views.Rows:
+    def recorded(*arguments: Any) -> object:
         slices.append((arguments[-1], LONG_READS.slice_lock.locked()))
         return look_up(*arguments)
 
-    monkeypatch.setattr(views, "look_up", recorded)
+    monkeypatch.setattr(Cursor, "_candidates", recorded)
     read = store.start_one_of_many(rpc_pb2.RangeRequest(key=b"k", range_end=b"l"))
     assert isinstance(read, ColdRead)
     switching = GilSwitching()

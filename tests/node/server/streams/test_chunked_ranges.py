@@ -25,7 +25,6 @@ from raftkv_node.server.streams.chunked_ranges import (
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import ColdRead, Store, commands
 from raftkv_node.store.errors import COMPACTED, TOO_MANY_REQUESTS
-from raftkv_node.store.reads.range_stream import RangeCursor
 
 KEYS = 1000
 UNREAD_RESPONSE_BYTES = DEFAULT_BUDGET.unread_response_bytes
@@ -189,7 +188,7 @@ def test_answers_that_come_to_nothing(server: Server, monkeypatch: pytest.Monkey
     server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=KEYS + 2))
     server.work()
     assert server.engine.ended[2] == (COMPACTED.grpc_code, COMPACTED.message)
-    monkeypatch.setattr(RangeCursor, "measure", lambda *_: 1 << 32)
+    monkeypatch.setattr(chunked_ranges, "MAX_MESSAGE_BYTES", 1000)
     server.ask(3)
     server.work()
     assert server.engine.ended[3] == (TOO_LARGE.grpc_code, TOO_LARGE.message)

@@ -19,7 +19,7 @@ from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import Store, commands
 from raftkv_node.store.errors import COMPACTED, MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.reads.range_stream import RangeCursor
+from raftkv_node.store.mvcc.cursor import Cursor
 
 from tests.support.machine import memory_bytes
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
@@ -314,7 +314,7 @@ def test_a_stream_that_waits_for_the_server_keeps_its_place(server: Server, monk
 def test_a_fault_in_a_piece_ends_its_stream_only(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     server.open(1)
     with monkeypatch.context() as patch:
-        patch.setattr(RangeCursor, "read", lambda *_: int("a mistake"))
+        patch.setattr(Cursor, "read", lambda *_: int("a mistake"))
         job = server.workers._queue.get()
         assert job is not None
         with pytest.raises(RequestFault) as fault:

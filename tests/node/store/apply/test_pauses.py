@@ -17,8 +17,8 @@ from raftkv_node.store.encoding import main_of
 from raftkv_node.store.errors import LEASE_NOT_FOUND
 from raftkv_node.store.interval_set import IntervalSet
 from raftkv_node.store.lease import state as lease_state
+from raftkv_node.store.mvcc import cursor as cursor_module
 from raftkv_node.store.mvcc import state as mvcc_state
-from raftkv_node.store.reads import deferred as deferred_reads
 
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain
 from tests.support.store.driver import Driver, Expiry, batch_of, fast_folder
@@ -354,7 +354,7 @@ def test_pauses_change_no_result(steps: list[tuple[list[Any], str]], watch_first
         patch.setattr(deferred, "MAX_INLINE_KEYS", limit)
         patch.setattr(deferred, "MAX_INLINE_BYTES", limit * 100)
         patch.setattr(state_machine, "MAX_INLINE_BYTES", limit * 100)
-        patch.setattr(deferred_reads, "SLICE_KEYS", 2)
+        patch.setattr(cursor_module, "SLICE_KEYS", 2)
         patch.setattr(ranges, "SLICE_RECORDS", 2)
         patch.setattr(lease_state, "MAX_UNORDERED_KEYS", 2)
         patch.setattr(mvcc_state, "MAX_PAUSED_EVENTS", limit)

@@ -11,8 +11,7 @@ from raftkv_node.store.mvcc.cache import (
     ValueCache,
 )
 from raftkv_node.store.mvcc.entry import Entry
-from raftkv_node.store.reads import cold_keys
-from raftkv_node.store.reads.views import ColdRead
+from raftkv_node.store.reads.cold import PART_BYTES, ColdRead
 
 Get, Put, Op = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.RequestOp
 VALUE = b"v" * (64 << 10)
@@ -120,7 +119,7 @@ def test_many_keys_are_read_as_they_were_asked_for_a_part_at_a_time(driver) -> N
     parts = list(cold.responses())
     answers = [rpc_pb2.RangeResponse.FromString(one) for part in parts for one in part]
     assert [(one.header.revision, one.count, one.kvs[0].key, one.kvs[0].value) for one in answers] == expected
-    assert all(sum(map(len, part[:-1])) < cold_keys.PART_BYTES * 1.01 for part in parts)
+    assert all(sum(map(len, part[:-1])) < PART_BYTES * 1.01 for part in parts)
     assert store.compacting, "the read holds it back"
     cold.close()
     driver.sweep()

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import EtcdError, Store
 from raftkv_node.store.errors import COMPACTED, EMPTY_KEY, FUTURE_REVISION, INVALID_SORT_OPTION
+from raftkv_node.store.mvcc.cursor import SLICE_KEYS
 from raftkv_node.store.reads import range_stream
-from raftkv_node.store.reads.range_stream import RangeCursor
-from raftkv_node.store.reads.views import SLICE_KEYS
+from raftkv_node.store.reads.range_stream import RangePieces
 from raftkv_node.store.sorted_keys import SortedKeys
 from raftkv_node.store.validate import check_range_stream
 
@@ -30,7 +30,7 @@ class Reader:
     """One stream over a store, read when it is told to."""
 
     def __init__(self, driver: Driver, request: Range, piece_bytes: int) -> None:
-        self.cursor: RangeCursor = driver.store.open_range(request)
+        self.cursor: RangePieces = driver.store.open_range(request)
         self.piece_bytes = piece_bytes
         self.pieces: list[bytes] = []
 

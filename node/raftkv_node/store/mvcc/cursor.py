@@ -1,0 +1,206 @@
+"""The cursor that reads every range: for Range, RangeStream, transactions and the responses to writes.
+
+A `Cursor` reads one slice at a time. It looks up the next keys in the index, takes their records from the value cache,
+and asks a `View` for the others. The view holds everything that depends on the reading thread:
+
+| view | reader | an uncached record |
+| --- | --- | --- |
+| `View` | apply | is prefetched, or read synchronously |
+| `CachedView` | the event loop | stops the read, which a worker then repeats |
+| `reads.cold.PinnedView` | a worker | is read from the backend |
+
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from itertools import accumulate
+from typing import cast
+
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.ranges import UNLIMITED, ResponseBuilder, interval_end
+from raftkv_node.store.yielding import LONG_READS
+
+SLICE_KEYS = 2000
+"""Maximum keys that are looked up per lock acquisition, which takes about half a millisecond."""
+YIELDING_SLICE_KEYS = 250
+"""Replaces `SLICE_KEYS` while long reads yield to writes. Shorter slices cost throughput."""
+SLICE_BYTES = 4 << 20
+"""Maximum size of a slice's records, plus one record. A `keys_only` range drops the values between slices."""
+MIN_LOOKUP_KEYS = 100
+"""Keys that a further slice looks up even if fewer are needed. Some may not exist at the revision being read."""
+INLINE_KEYS = 512
+INLINE_BYTES = 1 << 20
+"""A read above `INLINE_KEYS` or `INLINE_BYTES` is not served on the event loop, even if it is fully cached."""
+NO_LOCK: AbstractContextManager[object] = nullcontext()
+_Add = Callable[[list[bytes]], object]
+
+
+class AllowanceExceeded(Exception):
+    """Stops a read that needs more than its view allows."""
+
+
+class View:
+    """The state as apply reads it, including the open revision. Apply already holds the store's lock."""
+
+    lock = NO_LOCK
+
+    def __init__(self, mvcc: Mvcc) -> None:
+        self.mvcc = mvcc
+
+    @property
+    def read_revision(self) -> int:
+        """The revision that a transaction reads by default."""
+        return self.mvcc.read_revision
+
+    def key_metadata(self, key: bytes) -> tuple[int, int, int] | None:
+        """Returns (create revision, mod revision, version) of `key` at `read_revision`, or None if it is absent."""
+        entry = self.mvcc.index.entries.get(key)
+        if entry is None or not entry.version:
+            return None
+        return entry.create, entry.main, entry.version
+
+    def fetch(self, rids: list[bytes], limit_bytes: int) -> list[bytes]:
+        """Returns uncached records in order. It may stop after the one that reaches `limit_bytes`."""
+        records = list(map(self.mvcc.read, rids))
+        self.mvcc.refill(rids, records)
+        return records
+
+    def charge(self, records: int, size_bytes: int) -> None:
+        """Accounts for a slice that was read. May raise `AllowanceExceeded`."""
+
+    def pause(self) -> AbstractContextManager[object]:
+        """Runs between two slices. Returns the lock to hold during the next one."""
+        return NO_LOCK
+
+
+class CachedView(View):
+    """The view for one small read on the event loop, which must not wait for the disk."""
+
+    def __init__(self, mvcc: Mvcc) -> None:
+        self.mvcc, self.lock, self._read_bytes = mvcc, mvcc.lock, 0
+
+    def fetch(self, rids: list[bytes], limit_bytes: int) -> list[bytes]:
+        raise AllowanceExceeded
+
+    def charge(self, records: int, size_bytes: int) -> None:
+        self._read_bytes += size_bytes
+        if self._read_bytes > INLINE_BYTES:
+            raise AllowanceExceeded
+
+
+class Cursor:
+    """A position in the range [start, end) at one revision. It keeps no reference to the state."""
+
+    def __init__(
+        self, start: bytes, end: bytes | None, revision: int, limit: int = 0, total: int | None = None, changes: int = 0
+    ) -> None:
+        """A `limit` of 0 means all keys. `total` is the number of keys in the range, if it is known.
+
+        The cursor also sees the first `changes` of the next revision, like a range in the middle of a transaction.
+        """
+        self.keys_read = 0
+        self._start, self._end, self._revision, self._changes = start, end, revision, changes
+        self._next: bytes | None = start
+        """The first key that has not been examined, or None at the end of the range."""
+        self._total = total
+        self._limit = min(limit or UNLIMITED, UNLIMITED if total is None else total)
+        self._bytes_per_key = 0
+        """The yield of the last lookup, which sizes the next one. It is 0 before the first."""
+        self.finished = not self._limit
+
+    def read(self, view: View, add: _Add, max_bytes: int = UNLIMITED, max_keys: int = UNLIMITED) -> None:
+        """Passes slices of the next records to `add`, until they reach `max_bytes` or `max_keys`, or none is left."""
+        stop_at = min(self.keys_read + max_keys, self._limit)
+        if not self.finished and max_bytes > 0:  # No pause, so that a small read never waits for a long one.
+            max_bytes -= self._read_slice(view, add, max_bytes, stop_at - self.keys_read)
+        while not self.finished and max_bytes > 0 and self.keys_read < stop_at:
+            with view.pause():
+                max_bytes -= self._read_slice(view, add, max_bytes, stop_at - self.keys_read)
+
+    def _read_slice(self, view: View, add: _Add, max_bytes: int, max_keys: int) -> int:
+        assert self._next is not None
+        max_bytes = min(max_bytes, SLICE_BYTES)
+        longest = YIELDING_SLICE_KEYS if LONG_READS.must_yield else SLICE_KEYS
+        lookups = min(max_keys, longest)
+        if self._bytes_per_key:
+            lookups = min(max(max_keys, MIN_LOOKUP_KEYS), max_bytes // self._bytes_per_key + 1, longest)
+        with view.lock:
+            candidates, following = self._candidates(view.mvcc, self._next, lookups)
+            keys, cached, missing = view.mvcc.index.rows(candidates, self._revision, self._changes)
+        if len(keys) > max_keys:
+            del cached[max_keys:], missing[cached.count(None) :]
+        records = _filled(cached, view.fetch(missing, max_bytes)) if missing else cast("list[bytes]", cached)
+        size_bytes = sum(map(len, records))
+        if size_bytes > max_bytes:
+            del records[bisect_left(list(accumulate(map(len, records))), max_bytes) + 1 :]
+            size_bytes = sum(map(len, records))
+        count = len(records)
+        view.charge(count, size_bytes)
+        if count < len(keys) or (count == max_keys and following is not None):
+            following = keys[count - 1] + b"\0"  # A client's next page starts here.
+        self._next = following
+        self._bytes_per_key = size_bytes // (count if count < len(keys) else lookups) or 1
+        self.keys_read += count
+        self.finished = following is None or self.keys_read == self._limit
+        add(records)
+        return size_bytes
+
+    def _candidates(self, mvcc: Mvcc, start: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
+        """Returns up to `limit` keys that may exist at the revision, and the key at which to continue, if any."""
+        if self._end == start + b"\0":
+            return [start] if start in mvcc.index.entries else [], None
+        look_up = mvcc.index.live.slice if self._revision >= mvcc.read_revision else mvcc.index.candidates
+        keys = look_up(start, self._end, limit)
+        return keys, keys[-1] + b"\0" if len(keys) == limit else None
+
+    def count(self, view: View) -> int:
+        """Returns the number of keys in the whole range, regardless of the limit. It reads no records."""
+        if self._next is None:
+            return self.keys_read
+        mvcc, total = view.mvcc, self._total
+        if total is None:
+            assert not self._changes
+            with view.lock:
+                total = mvcc.known_count(self._start, self._end, self._revision)
+        if total is None:
+            total = self.keys_read
+            start: bytes | None = self._next
+            while start is not None:
+                with view.pause(), view.lock:
+                    candidates, start = self._candidates(view.mvcc, start, SLICE_KEYS)
+                    total += mvcc.index.count(candidates, self._revision)
+        if 0 < self.keys_read < total and not self._changes and self._revision <= mvcc.revision:
+            mvcc.totals.put(self._next, self._end, self._revision, total - self.keys_read)
+        return total
+
+
+def _filled(cached: list[bytes | None], fetched: list[bytes]) -> list[bytes]:
+    """Returns `cached` with its gaps filled from `fetched`, up to the first gap that `fetched` does not cover."""
+    if not any(cached):
+        return fetched
+    remaining = iter(fetched)
+    records = [record or next(remaining, b"") for record in cached]
+    return records if all(records) else records[: records.index(b"")]
+
+
+def read_records(view: View, start: bytes, end: bytes | None) -> list[bytes]:
+    """Returns all records of [start, end) at the view's revision."""
+    records: list[bytes] = []
+    Cursor(start, end, view.read_revision).read(view, records.extend)
+    return records
+
+
+def read_range(
+    view: View, request: rpc_pb2.RangeRequest, header: bytes, revision: int, total: int | None = None, changes: int = 0
+) -> bytes:
+    """Reads a whole range, and returns the encoded RangeResponse. `Cursor` describes the last three arguments."""
+    key, response = request.key, ResponseBuilder(request)
+    cursor = Cursor(key, interval_end(request.range_end, key), revision, response.scan_limit, total, changes)
+    if not request.count_only:
+        cursor.read(view, response.add)
+    return b"".join(response.finish(header, cursor.count(view)))
