@@ -2,8 +2,8 @@
 
 The pages are written for GitHub. This module copies them, and every file that they link to, to `build/docs/source` with
 the repository's layout, so that relative links need no change. It adapts their lists to Python-Markdown. It also writes
-the site's configuration, whose navigation is the table of pages in README.md. A page that the table does not list is
-added automatically.
+the site's configuration, whose navigation comes from the tables of pages in the two indexes. A page that neither lists
+is added automatically.
 """
 
 from __future__ import annotations
@@ -21,9 +21,8 @@ ROOT = Path(__file__).parents[1]
 _LIST_INDENT = 4
 """Python-Markdown requires this indentation in a list item. CommonMark requires only the width of the item's marker."""
 _LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)")
-_OTHER_PAGES = "More"
-_SECTION_OF_DIRECTORY = {"docs/reference": "Reference", "docs/internals": "Design"}
-"""The section for a page that README.md does not list. Pages of other directories are listed under `_OTHER_PAGES`."""
+_MANUAL_INDEX = "docs/tasks.md"
+_INTERNALS_INDEX = "docs/internals/README.md"
 
 Navigation = list[Any]
 
@@ -77,28 +76,37 @@ def site_files(root: Path) -> set[str]:
 
 def navigation(root: Path) -> Navigation:
     """Returns the site's navigation, which lists every page once."""
-    unlisted = {path for path in site_files(root) if path.endswith(".md")} - {"README.md"}
+    unlisted = {path for path in site_files(root) if path.endswith(".md")}
+    unlisted -= {"README.md", _MANUAL_INDEX, _INTERNALS_INDEX}
 
     def take(directory: str) -> list[str]:
         pages = sorted(page for page in unlisted if posixpath.dirname(page) == directory)
         unlisted.difference_update(pages)
         return pages
 
-    sections: dict[str, Navigation] = {}
-    table = (root / "README.md").read_text().partition("\n## Documentation\n")[2]
-    for topic, cell in re.findall(r"^\| (\w[^|]*) \| (\[.*) \|$", table, flags=re.MULTILINE):
-        entries = sections[topic] = []
-        for text, target in re.findall(r"\[([^]]+)\]\(([^)#]+)\)", cell):
-            title = (text[0].upper() + text[1:]).replace("`", "")
-            directory = target.removesuffix("/README.md")
-            if directory.startswith("docs/") and (root / directory).is_dir():
-                entries.append({title: sorted(take(directory), key=lambda page: page != target)})
-            elif target in unlisted:
-                unlisted.remove(target)
-                entries.append({title: target})
-    for page in sorted(unlisted):
-        sections.setdefault(_SECTION_OF_DIRECTORY.get(posixpath.dirname(page), _OTHER_PAGES), []).append(page)
-    return [{"Overview": "README.md"}, *({topic: entries} for topic, entries in sections.items())]
+    def sections(index: str) -> dict[str, Navigation]:
+        found: dict[str, Navigation] = {}
+        table = (root / index).read_text().partition("\n## All pages\n")[2]
+        for topic, cell in re.findall(r"^\| (\w[^|]*) \| (\[.*) \|$", table, flags=re.MULTILINE):
+            entries = found[topic] = []
+            for text, link in re.findall(r"\[([^]]+)\]\(([^)#]+)\)", cell):
+                title = (text[0].upper() + text[1:]).replace("`", "")
+                target = posixpath.normpath(posixpath.join(posixpath.dirname(index), link))
+                directory = target.removesuffix("/README.md")
+                if directory.startswith("docs/") and (root / directory).is_dir():
+                    entries.append({title: sorted(take(directory), key=lambda page: page != target)})
+                elif target in unlisted:
+                    unlisted.remove(target)
+                    entries.append({title: target})
+        return found
+
+    manual = sections(_MANUAL_INDEX)
+    internals = [{topic: entries} for topic, entries in sections(_INTERNALS_INDEX).items()]
+    manual.setdefault("Reference", []).extend(take("docs/reference"))
+    manual["Internals"] = [_INTERNALS_INDEX, *internals, *take("docs/internals")]
+    manual["More"] = sorted(unlisted)
+    tabs = [{topic: entries} for topic, entries in manual.items() if entries]
+    return [{"Overview": "README.md"}, {"Tasks": _MANUAL_INDEX}, *tabs]
 
 
 def _link_directories(root: Path, page: str, text: str) -> str:

@@ -1,4 +1,4 @@
-"""Every task of docs/tasks.md, run with the page's own commands while a client writes.
+"""The manual's common tasks, run with the pages' own commands while a client writes.
 
 The tests share the cluster `demo` in the namespace `default`, as a reader's tasks would. Each also runs alone.
 """
@@ -19,13 +19,14 @@ from tests.chart.helm import helm
 from tests.cluster import hosts, setup
 from tests.cluster.helpers import crashed, member_hosts, run_pod
 from tests.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, RELEASE, VERSION
-from tests.cluster.task_page import commands, inline, manifest, sections, shell
+from tests.cluster.shell import shell
 from tests.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
 from tests.e2e.load import Load, under_load
 from tests.e2e.trials import Trial
 from tests.e2e.writer import History, Writer, check_writes
+from tests.support import procedures
 from tools.releases import PREVIOUS
 
 _HOSTS = 5
@@ -42,15 +43,19 @@ def _uninstall() -> None:
 
 
 @pytest.fixture(scope="module")
-def installed() -> Iterator[Trial]:
-    """The result of task 1, on a cluster that had no RaftKV."""
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
+    """The result of the installation guide, on a cluster that had no RaftKV."""
     with real_hosts(_HOSTS):
         _uninstall()
         try:
-            push, *install = commands(1)
+            push, install, manifest, create, wait, show = procedures.INSTALL.steps()
             assert push == f"make image PUSH={REGISTRY}", "the hosts have the images under these names"
-            for command in install:
-                shell(command)
+            saved_manifest = tmp_path_factory.mktemp("install") / "demo.yaml"
+            saved_manifest.write_text(manifest)
+            shell(install)
+            shell(create, {saved_manifest.name: str(saved_manifest)})
+            shell(wait)
+            shell(show)
             yield Trial(KUBECTL, "demo")
         finally:
             setup.ensure_workers(_HOSTS)
@@ -81,42 +86,39 @@ def _create(kubectl: Kubectl, name: str, spec: dict[str, object]) -> Trial:
     return trial
 
 
-def test_every_task_has_a_test() -> None:
-    tested = {int(found[1]) for name in globals() if (found := re.match(r"test_task_(\d+)", name))}
-    assert tested == set(sections())
-
-
-def test_task_01_installs_three_members_on_three_hosts(demo: Trial) -> None:
+def test_the_procedure_installs_three_members_on_three_hosts(demo: Trial) -> None:
     with _writes(demo):
         assert len(set(member_hosts(demo).values())) == 3
 
 
-def test_task_02_reports_that_an_ordinary_directory_is_not_persistent_memory() -> None:
-    (probe,) = commands(2)
+def test_the_procedure_reports_that_an_ordinary_directory_is_not_persistent_memory() -> None:
+    (probe,) = procedures.PROBE.steps()
     directory = str(hosts.log_buffers("node-1"))
     output = shell(probe, {"/mnt/pmem0/raftkv": directory, f"{REGISTRY}/raftkv:{VERSION}": "raftkv-test"})
     assert re.search(r"level\s+process", output), output
 
 
-def test_task_03_has_valid_sizes_and_a_working_benchmark(demo: Trial) -> None:
-    sizes = yaml.safe_load(manifest(3))["spec"]
+def test_the_procedure_has_valid_sizes_and_a_working_benchmark(demo: Trial) -> None:
+    (manifest,) = procedures.SIZES.steps()
+    sizes = yaml.safe_load(manifest)["spec"]
     # No host has two CPUs to spare, so the API server only validates the sizes.
     KUBECTL.run("patch", "rkv/demo", "--type=merge", "--dry-run=server", "-p", json.dumps({"spec": sizes}))
     host = {"HOST": KUBECTL.get("service", "demo")["spec"]["clusterIP"]}
-    benchmark, clean_up = commands(3)
+    benchmark, clean_up = procedures.BENCHMARK.steps()
     with _writes(demo):
         assert "Requests/sec" in shell(benchmark, {**host, "--rate 5000": "--rate 100", "60s": "3s"})
         assert int(shell(clean_up, host)) > 0
 
 
-def test_task_04_lets_an_application_connect_with_tls(demo: Trial) -> None:
+def test_the_procedure_lets_an_application_connect_with_tls(demo: Trial) -> None:
+    enable, wait, manifest, url = procedures.TLS.steps()
     with _writes(demo):
-        for command in commands(4):
-            shell(command)
+        shell(enable)
+        shell(wait)
         assert demo.status()["tls"]["peers"] == "Required", "the wait ends after the last rolling restart"
         _wait_for(demo, 3)
-        pod = yaml.safe_load(manifest(4))
-        endpoint = inline(4, "https://").replace("NAMESPACE", KUBECTL.namespace)
+        pod = yaml.safe_load(manifest)
+        endpoint = url.replace("NAMESPACE", KUBECTL.namespace)
         application = {
             "image": f"raftkv:{VERSION}",
             "args": ["snapshot", "save", "/tmp/copy.db", f"--endpoints={endpoint}", "--cacert=/tls/ca.crt"],
@@ -125,8 +127,8 @@ def test_task_04_lets_an_application_connect_with_tls(demo: Trial) -> None:
         run_pod(KUBECTL, "application", application, volumes=pod["volumes"])
 
 
-def test_task_05_scales_from_three_to_five(demo: Trial) -> None:
-    scale, wait, show = commands(5)
+def test_the_procedure_scales_from_three_to_five(demo: Trial) -> None:
+    scale, wait, show = procedures.SCALE.steps()
     with _writes(demo):
         shell(scale)
         shell(wait)
@@ -137,10 +139,10 @@ def test_task_05_scales_from_three_to_five(demo: Trial) -> None:
 
 
 @pytest.mark.usefixtures("demo")
-def test_task_06_changes_the_version_in_both_directions() -> None:
+def test_the_procedure_changes_the_version_in_both_directions() -> None:
     """The cluster starts at the previous release, because one that this release creates cannot be rolled back."""
-    upgrade_operator, set_version, wait = commands(6)
-    read_version, name = inline(6, "kubectl get rkv demo -o jsonpath"), {"demo": "upgraded"}
+    read_version, upgrade_operator, set_version, wait = procedures.UPGRADE.steps()
+    name = {"demo": "upgraded"}
     load_previous_release()
     retention = {"retentionPolicy": {"whenDeleted": "Delete"}}
     trial = _create(KUBECTL, "upgraded", {"replicas": 3, "version": PREVIOUS, "storage": retention})
@@ -161,8 +163,9 @@ def test_task_06_changes_the_version_in_both_directions() -> None:
         trial.remove()
 
 
-def test_task_07_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) -> None:
-    create_secret, back_up, list_backups, restore, wait = commands(7)
+def test_the_procedure_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) -> None:
+    create_secret, back_up, list_backups = procedures.BACK_UP.steps()
+    manifest, restore, wait = procedures.RESTORE.steps()
     endpoint = start_minio(KUBECTL, "backups")
     key_id, secret_key = S3_CREDENTIALS.values()
     shell(create_secret, {"=KEY_ID": f"={key_id}", "=SECRET_KEY": f"={secret_key}"})
@@ -172,7 +175,7 @@ def test_task_07_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) -> Non
         (backup,) = KUBECTL.get("rkvb")["items"]
         assert "Completed" in shell(list_backups)
         saved_manifest = tmp_path / "restored.yaml"
-        saved_manifest.write_text(manifest(7).replace("NAME", backup["metadata"]["name"]))
+        saved_manifest.write_text(manifest.replace("NAME", backup["metadata"]["name"]))
         shell(restore, {saved_manifest.name: str(saved_manifest)})
         shell(wait)
         restored = Trial(KUBECTL, "restored")
@@ -186,9 +189,10 @@ def test_task_07_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) -> Non
         KUBECTL.run("delete", "statefulset,service", "minio")
 
 
-def test_task_10_names_the_slowest_stage(demo: Trial) -> None:
+def test_the_procedure_names_the_slowest_stage(demo: Trial) -> None:
+    (top,) = procedures.FIND_SLOW_STAGE.steps()
     with _writes(demo):
-        output = shell(inline(10, "kubectl raftkv top"))
+        output = shell(top)
     assert re.search(r"\b(append|replicate|quorum|queue|apply|reply)\b", output), output
 
 
@@ -210,8 +214,9 @@ def _monitoring_crd(kind: str) -> dict[str, object]:
     }
 
 
-def test_task_11_installs_the_alerts(demo: Trial) -> None:
-    enable, inspect = commands(11)
+def test_the_procedure_installs_the_alerts(demo: Trial) -> None:
+    (enable,) = procedures.ENABLE_ALERTS.steps()
+    inspect = "; ".join(procedures.RESPOND_TO_ALERT.steps())
     KUBECTL.apply(_monitoring_crd("PodMonitor"), _monitoring_crd("PrometheusRule"))
     KUBECTL.run("wait", "--for=condition=Established", "crd", "--all")
     with _writes(demo):
@@ -222,15 +227,17 @@ def test_task_11_installs_the_alerts(demo: Trial) -> None:
     assert system.get("podmonitors", "-l", "release=prometheus")["items"]
     (rules,) = system.get("prometheusrules", "-l", "release=prometheus")["items"]
     alerts = {rule.get("alert") for group in rules["spec"]["groups"] for rule in group["rules"]}
-    assert set(re.findall(r"`(RaftKV\w+)`", sections()[11])) <= alerts
+    critical = set(re.findall(r"\[(RaftKV\w+)\]", procedures.RESPOND_TO_ALERT.text()))
+    assert critical and critical <= alerts
 
 
-def test_task_12_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl, tmp_path: Path) -> None:
+def test_the_procedure_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl, tmp_path: Path) -> None:
+    manifest, *commands = procedures.MOVE_FROM_ETCD.steps()
     create, following, cut_over, taking_over, confirm, done = (
-        f"{command} --namespace={kubectl.namespace}" for command in commands(12)
+        f"{command} --namespace={kubectl.namespace}" for command in commands
     )
     saved_manifest, moved = tmp_path / "follow.yaml", Trial(kubectl, "demo")
-    saved_manifest.write_text(manifest(12))
+    saved_manifest.write_text(manifest)
     source = Writer(start_etcd(kubectl), "/etcd/", threads=2, pause_seconds=0.05)
     source.start()
     try:
@@ -248,39 +255,41 @@ def test_task_12_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl, t
     check_writes(member_pods(kubectl), history)
 
 
-def test_task_09_leaves_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
+def test_the_procedure_leaves_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
+    (leave,) = procedures.LEAVE_HOST.steps()
+    replace, delete_node = procedures.REPLACE_HOST.steps()
     with _writes(demo):
         left = demo.host_of(demo.followers()[0])
-        shell(inline(9, "kubectl raftkv leave-hosts"), {"node-2": left})
+        shell(leave, {"node-2": left})
         demo.wait("the move", lambda: left not in member_hosts(demo).values() and settled(KUBECTL, 3))
         demo.patch({"scheduling": {"leaveHosts": None}})
 
         broken = max(member_hosts(demo).values())  # never node-1, whose Node object the tests' kube-proxy watches
         hosts.kill(broken)
         demo.wait("the loss", lambda: demo.says(f"host {broken} is not ready"))
-        shell(inline(9, "kubectl raftkv replace"))
-        shell(inline(9, "kubectl delete node"), {"NAME": broken})
+        shell(replace)
+        shell(delete_node, {"NAME": broken})
         demo.wait("another host", lambda: broken not in member_hosts(demo).values() and settled(KUBECTL, 3))
     setup.ensure_workers(_HOSTS)
 
 
-def test_task_08_continues_when_a_majority_of_hosts_returns(demo: Trial) -> None:
+def test_the_procedure_continues_when_a_majority_of_hosts_returns(demo: Trial) -> None:
     with _writes(demo):
         with crashed(demo, *sorted(member_hosts(demo).values())[:2]):
             demo.wait("the loss of the quorum", lambda: demo.status()["quorum"] == "Lost")
         _wait_for(demo, 3)
 
 
-def test_task_08_recovers_from_the_last_member(demo: Trial) -> None:
+def test_the_procedure_recovers_from_the_last_member(demo: Trial) -> None:
+    show_status, _example, confirm, wait, delete_nodes, remove_request = procedures.RECOVER.steps()
     with _writes(demo) as load:  # its check proves that every member has every write
         old, lost = demo.status()["clusterID"], sorted(member_hosts(demo).values())[:2]
     for host in lost:
         hosts.kill(host)
     demo.wait("the recovery command", lambda: "command" in demo.status()["recovery"])
-    status = shell(f"{inline(8, 'kubectl raftkv status')} || true")  # the exit code reports the lost quorum
+    status = shell(f"{show_status} || true")  # the exit code reports the lost quorum
     shell(re.findall(r"kubectl patch .*'", status)[0])
     demo.wait("the question about the hosts", lambda: demo.says("spec.recovery.switchedOff"))
-    confirm, wait, delete_nodes, remove_request = commands(8)
     shell(confirm, {'["node-2","node-4"]': json.dumps(lost)})
     shell(wait)
     assert demo.status()["clusterID"] != old
@@ -293,8 +302,8 @@ def test_task_08_recovers_from_the_last_member(demo: Trial) -> None:
         setup.ensure_workers(_HOSTS)
 
 
-def test_task_13_uninstalls_everything(demo: Trial) -> None:
-    for command in commands(13):
+def test_the_procedure_uninstalls_everything(demo: Trial) -> None:
+    for command in procedures.UNINSTALL.steps():
         shell(command)
     assert not KUBECTL.run("get", *_CRDS, "--ignore-not-found")
     assert not KUBECTL.run("get", "pods,pvc,services", "-l", "raftkv.dev/cluster=demo")

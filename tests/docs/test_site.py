@@ -29,7 +29,11 @@ def test_the_navigation_lists_every_page_once() -> None:
 @pytest.fixture
 def repository(tmp_path: Path) -> Path:
     files = {
-        "README.md": "\n## Documentation\n\n| topic | pages |\n| --- | --- |\n| Learn | [start](docs/start.md) |\n",
+        "README.md": "# Overview\n",
+        "docs/tasks.md": "\n## All pages\n\n| Learn | [start](start.md) |\n",
+        "docs/internals/README.md": "\n## All pages\n\n| Design | [raft](raft.md) |\n",
+        "docs/internals/raft.md": "# Raft\n",
+        "docs/internals/new.md": "# New\n",
         "docs/start.md": "# Start\n\n[Samples](../deploy)\n",
         "docs/new.md": "# New\n",
         "docs/reference/new.md": "# New\n",
@@ -42,12 +46,20 @@ def repository(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_page_that_the_readme_does_not_list_is_added_to_the_navigation(repository: Path) -> None:
+def test_a_page_that_no_index_lists_is_added_to_the_navigation(repository: Path) -> None:
     assert navigation(repository) == [
         {"Overview": "README.md"},
+        {"Tasks": "docs/tasks.md"},
         {"Learn": [{"Start": "docs/start.md"}]},
-        {"More": ["docs/new.md"]},
         {"Reference": ["docs/reference/new.md"]},
+        {
+            "Internals": [
+                "docs/internals/README.md",
+                {"Design": [{"Raft": "docs/internals/raft.md"}]},
+                "docs/internals/new.md",
+            ]
+        },
+        {"More": ["docs/new.md"]},
     ]
 
 

@@ -1,4 +1,4 @@
-"""`spec.quotas` and `spec.audit`, used as docs/quotas.md and docs/request-logs.md describe."""
+"""`spec.quotas` and `spec.audit`, used as docs/tenants.md#quotas and docs/request-logs.md describe."""
 
 from __future__ import annotations
 

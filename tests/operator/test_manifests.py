@@ -600,7 +600,7 @@ def test_prometheus_finds_the_members_and_the_operator_by_their_labels_and_ports
 
     assert (kept("raftkv", member), kept("raftkv", operator)) == (True, False)
     assert (kept("raftkv-operator", member), kept("raftkv-operator", operator)) == (False, True)
-    page = (ROOT / "docs/point-in-time.md").read_text()
+    page = (ROOT / "docs/reference/backups.md").read_text().partition("## Run your own archiver")[2]
     archive = yaml.safe_load(page.partition("```yaml\n")[2].partition("```")[0])["spec"]["template"]
     assert [job for job in jobs if kept(job, archive)] == ["raftkv-backup"]
     assert not kept("raftkv-backup", member) and not kept("raftkv-backup", operator)

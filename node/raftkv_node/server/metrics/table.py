@@ -269,7 +269,9 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "Bytes written to keys with the prefix. Counted by every member.",
             "prefix",
         ),
-        _gauge("raftkv_quota_used_keys", "Live keys under a prefix that has a [quota](../quotas.md).", "prefix"),
+        _gauge(
+            "raftkv_quota_used_keys", "Live keys under a prefix that has a [quota](../tenants.md#quotas).", "prefix"
+        ),
         _gauge("raftkv_quota_max_keys", "The quota's limit on keys. Absent if there is no such limit.", "prefix"),
         _gauge(
             "raftkv_quota_used_bytes",

@@ -1,0 +1,31 @@
+"""The pages contain every step that the cluster tests run."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support import procedures
+from tests.support.manual import ROOT
+from tests.support.procedures import Procedure
+
+_PROCEDURES = {name: value for name, value in vars(procedures).items() if isinstance(value, Procedure)}
+
+
+@pytest.mark.parametrize("name", _PROCEDURES)
+def test_every_procedure_is_on_its_page_and_has_a_cluster_test(name: str) -> None:
+    assert _PROCEDURES[name].steps()
+    assert f"procedures.{name}.steps()" in (ROOT / "tests/cluster/test_tasks.py").read_text()
+
+
+@pytest.mark.parametrize(
+    "procedure",
+    [
+        Procedure("install.md", "## No such heading", "helm install"),
+        Procedure("install.md", "## On Kubernetes", "helm uninstall"),
+        Procedure("install.md", "## On Kubernetes", "helm install", "make image"),
+    ],
+    ids=["heading", "step of another section", "order"],
+)
+def test_a_missing_or_misplaced_step_is_detected(procedure: Procedure) -> None:
+    with pytest.raises(AssertionError, match="lacks the"):
+        procedure.steps()

@@ -1,0 +1,74 @@
+"""The procedures of the manual that tests/cluster/test_tasks.py runs.
+
+They are declared here so that tests/docs can check without a cluster that the pages still contain every step.
+"""
+
+from __future__ import annotations
+
+import re
+import textwrap
+
+from tests.support.manual import ROOT
+
+_STEP = re.compile(r"^ *```yaml\n((?s:.*?))^ *```|^ *\$ (.+)$|`([^`\n]+)`", re.MULTILINE)
+"""A YAML block, a command of a console block, or a code span."""
+
+
+class Procedure:
+    """Steps of one section of a page. Each step is named by its beginning, in the order of the page."""
+
+    def __init__(self, page: str, heading: str, *beginnings: str) -> None:
+        self.page, self.heading, self.beginnings = page, heading, beginnings
+
+    def text(self) -> str:
+        """Returns the section with its subsections. For the page's title, returns only the introduction."""
+        _, found, rest = f"\n{(ROOT / 'docs' / self.page).read_text()}".partition(f"\n{self.heading}\n")
+        assert found, f"{self.page} lacks the heading {self.heading!r}"
+        level = max(2, self.heading.count("#"))
+        return re.split(rf"^#{{2,{level}}} ", rest, flags=re.MULTILINE)[0]
+
+    def steps(self) -> list[str]:
+        """Returns the complete text of each step."""
+        remaining = (textwrap.dedent("".join(groups)) for groups in _STEP.findall(self.text().replace("\\\n", "")))
+        steps = []
+        for beginning in self.beginnings:
+            step = next((step for step in remaining if step.startswith(beginning)), None)
+            assert step, f"{self.page} lacks the step {beginning!r} under {self.heading!r}, or has it out of order"
+            steps.append(step)
+        return steps
+
+
+_MANIFEST, _APPLY, _PATCH, _WAIT = "apiVersion:", "kubectl apply", "kubectl patch", "kubectl wait"
+
+INSTALL = Procedure(
+    "install.md", "## On Kubernetes", "make image", "helm install", _MANIFEST, _APPLY, _WAIT, "kubectl get"
+)
+PROBE = Procedure("log-buffer-media.md", "### Persistent memory", "docker run")
+SIZES = Procedure("planning.md", "# Plan hardware and sizes", "spec:")
+BENCHMARK = Procedure("planning.md", "## Test your cluster", "raftkv bench", "etcdctl")
+TLS = Procedure("connect.md", "## TLS", _PATCH, _WAIT, "containers:", "https://")
+SCALE = Procedure("scale.md", "## Add or remove members", "kubectl scale", _WAIT, "kubectl get")
+UPGRADE = Procedure("upgrade.md", "## With the operator", "kubectl get", "helm upgrade", _PATCH, _WAIT)
+BACK_UP = Procedure("backup.md", "## Back up", "kubectl create secret", "kubectl raftkv backup", "kubectl get")
+RESTORE = Procedure("backup.md", "### On Kubernetes", _MANIFEST, _APPLY, _WAIT)
+RECOVER = Procedure(
+    "troubleshoot.md",
+    "## The quorum is lost",
+    "kubectl raftkv status",
+    _PATCH,
+    _PATCH,
+    _WAIT,
+    "kubectl delete node",
+    _PATCH,
+)
+LEAVE_HOST = Procedure("node-pools.md", "## Host maintenance", "kubectl raftkv leave-hosts")
+REPLACE_HOST = Procedure("scale.md", "## When a member is replaced", "kubectl raftkv replace", "kubectl delete node")
+FIND_SLOW_STAGE = Procedure("troubleshoot.md", "## Requests are slow or fail", "kubectl raftkv top")
+ENABLE_ALERTS = Procedure("monitoring.md", "### With the Prometheus Operator", "helm upgrade")
+RESPOND_TO_ALERT = Procedure("alerts.md", "# Alerts", "kubectl describe", "kubectl get pods")
+MOVE_FROM_ETCD = Procedure(
+    "move-from-etcd.md", "## On Kubernetes", _MANIFEST, _APPLY, _WAIT, _PATCH, _WAIT, _PATCH, _WAIT
+)
+UNINSTALL = Procedure(
+    "install.md", "## Uninstall", "kubectl delete rkv", "helm uninstall", "kubectl delete -f", "kubectl delete pvc"
+)
