@@ -16,8 +16,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from raftkv_node.bench.target import Target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.target import Target, parse_endpoints
+from raftkv_node.remote.flags import parse_endpoints
 
 from tests.support.engine.certificates import Authority, Pair
 from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds

@@ -25,9 +25,10 @@ from pathlib import Path
 
 import grpc
 from raftkv_node.bench import runner, workloads
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.target import Target, parse_endpoints
+from raftkv_node.remote.flags import parse_endpoints
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
@@ -84,7 +85,7 @@ def flood_replays(target: Target, keys: int, seconds: float) -> float:
 
     def replay_until_done(_number: int) -> int:
         total = 0
-        with target.channel(target.endpoints[0]) as channel:
+        with target.channel() as channel:
             while time.monotonic() < started + seconds:
                 end = total + history_bytes
                 with closing(replay_once(channel)) as sizes:
@@ -123,7 +124,7 @@ def write_steadily(target: Target, seconds: float) -> Latency:
 
 def enable_auth(target: Target, shapes: dict[str, Shape]) -> None:
     """Creates root and one user for each key prefix, and enables authentication."""
-    with target.channel(target.endpoints[0]) as channel:
+    with target.channel() as channel:
         auth = rpc_pb2_grpc.AuthStub(channel)
         for name in ("root", *shapes):
             auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), timeout=TIMEOUT_SECONDS)

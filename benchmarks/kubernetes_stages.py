@@ -18,10 +18,10 @@ from dataclasses import dataclass, field, replace
 import grpc
 from raftkv_node.bench import workloads
 from raftkv_node.bench.runner import Outcome, Size, build, run
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.target import Target
 
 from benchmarks.clusters import Cluster, Member
 from benchmarks.stages import Figures, Session, Wanted, busiest_seconds, record_idle_cpus
@@ -75,7 +75,7 @@ class Nodes:
         Uses transactions, because etcd takes minutes for a million single puts.
         """
         value = random.Random(1).randbytes(shape.value_bytes)
-        with self.target.channel(self.target.endpoints[0]) as channel:
+        with self.target.channel() as channel:
             stub, under_way = rpc_pb2_grpc.KVStub(channel), deque[grpc.Future]()
             for first in range(0, self.leases, _PUTS_PER_TXN):
                 request = rpc_pb2.TxnRequest()
@@ -152,7 +152,7 @@ class Nodes:
     def compact(self, revision: int) -> float:
         """Compacts and waits until the older revisions are removed from the leader's disk. Returns the duration."""
         began = time.monotonic()
-        with self.target.channel(self.target.endpoints[0]) as channel:
+        with self.target.channel() as channel:
             request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
             rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=self.compaction_timeout_seconds)
         return time.monotonic() - began

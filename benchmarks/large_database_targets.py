@@ -13,7 +13,7 @@ from pathlib import Path
 import grpc
 from raftkv_node.bench import workloads
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.target import parse_endpoints
+from raftkv_node.remote.flags import parse_endpoints
 
 from benchmarks import pods
 from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from raftkv_node.bench import workloads
 from raftkv_node.bench.report import summary
 from raftkv_node.bench.runner import Outcome, Size, run
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan
-from raftkv_node.remote.target import Target, parse_endpoints
+from raftkv_node.remote.flags import parse_endpoints
 
 PREFIX = b"/bench/"
 KEY_BYTES = 23

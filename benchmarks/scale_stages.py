@@ -69,7 +69,7 @@ def contents(member: Member, revision: int) -> Contents:
     """Returns a summary of the member's own data up to a revision. The member reads all of that data."""
     target = target_of(member.endpoint)
     count = rpc_pb2.RangeRequest(key=_PODS.prefix, range_end=_PODS.end, count_only=True, serializable=True)
-    with target.channel(target.endpoints[0]) as channel:
+    with target.channel() as channel:
         keys = rpc_pb2_grpc.KVStub(channel).Range(count, timeout=_TIMEOUT_SECONDS).count
         request = rpc_pb2.HashKVRequest(revision=revision)
         return Contents(keys, rpc_pb2_grpc.MaintenanceStub(channel).HashKV(request, timeout=_TIMEOUT_SECONDS).hash)
@@ -261,7 +261,7 @@ class ScaleRun:
 
     def _compact(self, nodes: Nodes) -> None:
         seconds, p99 = self._during_writes(nodes, "compaction", lambda: nodes.compact(self._revision))
-        with nodes.target.channel(nodes.target.endpoints[0]) as channel:
+        with nodes.target.channel() as channel:
             request = rpc_pb2.RangeRequest(key=_PODS.key(0), revision=self._revision - 1)
             try:
                 rpc_pb2_grpc.KVStub(channel).Range(request, timeout=_TIMEOUT_SECONDS)

@@ -22,9 +22,9 @@ from pathlib import Path
 from raftkv_node._engine import Histogram
 from raftkv_node.bench import workloads
 from raftkv_node.bench.runner import Size, grant
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan, Watchers
-from raftkv_node.remote.target import Target
 
 from benchmarks.clusters import Cluster, Member
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES, Result, run_plan

@@ -24,9 +24,10 @@ from raftkv_node import compiled
 from raftkv_node._engine import Load
 from raftkv_node.bench import workloads
 from raftkv_node.bench.runner import Size, build
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan
-from raftkv_node.remote.target import Target, parse_endpoints
+from raftkv_node.remote.flags import parse_endpoints
 
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES
 from tests.support.server.processes import NodeProcess, free_ports, wait_until

@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import asdict
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,8 +23,7 @@ from raftkv_node.adr import EXIT_UNUSABLE, os_errors
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote import flags
-from raftkv_node.remote.client import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
-from raftkv_node.remote.credentials import Credentials, Metadata
+from raftkv_node.remote.client import CALL_SECONDS, Access, Metadata, Remote, RemoteError, stub
 from raftkv_node.remote.fence import FENCE_MEMBER_ID, fences, lift_fence, raise_fence
 from raftkv_node.remote.streams import SNAPSHOT_STALL_SECONDS, responses
 from raftkv_node.store import StoreCorrupt, StoreError
@@ -169,8 +168,7 @@ def _writes_fenced(args: argparse.Namespace, endpoints: list[str], login: tuple[
     On failure, the fence is lifted unless it was already active before. In that case an earlier snapshot may already be
     in use.
     """
-    urls = tuple(_url(endpoint, args) for endpoint in endpoints)
-    remote = Remote(Access("the cluster", urls, args.cacert, args.cert, args.key, *login, args.token_file))
+    remote = _remote(endpoints, login, args)
     try:
         already_fenced = FENCE_MEMBER_ID in fences(remote)
         try:
@@ -244,8 +242,8 @@ def _fetch_first(
     failure = grpc.RpcError()
     for endpoint in endpoints:
         try:
-            with connect(_url(endpoint, args), args.cacert, args.cert, args.key) as channel:
-                return endpoint, fetch(channel, part, *login, False, args.token_file)
+            with closing(_remote([endpoint], login, args)) as remote:
+                return endpoint, fetch(remote, part, False)
         except NoQuorumError as error:
             without_quorum[endpoint] = error.applied_index
         except grpc.RpcError as error:
@@ -254,8 +252,8 @@ def _fetch_first(
                 print(f"{endpoint}: {_error_text(error)}", file=sys.stderr)
     for endpoint in sorted(without_quorum, key=lambda endpoint: -without_quorum[endpoint]):
         try:
-            with connect(_url(endpoint, args), args.cacert, args.cert, args.key) as channel:
-                return endpoint, fetch(channel, part, *login, True, args.token_file)
+            with closing(_remote([endpoint], login, args)) as remote:
+                return endpoint, fetch(remote, part, True)
         except grpc.RpcError as error:
             failure = error
             print(f"{endpoint}: {_error_text(error)}", file=sys.stderr)
@@ -269,6 +267,11 @@ def _login(args: argparse.Namespace) -> tuple[str, str]:
     elif user and not colon:
         password = getpass.getpass(f"Password for {user}: ")
     return user, password
+
+
+def _remote(endpoints: list[str], login: tuple[str, str], args: argparse.Namespace) -> Remote:
+    urls = tuple(_url(endpoint, args) for endpoint in endpoints)
+    return Remote(Access("the cluster", urls, args.cacert, args.cert, args.key, *login, args.token_file))
 
 
 def _url(endpoint: str, args: argparse.Namespace) -> str:
@@ -287,35 +290,29 @@ class NoQuorumError(Exception):
         self.applied_index = applied_index
 
 
-def fetch(
-    channel: grpc.Channel,
-    path: Path,
-    user: str = "",
-    password: str = "",
-    without_quorum: bool = True,
-    token_file: Path | None = None,
-) -> bool:
+def fetch(remote: Remote, path: Path, without_quorum: bool) -> bool:
     """Downloads a member's snapshot to `path`, syncs the file, and returns whether the member had a quorum.
 
     If `without_quorum` is false, a member without a quorum raises `NoQuorumError`. After `grpc.RpcError` or
     `OSError`, the file is incomplete.
     """
-    maintenance, credentials = stub("Maintenance", channel), Credentials(token_file, user, password)
 
-    def download(metadata: Metadata) -> None:
+    def download(channel: grpc.Channel, metadata: Metadata) -> None:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
-            call = maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=metadata)
+            call = stub("Maintenance", channel).Snapshot(rpc_pb2.SnapshotRequest(), metadata=metadata)
             for message in responses(call, scan_timeout_seconds(SNAPSHOT_STALL_SECONDS, status.dbSize)):
                 file.write(message.blob)
             file.flush()
             os.fsync(descriptor)
 
     # Unlike the download, this call has a short timeout, so an unreachable member is skipped soon.
-    status = credentials.call(
-        channel, lambda metadata: maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata)
+    status = remote.call_once(
+        lambda channel, metadata: stub("Maintenance", channel).Status(
+            rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata
+        )
     )
-    quorum = bool(status.leader) and not _lost_quorum(channel, credentials)
+    quorum = bool(status.leader) and not _lost_quorum(remote)
     if not quorum:
         if not without_quorum:
             raise NoQuorumError(status.raftAppliedIndex)
@@ -324,16 +321,19 @@ def fetch(
             "--endpoints",
             file=sys.stderr,
         )
-    credentials.call(channel, download)
+    remote.call_once(download)
     return quorum
 
 
-def _lost_quorum(channel: grpc.Channel, credentials: Credentials) -> bool:
+def _lost_quorum(remote: Remote) -> bool:
     """Returns whether a linearizable read fails. A member still names a leader for a while after losing the quorum."""
     request = rpc_pb2.MemberListRequest(linearizable=True)
-    read = stub("Cluster", channel).MemberList
     try:
-        credentials.call(channel, lambda metadata: read(request, timeout=CALL_SECONDS, metadata=metadata))
+        remote.call_once(
+            lambda channel, metadata: stub("Cluster", channel).MemberList(
+                request, timeout=CALL_SECONDS, metadata=metadata
+            )
+        )
     except grpc.RpcError as error:
         # A learner rejects the call, and so does a 0.2.0 member for the admin token. Neither proves a lost quorum.
         failed = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)

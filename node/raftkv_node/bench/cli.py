@@ -12,8 +12,10 @@ from typing import Any
 from raftkv_node.bench import nodes, report, workloads
 from raftkv_node.bench.max_nodes import find
 from raftkv_node.bench.runner import Progress, Size, fill, grant, run
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.workloads import LoadPlan, Watchers
-from raftkv_node.remote.target import Target, TargetError, parse_endpoints
+from raftkv_node.remote.client import RemoteError
+from raftkv_node.remote.flags import parse_endpoints
 
 from ..config import EXIT_USAGE
 from .options import bounded_integer, common, node_count, ratio, seconds
@@ -243,7 +245,7 @@ def main(arguments: Sequence[str]) -> int:
         return EXIT_USAGE if end.code else 0
     try:
         return _run(target, args, shape)
-    except (TargetError, ValueError) as error:
+    except (RemoteError, ValueError) as error:
         print(f"raftkv bench: {error}", file=sys.stderr)
         return EXIT_ERRORS
     except KeyboardInterrupt:
@@ -292,7 +294,7 @@ def _run_nodes(target: Target, args: argparse.Namespace, progress: Progress | No
     else:
         found = find(target, beats, size, args.p999, confirm_seconds=args.confirm, **watch)
         if found is None:
-            raise TargetError(f"p99.9 of renewals is above {args.p999 * 1e3:g} ms even with a few nodes")
+            raise RemoteError(f"p99.9 of renewals is above {args.p999 * 1e3:g} ms even with a few nodes")
         result = found
     if progress is not None:
         progress.end()

@@ -8,7 +8,8 @@ from dataclasses import replace
 
 from raftkv_node.bench.nodes import Compactor, HeartbeatResult, Heartbeats, run_heartbeats
 from raftkv_node.bench.runner import IntervalCallback, Size
-from raftkv_node.remote.target import Target, TargetError
+from raftkv_node.bench.target import Target
+from raftkv_node.remote.client import RemoteError
 
 MAX_NODES = 5_000_000
 _FIRST_GUESS = 20_000
@@ -81,7 +82,7 @@ def find(
                     interval_seconds=interval_seconds,
                     stop_above_p999_seconds=p999_seconds if long else None,
                 )
-            except TargetError as error:
+            except RemoteError as error:
                 if not sustained:
                     raise
                 print(f"{label}: {error}: too many", file=sys.stderr)  # for example, a full database

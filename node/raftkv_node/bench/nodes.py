@@ -14,8 +14,9 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from raftkv_node.bench.runner import Interval, IntervalCallback, Outcome, Size, grow, run
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.workloads import LoadPlan, Operation, Schedule, Watchers, cas_operation, list_operations
-from raftkv_node.remote.target import Target, TargetError
+from raftkv_node.remote.client import RemoteError
 
 from .._engine import Histogram, LoadSnapshot
 from . import report
@@ -97,7 +98,7 @@ class Compactor:
             before, self._seen, self._at = self._seen, self._target.revision(self._key), time.monotonic()
             self._target.compact(before)
             self.compactions += 1
-        except TargetError as error:
+        except RemoteError as error:
             self.enabled = False
             print(f"compaction failed and is now disabled: {error}", file=sys.stderr)
 

@@ -10,9 +10,10 @@ from dataclasses import dataclass, field, replace
 
 from raftkv_node._engine import Histogram, Load, LoadSnapshot
 from raftkv_node.bench import workloads
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan
-from raftkv_node.remote.target import Target, TargetError
+from raftkv_node.remote.client import RemoteError
 
 _INTERVAL_SECONDS = 1.0
 _FILL_CLIENTS = 200
@@ -91,7 +92,7 @@ def build(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> Load:
     """Creates the native load generator for a plan, without starting it.
 
     Raises:
-        TargetError: if an endpoint is unreachable.
+        RemoteError: if an endpoint is unreachable.
         ValueError: if the size parameters are inconsistent.
     """
     load = Load(
@@ -226,7 +227,7 @@ def grant(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> None:
 
 
 def _once_for_each(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> None:
-    """Makes one call for each number in the key space. Raises `TargetError` if any call fails."""
+    """Makes one call for each number in the key space. Raises `RemoteError` if any call fails."""
     _prepare(target, plan, replace(size, total=size.key_space, sequential=True, new_keys=0.0), shape)
 
 
@@ -238,7 +239,7 @@ def _prepare(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> None:
         raise KeyboardInterrupt
     if outcome.errors or outcome.snapshot.failure:
         first = outcome.snapshot.failure or outcome.snapshot.errors[0][2]
-        raise TargetError(f"the workload could not be prepared: {outcome.errors} calls failed: {first}")
+        raise RemoteError(f"the workload could not be prepared: {outcome.errors} calls failed: {first}")
 
 
 class Progress:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ssl
 import time
 from collections.abc import Callable, Sequence
+from copy import copy
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import grpc
 
@@ -14,6 +16,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.flags import split_endpoints
 from raftkv_node.util.addresses import grpc_target
 from raftkv_node.util.secret_files import read_password, read_token
+
+Metadata = list[tuple[str, str]]
+_Result = TypeVar("_Result")
 
 _OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
@@ -37,6 +42,12 @@ _REJECTIONS: Final = (
     grpc.StatusCode.FAILED_PRECONDITION,
     grpc.StatusCode.UNIMPLEMENTED,
 )
+_CALLER_REJECTED: Final = (
+    grpc.StatusCode.UNAUTHENTICATED,
+    grpc.StatusCode.PERMISSION_DENIED,
+    grpc.StatusCode.INVALID_ARGUMENT,
+)
+"""The codes with which etcd's API rejects a caller. An outdated session is an invalid argument."""
 ABSENT_KEY: Final = b"\xffraftkv-follow"
 """A key that is not expected to exist. A read or a watch of it returns only revisions."""
 CALL_SECONDS: Final = 10.0
@@ -78,6 +89,10 @@ class Access:
     """The password, or a file that holds it. A file is read at each login, so that the password can be rotated."""
     admin_token_file: Path | None = None
 
+    def current_password(self) -> str:
+        """Returns the password. Raises `OSError` if its file cannot be read."""
+        return read_password(self.password) if isinstance(self.password, Path) else self.password
+
     @staticmethod
     def urls(text: str) -> tuple[str, ...]:
         """Parses a comma-separated list of URLs. Raises `ValueError` if it is empty or mixes HTTP and HTTPS."""
@@ -97,7 +112,8 @@ class Remote:
         self.access = access
         self._endpoint_index = 0
         self._channel: grpc.Channel | None = None
-        self._token = ""
+        self._token: str | None = None
+        """The token from the last login. It is empty if auth was disabled then, and None before the first login."""
         self.login_refused = False
         """Whether the last login failed, so that calls carry only the admin token."""
 
@@ -107,16 +123,27 @@ class Remote:
             self._channel.close()
             self._channel = None
 
+    @property
+    def endpoint(self) -> str:
+        """The URL of the current endpoint."""
+        return self.access.endpoints[self._endpoint_index % len(self.access.endpoints)]
+
     def channel(self) -> grpc.Channel:
         """Returns the channel to the current endpoint, and creates it if necessary."""
+        try:
+            return self._connect()
+        except OSError as error:
+            raise RemoteError(f"{self.access.name}: {error}") from error
+
+    def _connect(self) -> grpc.Channel:
         if self._channel is None:
-            access = self.access
-            url = access.endpoints[self._endpoint_index % len(access.endpoints)]
-            try:
-                self._channel = connect(url, access.cacert, access.cert, access.key)
-            except OSError as error:
-                raise RemoteError(f"{access.name}: {error}") from error
+            self._channel = connect(self.endpoint, self.access.cacert, self.access.cert, self.access.key)
         return self._channel
+
+    def detach(self) -> Remote:
+        """Returns a client that takes over the connection and the login. This client reconnects on its next call."""
+        other, self._channel = copy(self), None
+        return other
 
     def use_next_endpoint(self) -> None:
         """Closes the connection and switches to the next endpoint."""
@@ -141,7 +168,7 @@ class Remote:
     def _log_in(self) -> None:
         access = self.access
         try:
-            password = read_password(access.password) if isinstance(access.password, Path) else access.password
+            password = access.current_password()
         except OSError as error:
             raise RemoteError(f"{access.name}: {error}") from error
         try:
@@ -167,6 +194,31 @@ class Remote:
                 return method(request, timeout=max(0.1, deadline - time.monotonic()), metadata=self.metadata())
             except grpc.RpcError as error:
                 self._failed(error, rpc, deadline)
+
+    def call_once(self, rpc: Callable[[grpc.Channel, Metadata], _Result]) -> _Result:
+        """Runs `rpc` on the current endpoint, without failover, with the first credentials that the member accepts.
+
+        The admin token is tried first. Unlike a login, it works without a quorum and does not depend on a password.
+
+        Raises:
+            grpc.RpcError: the call or the login failed.
+            OSError: a certificate, token or password file cannot be read.
+        """
+        access, channel = self.access, self._connect()
+        admin = [] if access.admin_token_file is None else [bearer(access.admin_token_file)]
+        if not access.user:
+            return rpc(channel, admin)
+        candidates = [admin] if admin else []
+        if self._token is not None:
+            candidates.append([("token", self._token)] if self._token else admin)
+        for metadata in candidates:
+            try:
+                return rpc(channel, metadata)
+            except grpc.RpcError as error:
+                if error.code() not in _CALLER_REJECTED:
+                    raise
+        self._token = log_in(channel, access.user, access.current_password())
+        return rpc(channel, [("token", self._token)] if self._token else admin)
 
     def read_header(self) -> rpc_pb2.ResponseHeader:
         """Returns the header of a linearizable read, which holds the cluster ID and the current revision."""
@@ -200,6 +252,14 @@ def connect(url: str, cacert: Path | None, cert: Path | None, key: Path | None) 
     return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), [*_OPTIONS, *named])
 
 
+def system_ca_file() -> Path:
+    """Returns the system's CA bundle. Raises `RemoteError` if there is none."""
+    known = ssl.get_default_verify_paths().cafile
+    if known is None:
+        raise RemoteError("https endpoints require --cacert, because this system has no default CA bundle")
+    return Path(known)
+
+
 def bearer(token_file: Path) -> tuple[str, str]:
     """Returns the metadata entry that carries the members' admin token.
 
@@ -208,11 +268,11 @@ def bearer(token_file: Path) -> tuple[str, str]:
     return "authorization", f"Bearer {read_token(token_file)}"
 
 
-def log_in(channel: grpc.Channel, user: str, password: str) -> str:
+def log_in(channel: grpc.Channel, user: str, password: str, seconds: float = CALL_SECONDS) -> str:
     """Logs in and returns the token, or an empty string if auth is disabled. Raises `grpc.RpcError` on failure."""
     request = rpc_pb2.AuthenticateRequest(name=user, password=password)
     try:
-        return str(stub("Auth", channel).Authenticate(request, timeout=CALL_SECONDS).token)
+        return str(stub("Auth", channel).Authenticate(request, timeout=seconds).token)
     except grpc.RpcError as error:
         if "authentication is not enabled" not in (error.details() or ""):
             raise
@@ -222,6 +282,13 @@ def log_in(channel: grpc.Channel, user: str, password: str) -> str:
 def stub(service: str, channel: grpc.Channel) -> Any:
     """Returns the client stub of the etcd service with the given name."""
     return getattr(rpc_pb2_grpc, f"{service}Stub")(channel)
+
+
+def describe(error: grpc.RpcError) -> str:
+    """Returns a one-line description of a failed gRPC call."""
+    if isinstance(error, grpc.Call):
+        return f"{error.code().name}: {error.details()}"
+    return str(error)
 
 
 def stream_error(error: grpc.RpcError, access: Access) -> RemoteError:

@@ -3,10 +3,26 @@
 from __future__ import annotations
 
 import argparse
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
+
+from raftkv_node.util.addresses import host_port
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
+DEFAULT_PORT: Final = 2379
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """One address of the server."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return host_port(self.host, self.port)
 
 
 def add_endpoints(parser: argparse._ActionsContainer) -> None:
@@ -19,6 +35,30 @@ def add_endpoints(parser: argparse._ActionsContainer) -> None:
 def split_endpoints(text: str) -> list[str]:
     """Splits a comma-separated list of endpoints, and drops empty items and surrounding spaces."""
     return [endpoint.strip() for endpoint in text.split(",") if endpoint.strip()]
+
+
+def parse_endpoints(text: str) -> tuple[tuple[Endpoint, ...], bool]:
+    """Parses a comma-separated list of ``HOST:PORT`` or URLs. Returns the endpoints and whether they use https.
+
+    Raises:
+        ValueError: if the list is invalid. The message is meant for the user.
+    """
+    found, schemes = [], set()
+    for part in text.split(","):
+        url = urlsplit(part if "://" in part else f"http://{part}")
+        if url.scheme not in ("http", "https"):
+            raise ValueError(f"{part!r}: the scheme must be http or https")
+        try:
+            port = url.port or DEFAULT_PORT
+        except ValueError as error:
+            raise ValueError(f"{part!r}: {error}") from error
+        if not url.hostname or url.path.strip("/"):
+            raise ValueError(f"{part!r} is not HOST:PORT or a URL without a path")
+        found.append(Endpoint(url.hostname, port))
+        schemes.add(url.scheme)
+    if len(schemes) > 1:
+        raise ValueError("endpoints must be all http or all https")
+    return tuple(found), schemes == {"https"}
 
 
 def add_tls(parser: argparse._ActionsContainer, prefix: str = "", cluster: str = "the cluster") -> None:

@@ -14,8 +14,7 @@ from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterErro
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.save import save_main
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote.credentials import Credentials
-from raftkv_node.remote.target import Endpoint, Target
+from raftkv_node.remote.client import Access
 
 from tests.support.engine.certificates import Authority
 from tests.support.machine import free_ports
@@ -121,12 +120,12 @@ def test_a_changed_password_or_token_file_is_read_again(guarded, tmp_path):
     root.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="archiver", password="old"))
     root = root.log_in("root")
     root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="archiver", role="root"))
-    target = Target((Endpoint("127.0.0.1", member.client_port),))
+    by_token = ClusterClient(Access("cluster", (member.endpoint,), admin_token_file=secret))
     secret.write_text("old")
-    by_password = ClusterClient(target, Credentials(None, "archiver", secret))
+    by_password = ClusterClient(Access("cluster", (member.endpoint,), user="archiver", password=secret))
     assert by_password.describe().cluster_id
     root.log_in("root").auth.UserChangePassword(rpc_pb2.AuthUserChangePasswordRequest(name="archiver", password="new"))
-    for members, current in ((by_password, "new"), (ClusterClient(target, Credentials(secret)), token.read_text())):
+    for members, current in ((by_password, "new"), (by_token, token.read_text())):
         with pytest.raises(ClusterError):
             members.describe()
         secret.write_text(current)
@@ -143,10 +142,9 @@ def test_changed_certificate_files_are_read_again(tmp_path):
     url = f"https://{member.endpoint}"
     member.arguments += ["--listen-client-urls", url, "--advertise-client-urls", url, "--client-cert-auth"]
     member.arguments += ["--cert-file", server.cert, "--key-file", server.key, "--trusted-ca-file", new.file]
-    endpoint = Endpoint("127.0.0.1", member.client_port)
 
     def connect(ca, pair):
-        return ClusterClient(Target((endpoint,), True, Path(ca), Path(pair.cert), Path(pair.key)), Credentials())
+        return ClusterClient(Access("cluster", (url,), Path(ca), Path(pair.cert), Path(pair.key)))
 
     def answers(members):
         try:

@@ -75,7 +75,7 @@ def test_a_last_snapshot_that_is_not_the_last_is_refused(
     flags = ["--user=root:pw", "--endpoints", one.members[0].endpoint]
     assert run("save", old, *flags).returncode == 0
     client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
-    monkeypatch.setattr(save, "fetch", lambda _channel, part, *_login: copyfile(old, part))
+    monkeypatch.setattr(save, "fetch", lambda _remote, part, _alone: copyfile(old, part))
     assert save.save_main([str(path), "--stop-writes", *flags]) == 1
     assert "list another member first" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == [old]
@@ -125,7 +125,7 @@ def test_one_that_has_lost_the_others_is_asked_last(
 ) -> None:
     asked = []
 
-    def fetch(_channel: object, part: Path, _user: str, _password: str, alone: bool, _token: object) -> bool:
+    def fetch(_remote: object, part: Path, alone: bool) -> bool:
         asked.append(alone)
         if len(asked) == 1:
             raise save.NoQuorumError

@@ -65,17 +65,13 @@ def test_the_survivor_that_has_applied_the_most_is_saved_and_a_later_whole_save_
 ):
     applied, asked, path = {"a:1": 5, "b:1": 9, "c:1": 7}, [], tmp_path / "backup.db"
 
-    def connect(url, *_files):
-        asked.append(url.removeprefix("http://"))
-        return memoryview(b"")  # Any context manager serves as the channel.
-
-    def fetch(_channel, part, _user, _password, alone, _token):
+    def fetch(remote, part, alone):
+        asked.append(remote.endpoint.removeprefix("http://"))
         if asked[-1] in applied and not alone:
             raise save.NoQuorumError(applied[asked[-1]])
         part.write_bytes((saved[0] / "whole.db").read_bytes())
         return not alone
 
-    monkeypatch.setattr(save, "connect", connect)
     monkeypatch.setattr(save, "fetch", fetch)
     assert main(["save", str(path), "--endpoints=a:1,b:1,c:1"]) == 0
     assert asked[-1] == "b:1" and path.with_name("backup.db.incomplete").exists()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from raftkv_node.bench import cli
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.remote.target import Endpoint, parse_endpoints
+from raftkv_node.remote.flags import Endpoint, parse_endpoints
 
 
 @pytest.mark.parametrize(

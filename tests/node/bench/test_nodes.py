@@ -16,8 +16,10 @@ from raftkv_node._engine import Histogram
 from raftkv_node.bench import max_nodes, nodes
 from raftkv_node.bench.nodes import Compactor, HeartbeatResult, Heartbeats, run_heartbeats
 from raftkv_node.bench.runner import Size
+from raftkv_node.bench.target import Target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.target import Target, TargetError, parse_endpoints
+from raftkv_node.remote.client import RemoteError
+from raftkv_node.remote.flags import parse_endpoints
 
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, cluster
 
@@ -121,7 +123,7 @@ def test_the_search_ends_within_a_tenth_of_the_limit() -> None:
 def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
     def heard(target: object, beats: Heartbeats, *_: object, **__: object) -> Any:
         if beats.nodes > 30_000:
-            raise TargetError("no space")
+            raise RemoteError("no space")
         return SimpleNamespace(
             heartbeats=beats, outcome=SimpleNamespace(interrupted=False), within=lambda limit: True, summary=str
         )
@@ -131,7 +133,7 @@ def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPat
     found = max_nodes.find(Target(()), Heartbeats(0), _SIZE, 0.01)
     assert found is not None and 30_000 / 1.1 <= found.heartbeats.nodes <= 30_000
     monkeypatch.setattr(max_nodes, "_FIRST_GUESS", 40_000)
-    with pytest.raises(TargetError, match="no space"):
+    with pytest.raises(RemoteError, match="no space"):
         max_nodes.find(Target(()), Heartbeats(0), _SIZE, 0.01)
 
 

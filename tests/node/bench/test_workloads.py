@@ -18,10 +18,12 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from raftkv_node.bench import report, workloads
 from raftkv_node.bench.runner import Outcome, Size, fill, grant, run
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.target import Target, TargetError, parse_endpoints
+from raftkv_node.remote.client import RemoteError
+from raftkv_node.remote.flags import parse_endpoints
 
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
 from tests.support.server.users import add_user, enable
@@ -286,7 +288,7 @@ def test_ctrl_c_prints_what_was_measured(member: NodeProcess) -> None:
 
 
 def test_nobody_at_the_endpoint_is_said_so() -> None:
-    with pytest.raises(TargetError, match=r"cannot connect to localhost:1\b"):
+    with pytest.raises(RemoteError, match=r"cannot connect to localhost:1\b"):
         run(Target(parse_endpoints("localhost:1")[0]), workloads.put(), _SIZE, Shape(b"/x/", 24, 8))
 
 

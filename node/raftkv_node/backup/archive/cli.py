@@ -15,8 +15,7 @@ from raftkv_node.backup.archive.cluster_client import ClusterClient
 from raftkv_node.backup.storage import NotStored, StorageError, open_storage
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.remote import flags
-from raftkv_node.remote.credentials import Credentials
-from raftkv_node.remote.target import Target, TargetError, parse_endpoints
+from raftkv_node.remote.client import Access, RemoteError, connect, system_ca_file
 from raftkv_node.util.listen import listen_address
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.units import parse_duration
@@ -85,39 +84,41 @@ def main(arguments: Sequence[str]) -> int:
     parser = make_parser()
     try:
         args = parser.parse_args(arguments)
-        endpoints, secure = parse_endpoints(args.endpoints)
-        credentials = _credentials(args)
+        endpoints, secure = flags.parse_endpoints(args.endpoints)
+        _check_login(args)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     except ValueError as error:
         print(f"raftkv archive: {error}", file=sys.stderr)
         return EXIT_USAGE
-    target = Target(endpoints, secure, args.cacert, args.cert, args.key)
+    urls = tuple(f"https://{endpoint}" if secure else str(endpoint) for endpoint in endpoints)
     plan = Plan(args.every, args.snapshot_every, args.keep, args.keep_snapshots)
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     try:
+        tls = args.cacert or (system_ca_file() if secure else None), args.cert, args.key
+        access = Access("the cluster", urls, *tls, args.user, args.password_file or "", args.token_file)
         # An unreadable certificate is fatal at startup. Later, the error is retried.
-        target.channel(endpoints[0]).close()
+        connect(urls[0], *tls).close()
         log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
         storage = open_storage(args.place)
-        archiver = Archiver(ClusterClient(target, credentials), storage, plan, log)
+        archiver = Archiver(ClusterClient(access), storage, plan, log)
         archiver.progress.drill_every_seconds = args.drill_every
-        drill = Drill(ClusterClient(target, credentials), storage, archiver.progress, log, archiver.report_damage)
+        drill = Drill(ClusterClient(access), storage, archiver.progress, log, archiver.report_damage)
         if args.listen is not None:
             serve(archiver.progress, *args.listen)
         if args.drill_every:
             threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
         archiver.run(stop)
         drill.close()
-    except (StorageError, TargetError, OSError) as error:
+    except (StorageError, RemoteError, OSError) as error:
         print(f"raftkv archive: {error}", file=sys.stderr)
         return error.exit_code if isinstance(error, StorageError) else 1
     return 0
 
 
-def _credentials(args: argparse.Namespace) -> Credentials:
+def _check_login(args: argparse.Namespace) -> None:
     if bool(args.user) != (args.password_file is not None):
         raise ValueError("--user and --password-file must be set together")
     if args.password_file is not None:
@@ -125,7 +126,6 @@ def _credentials(args: argparse.Namespace) -> Credentials:
             read_password(args.password_file)
         except OSError as error:
             raise ValueError(f"--password-file: {error}") from error
-    return Credentials(args.token_file, args.user, args.password_file or "")
 
 
 def status_parser() -> argparse.ArgumentParser:

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from io import RawIOBase
 from typing import Any, Final, TypeVar
 
 import grpc
 
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
-from raftkv_node.remote.client import stub
-from raftkv_node.remote.credentials import Credentials, Metadata
-from raftkv_node.remote.target import Target, TargetError, describe
+from raftkv_node.remote.client import CALL_SECONDS, Access, Metadata, Remote, describe, stub
 from raftkv_node.util.scans import scan_timeout_seconds
 
-CALL_SECONDS: Final = 10.0
 HASH_SECONDS: Final = 3600.0
 """A member reads its whole store to answer HashKV."""
 _PIECE_ATTEMPTS: Final = 5
@@ -34,11 +30,8 @@ class ClusterClient:
     It is not thread-safe. A `Snapshot` has its own connection and can be read by another thread.
     """
 
-    def __init__(self, target: Target, credentials: Credentials) -> None:
-        self._target = target
-        self._credentials = credentials
-        self._endpoint_index = 0
-        self._channel: grpc.Channel | None = None
+    def __init__(self, access: Access) -> None:
+        self._remote = Remote(access)
 
     def _call(self, rpc: Callable[[grpc.Channel, Metadata], _Result]) -> _Result:
         """Runs `rpc` on each endpoint in turn until it succeeds. Raises `ClusterError` if all endpoints fail.
@@ -46,17 +39,14 @@ class ClusterClient:
         Every failure closes the connection, so that the next attempt reads the certificate files again.
         """
         failures = []
-        for _ in self._target.endpoints:
-            endpoint = self._target.endpoints[self._endpoint_index]
+        for _ in self._remote.access.endpoints:
             try:
-                channel = self._channel = self._channel or self._target.channel(endpoint)
-                return self._credentials.call(channel, partial(rpc, channel))
+                return self._remote.call_once(rpc)
             except grpc.RpcError as error:
-                failures.append(f"{endpoint}: {describe(error)}")
-            except (OSError, TargetError) as error:
+                failures.append(f"{self._remote.endpoint}: {describe(error)}")
+            except OSError as error:
                 raise ClusterError(f"the credentials cannot be read: {error}") from error
-            self.close()
-            self._endpoint_index = (self._endpoint_index + 1) % len(self._target.endpoints)
+            self._remote.use_next_endpoint()
         raise ClusterError("; ".join(failures))
 
     def read_log(self, index: int, term: int) -> admin_pb2.ReadLogResponse:
@@ -92,15 +82,11 @@ class ClusterClient:
     def snapshot(self) -> Snapshot:
         """Starts a snapshot on a member that answers."""
         database_bytes = self._database_bytes()
-        assert self._channel is not None
-        channel, self._channel = self._channel, None
-        return Snapshot(channel, self._credentials, database_bytes)
+        return Snapshot(self._remote.detach(), database_bytes)
 
     def close(self) -> None:
         """Closes the connection. The next call opens a new one."""
-        if self._channel is not None:
-            self._channel.close()
-            self._channel = None
+        self._remote.close()
 
 
 def _admin(channel: grpc.Channel) -> Any:
@@ -108,27 +94,27 @@ def _admin(channel: grpc.Channel) -> Any:
 
 
 class Snapshot(RawIOBase):
-    """A snapshot that is streamed from a member, as a file that can be read once. It owns its channel."""
+    """A snapshot that is streamed from a member, as a file that can be read once. It owns its connection."""
 
-    def __init__(self, channel: grpc.Channel, credentials: Credentials, expected_bytes: int) -> None:
-        self._channel = channel
-        self._credentials = credentials
+    def __init__(self, remote: Remote, expected_bytes: int) -> None:
+        self._remote = remote
         self.expected_bytes = expected_bytes
         try:
             self.head = self._read_piece(0, 0)
         except BaseException:
-            channel.close()
+            remote.close()
             raise
         self._piece, self._offset = self.head, len(self.head.data)
         self._unread = self.head.data
 
     def _read_piece(self, number: int, offset: int) -> admin_pb2.ReadSnapshotResponse:
         request = admin_pb2.ReadSnapshotRequest(number=number, offset=offset)
-        read = _admin(self._channel).ReadSnapshot
         for left in reversed(range(_PIECE_ATTEMPTS)):
             try:
-                response: admin_pb2.ReadSnapshotResponse = self._credentials.call(
-                    self._channel, lambda metadata: read(request, timeout=CALL_SECONDS, metadata=metadata)
+                response: admin_pb2.ReadSnapshotResponse = self._remote.call_once(
+                    lambda channel, metadata: _admin(channel).ReadSnapshot(
+                        request, timeout=CALL_SECONDS, metadata=metadata
+                    )
                 )
                 return response
             except grpc.RpcError as error:
@@ -153,5 +139,5 @@ class Snapshot(RawIOBase):
 
     def close(self) -> None:
         if not self.closed:
-            self._channel.close()
+            self._remote.close()
         super().close()

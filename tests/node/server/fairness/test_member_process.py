@@ -10,9 +10,10 @@ from pathlib import Path
 
 import grpc
 from raftkv_node.bench import runner, workloads
+from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.target import Target, parse_endpoints
+from raftkv_node.remote.flags import parse_endpoints
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
 from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.streams.watches import cancel_reason
