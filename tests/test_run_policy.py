@@ -204,5 +204,7 @@ def test_the_version_of_a_tarball_changes_with_its_sources_and_not_with_build_ou
     (tmp_path / "build").mkdir()
     (tmp_path / "build" / "results.json").touch()
     assert source_version(tmp_path) == before
+    of_node = source_version(tmp_path, ["node"])
     (tmp_path / "source.py").write_text("2")
     assert source_version(tmp_path) != before
+    assert source_version(tmp_path, ["node"]) == of_node

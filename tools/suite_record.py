@@ -7,22 +7,24 @@ import json
 import os
 import subprocess
 import threading
+from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 _GENERATED = ("build", "dist", "target", "__pycache__")
 
 
-def source_version(root: Path) -> str:
-    """Returns the commit of a clean checkout. A changed checkout or a tarball is identified by its files."""
+def source_version(root: Path, directories: Sequence[str] = (".",)) -> str:
+    """Returns the commit. If `directories` have changes, or in a tarball, it adds a digest of their files."""
     commit = "files"
     if (root / ".git").exists():
         commit = subprocess.check_output(["git", "rev-parse", "--short=8", "HEAD"], cwd=root, text=True).strip()
-        if not subprocess.check_output(["git", "status", "--porcelain"], cwd=root):
+        if not subprocess.check_output(["git", "status", "--porcelain", "--", *directories], cwd=root):
             return commit
     digest = hashlib.sha256()
-    for directory, directories, files in os.walk(root):
-        directories[:] = sorted(filter(_is_source, directories))
+    for directory, children, files in chain.from_iterable(os.walk(root / top) for top in directories):
+        children[:] = sorted(filter(_is_source, children))
         for name in sorted(filter(_is_source, files)):
             digest.update(os.fsencode(name) + Path(directory, name).read_bytes())
     return f"{commit}+{digest.hexdigest()[:8]}"

@@ -29,10 +29,12 @@ from pathlib import Path
 from typing import Any
 
 from tests.simulation.combined.world import COMBINED_RUNS, MECHANISMS
-from tests.simulation.soak_record import NotAdded, Record, commit, ranges_of
+from tests.simulation.soak_record import WATCHED, NotAdded, Record, ranges_of
 from tests.simulation.soak_runs import GOALS, RUN_SECONDS, WEATHER, WORLDS, Outcome, Run, play, play_in_time, run_of
 from tests.simulation.soak_shrink import shrink
 from tests.support.combined import coverage
+from tools import ROOT
+from tools.suite_record import source_version
 
 MAX_FAILURES = 5
 UNSHRUNK = ("LOST", "HANGS")
@@ -159,7 +161,7 @@ def main() -> int:
     chosen = arguments()
     if chosen.replay:
         return replay(chosen.replay)
-    version, seeds = commit(), seeds_of(chosen.seeds)
+    version, seeds = source_version(ROOT, WATCHED), seeds_of(chosen.seeds)
     before = Record.read(chosen.into) if chosen.into and chosen.into.exists() else None
     planned = ranges_of(seeds) if isinstance(seeds, range) else ()
     try:

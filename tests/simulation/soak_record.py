@@ -8,9 +8,7 @@ is wanted; the record then names all commits, and the seeds that were played mor
 from __future__ import annotations
 
 import dataclasses
-import hashlib
 import json
-import subprocess
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
@@ -114,18 +112,3 @@ class Record:
 
 def text_of(seeds: Ranges) -> str:
     return ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in seeds)
-
-
-def commit() -> str:
-    """The commit that is checked out, and a digest of what has been changed since in what decides how a seed plays."""
-    here = Path(__file__).parent.parent.parent
-
-    def git(*arguments: str) -> str:
-        return subprocess.run(("git", *arguments), cwd=here, capture_output=True, text=True, check=True).stdout.strip()
-
-    try:
-        changed = git("diff", "HEAD", "--", *WATCHED) + git("status", "--porcelain", "--", *WATCHED)
-        digest = "+" + hashlib.sha256(changed.encode()).hexdigest()[:8] if changed else ""
-        return git("rev-parse", "--short=12", "HEAD") + digest
-    except (OSError, subprocess.CalledProcessError):
-        return "unknown"
