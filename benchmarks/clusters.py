@@ -1,37 +1,28 @@
-"""Local etcd and RaftKV clusters for the benchmarks. Both kinds are started and stopped in the same way."""
+"""The clusters of the tests, with what benchmarks add: temporary directories, load targets and summed metrics."""
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 import signal
 import ssl
-import subprocess
-import sys
 import tempfile
-import time
-import urllib.request
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from raftkv_node.bench.target import Target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.flags import parse_endpoints
+from raftkv_node.remote.flags import Endpoint
 
 from tests.support.engine.certificates import Authority, Pair
-from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds
+from tests.support.server import processes
+from tests.support.server.etcd_process import EtcdProcess
+from tests.support.server.processes import RAFTKV, START_SECONDS, NodeProcess, wait_until
 
-_START_SECONDS = 60.0
-_STOP_SECONDS = 20.0
 _LEVEL = re.compile(r'^adr_durability_level\{[^}]*level="(\w+)"[^}]*\} 1(?:\.0)?$', flags=re.MULTILINE)
-
-
-def process_resident_bytes(pid: int, *, shared: bool = True) -> int:
-    """Returns a process's resident memory. ``shared`` includes its pages on tmpfs (a log buffer)."""
-    kinds = ("RssAnon", "RssFile", "RssShmem") if shared else ("RssAnon", "RssFile")
-    return memory_bytes(pid, *kinds)
 
 
 @dataclass(frozen=True)
@@ -65,67 +56,18 @@ class Certificates:
 
 
 @dataclass
-class Member:
-    """One process of a cluster."""
+class OtherBuild(NodeProcess):
+    """A member that runs `binary`, the `bin/raftkv` of a virtual environment or of another `build/compiled`."""
 
-    name: str
-    client_port: int
-    peer_port: int
-    directory: Path
-    command: list[str] = field(default_factory=list)
-    process: subprocess.Popen[bytes] | None = None
-    joins: bool = False
-    """Whether the member joins an existing cluster."""
-    contained_pid: int | None = None
-    """The member's process ID if it runs in a container. `process` is then the `docker run` command."""
+    binary: Path = Path(RAFTKV)
 
-    @property
-    def endpoint(self) -> str:
-        return f"127.0.0.1:{self.client_port}"
+    def command(self) -> list[str]:
+        return [*command_of(self.binary), *super().command()[1:]]
 
-    @property
-    def pid(self) -> int:
-        """The ID of the member's process."""
-        assert self.process is not None
-        return self.contained_pid or self.process.pid
 
-    def log_tail(self) -> str:
-        """Returns the end of the member's output."""
-        return (self.directory / "log").read_text(errors="replace")[-2000:]
-
-    def cpu_seconds(self) -> float:
-        """User and system time of the process so far."""
-        return cpu_seconds(self.pid)
-
-    def thread_seconds(self) -> dict[int, float]:
-        """Returns the user and system time of each thread."""
-        return thread_seconds(self.pid)
-
-    def written_bytes(self) -> int:
-        """Returns the number of bytes that the process has written to disk."""
-        found = re.search(r"^write_bytes: (\d+)", Path(f"/proc/{self.pid}/io").read_text(), re.MULTILINE)
-        assert found is not None
-        return int(found[1])
-
-    def resident_bytes(self, *, shared: bool = True) -> int:
-        """Returns the process's resident memory. ``shared`` includes its pages on tmpfs (a log buffer)."""
-        return process_resident_bytes(self.pid, shared=shared)
-
-    def reset_peak(self) -> None:
-        """Resets the recorded peak of resident memory."""
-        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
-
-    def peak_bytes(self) -> int:
-        """Returns the peak of resident memory since the last reset."""
-        return memory_bytes(self.pid, "VmHWM")
-
-    def children_anonymous_bytes(self) -> int:
-        """Returns the anonymous memory of the member's child processes, such as the one that writes a snapshot."""
-        total = 0
-        for children in Path(f"/proc/{self.pid}/task").glob("*/children"):
-            with suppress(OSError, LookupError, ValueError):  # The thread or the child has exited.
-                total += sum(memory_bytes(int(pid), "RssAnon") for pid in children.read_text().split())
-        return total
+def command_of(binary: Path) -> list[str]:
+    """Returns the command that runs a `bin/raftkv` with its own modules instead of those on this PYTHONPATH."""
+    return ["env", f"PYTHONPATH={binary.absolute().parents[1]}", str(binary)]
 
 
 def interrupt_on_sigterm() -> None:
@@ -133,7 +75,7 @@ def interrupt_on_sigterm() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
-class Cluster:
+class Cluster(processes.Cluster):
     """A cluster of processes in one temporary directory. As a context manager, it cleans up both on exit."""
 
     kind = "cluster"
@@ -141,154 +83,94 @@ class Cluster:
     """Whether the members support RangeStream."""
     has_log_buffer = False
     """Whether the members' pages on tmpfs belong to log buffers. If not, they are a backend's mapped files."""
-    start_seconds = _START_SECONDS
+    start_seconds = START_SECONDS
     """The timeout for all members to serve after the cluster is entered."""
 
-    def __init__(self, size: int, directory: Path | None = None, *, tls: bool = False) -> None:
-        self._root = Path(tempfile.mkdtemp(prefix=f"{self.kind}-", dir=directory))
-        ports = free_ports(2 * size)
-        self.members = [
-            Member(f"n{i + 1}", ports[2 * i], ports[2 * i + 1], self._root / f"n{i + 1}") for i in range(size)
-        ]
+    def __init__(
+        self, size: int, directory: Path | None, extra: tuple[str, ...], make: Callable[..., NodeProcess], tls: bool
+    ) -> None:
+        self._cleanup = ExitStack()
+        self._directories: list[Path] = []
+        """Temporary directories, each with a subdirectory per member."""
+        root = self._temporary_directory(directory)
+        self._certificates = Certificates.make(root) if tls else None
+        if self._certificates:
+            make, extra = partial(make, tls_context=self._certificates.context()), (*self._certificates.flags(), *extra)
+        super().__init__(root, size, None, ("--log-level", "error", *extra), make)
         self.idle_cpus: float | None = None
         """The number of CPUs that all members use together before any load, or None if not yet measured."""
-        self._certificates = Certificates.make(self._root) if tls else None
-        self._scheme = "https" if tls else "http"
-        self._context = self._certificates.context() if self._certificates else None
 
-    def _command(self, member: Member) -> list[str]:
-        raise NotImplementedError
+    def _temporary_directory(self, parent: Path | None) -> Path:
+        made = Path(tempfile.mkdtemp(prefix=f"{self.kind}-", dir=parent))
+        self._cleanup.callback(shutil.rmtree, made, ignore_errors=True)
+        self._directories.append(made)
+        return made
 
-    def initial_cluster(self) -> str:
-        """The value of ``--initial-cluster``."""
-        return ",".join(f"{m.name}={self._scheme}://127.0.0.1:{m.peer_port}" for m in self.members)
-
-    def _urls(self, member: Member) -> list[str]:
-        """Returns the flags that etcd and RaftKV have in common."""
-        client = f"{self._scheme}://127.0.0.1:{member.client_port}"
-        peer = f"{self._scheme}://127.0.0.1:{member.peer_port}"
-        return [
-            *("--name", member.name, "--data-dir", str(member.directory / "data")),
-            *("--listen-client-urls", client, "--advertise-client-urls", client),
-            *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
-            *("--initial-cluster", self.initial_cluster()),
-            *("--initial-cluster-state", "existing" if member.joins else "new"),
-            *("--log-level", "error", *(self._certificates.flags() if self._certificates else [])),
-        ]
-
-    def target(self, *, leader_only: bool = False) -> Target:
-        """Returns the target for the load generator."""
-        endpoints = self.endpoints(leader_only=leader_only)
-        if self._certificates is None:
-            return Target(parse_endpoints(endpoints)[0])
-        urls = ",".join(f"https://{one}" for one in endpoints.split(","))
-        ca, client = Path(self._certificates.ca.file), self._certificates.client
-        return Target(*parse_endpoints(urls), ca, Path(client.cert), Path(client.key))
-
-    def get(self, member: Member, path: str) -> bytes:
-        """An HTTP GET on a member's client port."""
-        url = f"{self._scheme}://{member.endpoint}{path}"
-        with urllib.request.urlopen(url, timeout=5, context=self._context) as answer:
-            return bytes(answer.read())
+    def _place_logs(self, flag: str, parent: Path) -> None:
+        """Creates a directory under `parent` for each member, and passes it with `flag`."""
+        logs = self._temporary_directory(parent)
+        for member in self.members:
+            (logs / member.name).mkdir()
+            member.arguments += [flag, str(logs / member.name)]
 
     def __enter__(self) -> Cluster:
         try:
-            for member in self.members:
-                member.directory.mkdir(parents=True, exist_ok=True)
-                self.start(member)
-            self.wait_healthy(self.start_seconds)
+            self.start()
+            self.wait_for_feature_level()
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
+        with self._cleanup:
+            self.kill_all()
+
+    def wait_healthy(self, seconds: float | None = None) -> None:
+        """Waits until a linearizable read works on every member. Fails if a member has exited."""
         for member in self.members:
-            if member.process is not None and member.process.poll() is None:
-                member.process.send_signal(signal.SIGTERM)
-        for member in self.members:
-            if member.process is not None:
-                try:
-                    member.process.wait(_STOP_SECONDS)
-                except subprocess.TimeoutExpired:
-                    self.kill(member)
-        self._clean()
+            wait_until(f"healthy {self.kind} member {member.name}", member.healthy, seconds or self.start_seconds)
 
-    def _clean(self) -> None:
-        shutil.rmtree(self._root, ignore_errors=True)
+    def target(self, *, leader_only: bool = False) -> Target:
+        """Returns the target for the load generator."""
+        return self.target_of(*([self.leader()] if leader_only else self.members))
 
-    def stop(self, member: Member) -> None:
-        """Stops the member's process with SIGTERM."""
-        assert member.process is not None
-        member.process.send_signal(signal.SIGTERM)
-        member.process.wait(_STOP_SECONDS)
+    def target_of(self, *members: NodeProcess) -> Target:
+        """Returns a target that has only these members."""
+        endpoints = tuple(Endpoint("127.0.0.1", member.client_port) for member in members)
+        if self._certificates is None:
+            return Target(endpoints)
+        client = self._certificates.client
+        return Target(endpoints, True, Path(self._certificates.ca.file), Path(client.cert), Path(client.key))
 
-    def kill(self, member: Member) -> None:
-        """Kills the member's process with SIGKILL, and waits until it has exited."""
-        assert member.process is not None
-        member.process.kill()
-        member.process.wait()
-
-    def start(self, member: Member) -> None:
-        """Starts the member's process. Its output goes to ``log`` in its directory."""
-        with (member.directory / "log").open("ab") as log:
-            member.process = subprocess.Popen(self._command(member), stdout=log, stderr=log, stdin=subprocess.DEVNULL)
-
-    def replace(self, member: Member) -> None:
+    def replace(self, member: NodeProcess) -> None:
         """Replaces a member with a new, empty member. The caller must start it."""
-        self.stop(member)
-        other = next(one for one in self.members if one is not member)
-        endpoint = parse_endpoints(other.endpoint)[0][0]
-        with self.target().channel(endpoint) as channel:
+        member.stop()
+        with self.target(leader_only=True).channel() as channel:
             stub = rpc_pb2_grpc.ClusterStub(channel)
-            listed = stub.MemberList(rpc_pb2.MemberListRequest(), timeout=_START_SECONDS).members
+            listed = stub.MemberList(rpc_pb2.MemberListRequest(), timeout=START_SECONDS).members
             (gone,) = (one for one in listed if one.name == member.name)
-            stub.MemberRemove(rpc_pb2.MemberRemoveRequest(ID=gone.ID), timeout=_START_SECONDS)
-            stub.MemberAdd(rpc_pb2.MemberAddRequest(peerURLs=gone.peerURLs), timeout=_START_SECONDS)
-        self._wipe(member)
-        member.joins = True
+            stub.MemberRemove(rpc_pb2.MemberRemoveRequest(ID=gone.ID), timeout=START_SECONDS)
+        for directory in self._directories:
+            shutil.rmtree(directory / member.name)
+            (directory / member.name).mkdir()
+        self._add(member)
 
-    def _wipe(self, member: Member) -> None:
-        shutil.rmtree(member.directory / "data")
-
-    def wait_healthy(self, seconds: float = _START_SECONDS) -> None:
-        """Waits until every member answers ``/health`` with success, i.e. linearizable reads work on each."""
-        deadline = time.monotonic() + seconds
-        for member in self.members:
-            while not self._healthy(member):
-                assert member.process is not None
-                if member.process.poll() is not None or time.monotonic() > deadline:
-                    raise RuntimeError(f"{self.kind} member {member.name} did not become healthy:\n{member.log_tail()}")
-                time.sleep(0.05)
-
-    def _healthy(self, member: Member) -> bool:
-        try:
-            return bool(json.loads(self.get(member, "/health"))["health"] == "true")
-        except (OSError, ValueError, KeyError):
-            return False
+    def _add(self, member: NodeProcess, *, learner: bool = False) -> None:
+        with self.target(leader_only=True).channel() as channel:
+            request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=learner)
+            rpc_pb2_grpc.ClusterStub(channel).MemberAdd(request, timeout=START_SECONDS)
+        member.arguments += ["--initial-cluster", self.initial_cluster(), "--initial-cluster-state", "existing"]
 
     def endpoints(self, *, leader_only: bool = False) -> str:
         """All endpoints, comma-separated, or just the leader's."""
         return self.leader().endpoint if leader_only else ",".join(m.endpoint for m in self.members)
 
-    def leader(self) -> Member:
-        """Returns the member that reports itself as the leader."""
-        deadline = time.monotonic() + _START_SECONDS
-        while time.monotonic() < deadline:
-            for member in self.members:
-                try:
-                    if b"\netcd_server_is_leader 1" in self.get(member, "/metrics"):
-                        return member
-                except OSError:
-                    continue
-            time.sleep(0.1)
-        raise RuntimeError(f"no member of the {self.kind} cluster reports itself as the leader")
-
     def _metric_values(self, metric: str) -> list[int]:
         """Returns each member's value of a metric."""
         values = []
         for member in self.members:
-            page = self.get(member, "/metrics").decode()
+            page = member.get("/metrics")[1]
             found = re.search(rf"^{metric}(?:\{{[^}}]*\}})? (\S+)", page, flags=re.MULTILINE)
             if found is None:
                 raise RuntimeError(f"{member.name} does not report the metric {metric}")
@@ -333,13 +215,11 @@ class EtcdCluster(Cluster):
         extra: tuple[str, ...] = (),
         *,
         tls: bool = False,
+        wal_directory: Path | None = None,
     ) -> None:
-        super().__init__(size, directory, tls=tls)
-        self._binaries = binaries
-        self._extra = extra
-
-    def _command(self, member: Member) -> list[str]:
-        return [str(self._binaries / "etcd"), *self._urls(member), *self._extra]
+        super().__init__(size, directory, extra, partial(EtcdProcess, programs=binaries), tls)
+        if wal_directory is not None:
+            self._place_logs("--wal-dir", wal_directory)
 
 
 class RaftKVCluster(Cluster):
@@ -358,19 +238,12 @@ class RaftKVCluster(Cluster):
         *,
         tls: bool = False,
         binary: Path | None = None,
+        make: Callable[..., NodeProcess] = NodeProcess,
     ) -> None:
-        super().__init__(size, directory, tls=tls)
-        self._binary = binary or Path(sys.executable).with_name("raftkv")
-        self._adr = Path(tempfile.mkdtemp(prefix="raftkv-adr-", dir=adr_directory)) if adr_directory else None
-        self._extra = extra
-
-    def _command(self, member: Member) -> list[str]:
-        adr: list[str] = []
-        if self._adr is not None:
-            log_buffer = self._adr / member.name
-            log_buffer.mkdir(exist_ok=True)
-            adr = ["--adr-path", str(log_buffer), "--minimum-durability", "process"]
-        return [str(self._binary), "node", *self._urls(member), *adr, *self._extra]
+        flags = ("--minimum-durability", "process", *extra) if adr_directory else extra
+        super().__init__(size, directory, flags, partial(OtherBuild, binary=binary) if binary else make, tls)
+        if adr_directory is not None:
+            self._place_logs("--adr-path", adr_directory)
 
     def durability_levels(self) -> set[str]:
         """Returns the durability levels that the members detected.
@@ -380,21 +253,11 @@ class RaftKVCluster(Cluster):
         """
         levels: set[str] = set()
         for member in self.members:
-            found = _LEVEL.findall(self.get(member, "/metrics").decode())
+            found = _LEVEL.findall(member.get("/metrics")[1])
             if len(found) != 1:
                 raise RuntimeError(f"{member.name} does not report exactly one durability level")
             levels.update(found)
         return levels
-
-    def _wipe(self, member: Member) -> None:
-        super()._wipe(member)
-        if self._adr is not None:
-            shutil.rmtree(self._adr / member.name)
-
-    def _clean(self) -> None:
-        super()._clean()
-        if self._adr is not None:
-            shutil.rmtree(self._adr, ignore_errors=True)
 
 
 class ClusterWithStandbys(RaftKVCluster):
@@ -404,23 +267,13 @@ class ClusterWithStandbys(RaftKVCluster):
         super().__init__(voters + standbys, directory, adr_directory, ("--max-learners", str(max(1, standbys))))
         self._standbys = self.members[voters:]
         del self.members[voters:]
+        for member in self.members:
+            member.arguments += ["--initial-cluster", self.initial_cluster()]
 
-    def __enter__(self) -> Cluster:
-        super().__enter__()
-        try:
-            for member in self._standbys:
-                self._join(member)
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def _join(self, member: Member) -> None:
-        with self.target().channel(parse_endpoints(self.leader().endpoint)[0][0]) as channel:
-            request = rpc_pb2.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{member.peer_port}"], isLearner=True)
-            rpc_pb2_grpc.ClusterStub(channel).MemberAdd(request, timeout=_START_SECONDS)
-        self.members.append(member)
-        member.joins = True
-        member.directory.mkdir(parents=True, exist_ok=True)
-        self.start(member)
-        self.wait_healthy()
+    def start(self) -> None:
+        super().start()
+        for member in self._standbys:
+            self.members.append(member)
+            self._add(member, learner=True)
+            member.start()
+            self.wait_healthy()

@@ -22,11 +22,12 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.clusters import Cluster, Member, interrupt_on_sigterm
+from benchmarks.clusters import Cluster, interrupt_on_sigterm
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import STALL_SECONDS, Stalled, Wanted, run_through_stall
 from benchmarks.target_types import Setup
 from benchmarks.targets import COLUMNS
+from tests.support.server.processes import NodeProcess
 
 _SAMPLE_SECONDS = 0.05
 _SPANS = {
@@ -101,7 +102,7 @@ class Watcher:
         sample.add_machine()
         return sample
 
-    def _kinds(self, member: Member) -> dict[str, str]:
+    def _kinds(self, member: NodeProcess) -> dict[str, str]:
         role = "leader" if member is self._leader else "followers"
         return {name: f"{kind}, {role}" for name, kind in _KINDS.items()}
 

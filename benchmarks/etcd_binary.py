@@ -11,9 +11,8 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from tools.debian import unpacked
+from tests.support.server.etcd_process import etcd_programs
 
-_DEBIAN_PACKAGES = ("etcd-server", "etcd-client")
 _TOOLS = ("etcdctl", "etcdutl")
 _VERSION_SECONDS = 60
 
@@ -53,8 +52,8 @@ def etcd_directory() -> Path:
         (directory / "etcd").symlink_to(binary)
         for name in _TOOLS:
             tool = binary.with_name(name)
-            (directory / name).symlink_to(tool if tool.exists() else unpacked(_DEBIAN_PACKAGES) / name)
+            (directory / name).symlink_to(tool if tool.exists() else etcd_programs() / name)
     else:
-        directory = unpacked(_DEBIAN_PACKAGES)
+        directory = etcd_programs()
     print(f"etcd {etcd_version(directory)} ({selected or 'Debian'})", flush=True)
     return directory

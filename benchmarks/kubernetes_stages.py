@@ -23,8 +23,9 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.clusters import Cluster, Member
+from benchmarks.clusters import Cluster
 from benchmarks.stages import Figures, Session, Wanted, busiest_seconds, record_idle_cpus
+from tests.support.server.processes import NodeProcess
 
 _DIGITS = 8
 _MILLION = 1_000_000
@@ -186,7 +187,7 @@ def million(cluster: Cluster, wanted: Wanted) -> Figures:
     if wanted.any(["million-compacts", "million-compaction"]):
         found["million-compacts"], p99 = nodes.during_renewals(lambda: nodes.compact(nodes.target.revision()))
         found["million-compaction"] = p99 / alone
-    for name, away in (("million-restart", cluster.stop), ("million-joins", cluster.replace)):
+    for name, away in (("million-restart", NodeProcess.stop), ("million-joins", cluster.replace)):
         if wanted.any([name, f"{name}-p99"]):
             away(follower)
             found[name], p99 = nodes.during_renewals(lambda: _until_it_serves(cluster, follower))
@@ -194,9 +195,9 @@ def million(cluster: Cluster, wanted: Wanted) -> Figures:
     return found
 
 
-def _until_it_serves(cluster: Cluster, member: Member) -> None:
+def _until_it_serves(cluster: Cluster, member: NodeProcess) -> None:
     """Starts a member and waits for its first linearizable read."""
-    cluster.start(member)
+    member.start()
     cluster.wait_healthy(_TIMEOUT_SECONDS)
 
 
@@ -292,7 +293,7 @@ def _watcher_at_full_rate(nodes: Nodes, seconds: float) -> Figures:
     return {"watcher-full": more / outcome.snapshot.events.count}
 
 
-def _cpu(who: Cluster | Member, load: Callable[[], Outcome]) -> float:
+def _cpu(who: Cluster | NodeProcess, load: Callable[[], Outcome]) -> float:
     """Returns the CPU time per call of a cluster or a member, in microseconds."""
     before = who.cpu_seconds()
     outcome = load()

@@ -5,18 +5,15 @@ The stages with pods use three members in disk mode. The defragmentation needs a
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-import grpc
 from raftkv_node.bench import workloads
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.flags import parse_endpoints
 
 from benchmarks import pods
-from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster
 from benchmarks.load_generator import PREFIX, Result, run_plan
 from benchmarks.stages import Figures, Session, Wanted, record_idle_cpus
 from benchmarks.target_types import Column, Row, Stage, plain
@@ -56,11 +53,6 @@ class _PodSession(Session):
         )
         self.keys += count
         return result
-
-    @contextmanager
-    def channel(self, member: Member) -> Iterator[grpc.Channel]:
-        with self.target.channel(parse_endpoints(member.endpoint)[0][0]) as channel:
-            yield channel
 
 
 def _slices(count: int) -> list[tuple[bytes, bytes]]:
@@ -102,7 +94,7 @@ def pod_ranges(cluster: Cluster, wanted: Wanted) -> Figures:
     session.put_pods(_RANGES * _RANGE_BYTES)
     session.settle()
     leader = cluster.leader()
-    with session.channel(leader) as channel:
+    with cluster.target_of(leader).channel() as channel:
         before = leader.cpu_seconds()
         received = _read_bytes(rpc_pb2_grpc.KVStub(channel), _slices(_RANGES))
         seconds = leader.cpu_seconds() - before
@@ -116,7 +108,7 @@ def pod_defragmentation(cluster: Cluster, wanted: Wanted) -> Figures:
     session = _PodSession(cluster, wanted)
     session.put_pods(_DEFRAGMENTED_BYTES)
     percents = _slices(100)
-    with session.channel(cluster.leader()) as channel:
+    with cluster.target_of(cluster.leader()).channel() as channel:
         kv = rpc_pb2_grpc.KVStub(channel)
         for key, end in percents[:_DELETED_PERCENT]:
             deleted = kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=key, range_end=end), timeout=_CALL_SECONDS)
@@ -124,10 +116,10 @@ def pod_defragmentation(cluster: Cluster, wanted: Wanted) -> Figures:
         live = _read_bytes(kv, percents[_DELETED_PERCENT:])
     session.settle()  # Only the leader is known to have finished the compaction.
     for member in cluster.members:
-        with session.channel(member) as channel:
+        with cluster.target_of(member).channel() as channel:
             rpc_pb2_grpc.MaintenanceStub(channel).Defragment(rpc_pb2.DefragmentRequest(), timeout=_CALL_SECONDS)
     session.settle()
-    return {"pod-defrag": max(bytes_outside_log(member.directory / "data") for member in cluster.members) / live}
+    return {"pod-defrag": max(bytes_outside_log(member.data_dir) for member in cluster.members) / live}
 
 
 def spread_reads(cluster: Cluster, wanted: Wanted) -> Figures:

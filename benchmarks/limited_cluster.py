@@ -2,11 +2,32 @@
 
 from __future__ import annotations
 
-import time
+from functools import partial
 from pathlib import Path
 
-from benchmarks.clusters import Cluster, Member, RaftKVCluster
+from benchmarks.clusters import RaftKVCluster
 from tests.support.server.containers import DOCKER_SECONDS, ContainerMember, docker, import_empty_image
+from tests.support.server.processes import wait_until
+
+
+class _LimitedMember(ContainerMember):
+    """A member in a container, whose `pid` is that of the member instead of `docker run`."""
+
+    _pid = 0
+
+    @property
+    def pid(self) -> int:
+        return self._pid
+
+    def start(self) -> None:
+        super().start()
+        wait_until(f"container of {self.name}", self._find_pid, DOCKER_SECONDS)
+
+    def _find_pid(self) -> bool:
+        assert self.running, f"the container of {self.name} did not start:\n{self.log_text()[-2000:]}"
+        found = int(docker("inspect", "--format={{.State.Pid}}", self.container).stdout.strip() or 0)
+        self._pid = found or self._pid
+        return bool(found)
 
 
 class LimitedCluster(RaftKVCluster):
@@ -16,48 +37,12 @@ class LimitedCluster(RaftKVCluster):
     """
 
     def __init__(self, size: int, directory: Path, extra: tuple[str, ...], limit_bytes: int) -> None:
-        super().__init__(size, directory, extra=extra)
+        image, limits = import_empty_image(), (f"--memory={limit_bytes}", f"--memory-swap={limit_bytes}")
+        super().__init__(size, directory, extra=extra, make=partial(_LimitedMember, image=image, limits=limits))
+        self._cleanup.callback(docker, "image", "rm", "--force", image)
         self._limit_bytes = limit_bytes
-        self._image = ""
-        self._containers: dict[str, ContainerMember] = {}
 
-    def __enter__(self) -> Cluster:
-        self._image = import_empty_image()
-        super().__enter__()
-        try:
-            if (found := set(self._metric_values("raftkv_memory_limit_bytes"))) != {self._limit_bytes}:
-                raise RuntimeError(f"the members detect memory limits of {found} bytes instead of {self._limit_bytes}")
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def _command(self, member: Member) -> list[str]:
-        return [*self._containers[member.name].command_prefix(), *super()._command(member)]
-
-    def start(self, member: Member) -> None:
-        """Starts the member in a new container, and waits until its process exists."""
-        limits = (f"--memory={self._limit_bytes}", f"--memory-swap={self._limit_bytes}")
-        container = self._containers[member.name] = ContainerMember(
-            member.name, member.directory, member.client_port, member.peer_port, image=self._image, limits=limits
-        )
-        super().start(member)
-        assert member.process is not None
-        deadline = time.monotonic() + DOCKER_SECONDS
-        while not (pid := int(docker("inspect", "--format={{.State.Pid}}", container.container).stdout.strip() or 0)):
-            if member.process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"the container of member {member.name} did not start:\n{member.log_tail()}")
-            time.sleep(0.05)
-        member.contained_pid = pid
-
-    def kill(self, member: Member) -> None:
-        """Kills the member's container. `docker run` forwards SIGTERM, but it cannot forward SIGKILL."""
-        assert member.process is not None
-        docker("kill", self._containers[member.name].container)
-        member.process.wait(DOCKER_SECONDS)
-
-    def _clean(self) -> None:
-        for container in self._containers.values():
-            docker("rm", "--force", container.container)
-        docker("image", "rm", "--force", self._image)
-        super()._clean()
+    def start(self) -> None:
+        super().start()
+        if (found := set(self._metric_values("raftkv_memory_limit_bytes"))) != {self._limit_bytes}:
+            raise RuntimeError(f"the members detect memory limits of {found} bytes instead of {self._limit_bytes}")

@@ -21,21 +21,22 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.clusters import Cluster, Member, RaftKVCluster, interrupt_on_sigterm
+from benchmarks.clusters import Cluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.compare_with_etcd import this_machine
 from benchmarks.load_generator import KEY_BYTES, PREFIX, run_plan
+from tests.support.server.processes import NodeProcess
 
 _MEBIBYTE = 1 << 20
 _SECONDS = 120.0
 
 
-def entries(member: Member) -> int:
+def entries(member: NodeProcess) -> int:
     """The index of the last committed entry."""
     with grpc.insecure_channel(member.endpoint) as channel:
         return int(rpc_pb2_grpc.MaintenanceStub(channel).Status(rpc_pb2.StatusRequest(), timeout=_SECONDS).raftIndex)
 
 
-def is_kept_alive(member: Member, lease: int) -> bool:
+def is_kept_alive(member: NodeProcess, lease: int) -> bool:
     """Whether a keep-alive for the lease succeeds, which requires a leader."""
     request = rpc_pb2.LeaseKeepAliveRequest(ID=lease - (1 << 64))
     with grpc.insecure_channel(member.endpoint) as channel:
@@ -43,14 +44,6 @@ def is_kept_alive(member: Member, lease: int) -> bool:
             return next(rpc_pb2_grpc.LeaseStub(channel).LeaseKeepAlive(iter([request]), timeout=1)).TTL > 0
         except grpc.RpcError:
             return False
-
-
-def serves(cluster: Cluster, member: Member) -> bool:
-    """Whether the member serves clients."""
-    try:
-        return b'"true"' in cluster.get(member, "/health")
-    except OSError:
-        return False
 
 
 def seconds_until(condition: Callable[[], bool]) -> float:
@@ -99,12 +92,10 @@ def main() -> None:
             print(f"memory of {member.name}{' (leader)' if member is leader else ''}: {grown:,.0f} MiB more")
         keep_alives(cluster, plan, options.leases, options.keep_alives)
         follower = next(member for member in cluster.members if member is not leader)
-        cluster.stop(follower)
-        cluster.start(follower)
-        print(f"time until a restarted member serves: {seconds_until(lambda: serves(cluster, follower)):.1f} s")
-        assert leader.process is not None
-        leader.process.kill()
-        leader.process.wait()
+        follower.stop()
+        follower.start()
+        print(f"time until a restarted member serves: {seconds_until(follower.healthy):.1f} s")
+        leader.kill()
         took = seconds_until(lambda: is_kept_alive(follower, plan.first_lease))
         print(f"time until keep-alives succeed after the leader is killed: {took:.1f} s")
 

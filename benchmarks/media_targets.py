@@ -16,7 +16,7 @@ from pathlib import Path
 from raftkv_node.bench import workloads
 
 from benchmarks import stages
-from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster
 from benchmarks.load_generator import Result
 from benchmarks.slow_disk import SlowDisk
 from benchmarks.stages import Figures, Session, Wanted
@@ -33,21 +33,6 @@ _IDLE_DEADLINE_SECONDS = 25.0
 # A local disk uses at least 4 KiB of the buffer for each sync, so it needs a larger buffer to absorb a stall.
 LOCAL_DISK = ("--adr-medium=local-disk", "--adr-size=256Mi")
 MEMORY = ("--adr-medium=memory",)
-
-
-class EtcdWithFastLog(EtcdCluster):
-    """An etcd cluster with its data directories in ``data_volume`` and its write-ahead logs in ``fast_disk``."""
-
-    def __init__(self, size: int, binaries: Path, data_volume: Path, fast_disk: Path) -> None:
-        super().__init__(size, binaries, data_volume)
-        self._logs = tempfile.TemporaryDirectory(prefix="etcd-wal-", dir=fast_disk)
-
-    def _command(self, member: Member) -> list[str]:
-        return [*super()._command(member), "--wal-dir", f"{self._logs.name}/{member.name}"]
-
-    def _clean(self) -> None:
-        super()._clean()
-        self._logs.cleanup()
 
 
 def on_slow_volumes(disk: SlowDisk) -> Callable[[Cluster, Wanted], Figures]:
@@ -131,7 +116,7 @@ MEDIA_COLUMNS: dict[str, Column] = {
     "etcd-wal-slow": Column(
         "etcd, --wal-dir on the fast disk, slow data volume",
         "power",
-        lambda s: EtcdWithFastLog(_MEMBERS, s.etcd, s.slow_disk().directory, _fast_disk(s)),
+        lambda s: EtcdCluster(_MEMBERS, s.etcd, s.slow_disk().directory, wal_directory=_fast_disk(s)),
     ),
 }
 

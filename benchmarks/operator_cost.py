@@ -34,12 +34,11 @@ from raftkv_operator.loop import REPAIR_SECONDS
 from raftkv_playground.client import ApiClient, Informer
 from raftkv_playground.objects import condition_true
 
-from benchmarks.clusters import process_resident_bytes
 from benchmarks.fake_fleet import Fleet
 from benchmarks.time_to_available import CLUSTERS, starts
 from benchmarks.time_to_available import report as report_starts
 from tests.e2e.kube import playground
-from tests.support.machine import cpu_seconds
+from tests.support.machine import cpu_seconds, memory_bytes
 
 ROOT: Final = Path(__file__).parents[1]
 NAMESPACE: Final = "default"
@@ -115,7 +114,7 @@ class Operator:
 
     def memory_bytes(self) -> int:
         """Resident memory."""
-        return process_resident_bytes(self.pid)
+        return memory_bytes(self.pid, "VmRSS")
 
 
 class Bench:

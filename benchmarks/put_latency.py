@@ -17,9 +17,10 @@ from pathlib import Path
 from raftkv_node.bench import workloads
 from raftkv_node.server.metrics.counters import STAGES
 
-from benchmarks.clusters import Member, RaftKVCluster, interrupt_on_sigterm
+from benchmarks.clusters import RaftKVCluster, interrupt_on_sigterm
 from benchmarks.load_generator import run_plan
 from benchmarks.stages import record_idle_cpus, wait_until_idle
+from tests.support.server.processes import NodeProcess
 
 KEYS = 50_000
 _SAMPLE = re.compile(r'^raftkv_commit_duration_seconds_sum\{.*?stage="(\w+)".*?\} (\S+)$', flags=re.MULTILINE)
@@ -35,10 +36,10 @@ class Sample:
     turns: dict[str, float]
 
 
-def take_sample(cluster: RaftKVCluster, leader: Member) -> Sample:
+def take_sample(cluster: RaftKVCluster, leader: NodeProcess) -> Sample:
     """Takes a sample. CPU time is read first, to exclude the cost of serving this sample's metrics pages."""
     cpu = {member.name: member.cpu_seconds() for member in cluster.members}
-    pages = {member.name: cluster.get(member, "/metrics").decode() for member in cluster.members}
+    pages = {member.name: member.get("/metrics")[1] for member in cluster.members}
     sums = {stage: float(value) for stage, value in _SAMPLE.findall(pages[leader.name])}
     turns = {name: float(_TURNS.findall(page)[0]) for name, page in pages.items()}
     return Sample(sums, cpu, turns)

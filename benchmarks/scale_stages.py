@@ -26,12 +26,13 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks import pods
-from benchmarks.clusters import Cluster, Member
+from benchmarks.clusters import Cluster
 from benchmarks.kubernetes_stages import Nodes
 from benchmarks.load_generator import KEY_BYTES, target_of
 from benchmarks.snapshot_save import restore, save
 from benchmarks.stages import IDLE_DEADLINE_SECONDS, Figures, Wanted, record_idle_cpus, wait_until_idle
 from tests.support.machine import memory_bytes
+from tests.support.server.processes import NodeProcess
 
 WRITES_PER_SECOND = 200
 """The light load: the Lease renewals of 2,000 nodes."""
@@ -65,7 +66,7 @@ class Contents:
     history_hash: int
 
 
-def contents(member: Member, revision: int) -> Contents:
+def contents(member: NodeProcess, revision: int) -> Contents:
     """Returns a summary of the member's own data up to a revision. The member reads all of that data."""
     target = target_of(member.endpoint)
     count = rpc_pb2.RangeRequest(key=_PODS.prefix, range_end=_PODS.end, count_only=True, serializable=True)
@@ -175,7 +176,7 @@ class ScaleRun:
             for member in cluster.members:
                 assert member.process is not None
                 if (code := member.process.poll()) is not None:
-                    raise RuntimeError(f"member {member.name} exited with code {code}:\n{member.log_tail()}")
+                    raise RuntimeError(f"member {member.name} exited with code {code}:\n{member.log_text()[-2000:]}")
 
     def _settle(self, cluster: Cluster) -> None:
         if not wait_until_idle(cluster, IDLE_DEADLINE_SECONDS * min(1.0, self.gigabytes)):
@@ -215,7 +216,7 @@ class ScaleRun:
                 f"but {keys} pods were written in {2 * keys} revisions"
             )
 
-    def _verify(self, member: Member) -> None:
+    def _verify(self, member: NodeProcess) -> None:
         if (found := contents(member, self._revision)) != self._expected:
             raise RuntimeError(f"member {member.name} has {found}, but the leader had {self._expected}")
 
@@ -232,7 +233,7 @@ class ScaleRun:
         cluster, member, figures = nodes.cluster, _follower(nodes.cluster), Figures()
 
         def restart() -> None:
-            cluster.kill(member)
+            member.kill()
             began = time.monotonic()
             _start_and_wait(cluster, member)
             figures["restart"] = time.monotonic() - began
@@ -248,7 +249,7 @@ class ScaleRun:
     def _catch_up(self, nodes: Nodes) -> None:
         """Replaces a follower with an empty member, and measures the time from its start to a linearizable read."""
         cluster, member = nodes.cluster, _follower(nodes.cluster)
-        cluster.kill(member)
+        member.kill()
         cluster.replace(member)
         seconds, p99 = self._during_writes(nodes, "catch-up", lambda: _start_and_wait(cluster, member))
         self._verify(member)
@@ -285,18 +286,18 @@ class ScaleRun:
         self._record(figures)
 
 
-def _follower(cluster: Cluster) -> Member:
+def _follower(cluster: Cluster) -> NodeProcess:
     """Returns a follower, or the leader if it is the only member."""
     leader = cluster.leader()
     return next((member for member in cluster.members if member is not leader), leader)
 
 
-def _start_and_wait(cluster: Cluster, member: Member) -> None:
-    cluster.start(member)
+def _start_and_wait(cluster: Cluster, member: NodeProcess) -> None:
+    member.start()
     cluster.wait_healthy(_TIMEOUT_SECONDS)
     deadline = time.monotonic() + _TIMEOUT_SECONDS
     # RaftKV adds a voter as a learner, and promotes it when it has caught up. A learner rejects most requests.
-    while b"\netcd_server_is_learner 1" in cluster.get(member, "/metrics"):
+    while member.metric("etcd_server_is_learner"):
         if time.monotonic() > deadline:
-            raise RuntimeError(f"member {member.name} was not promoted:\n{member.log_tail()}")
+            raise RuntimeError(f"member {member.name} was not promoted:\n{member.log_text()[-2000:]}")
         time.sleep(_PROMOTION_POLL_SECONDS)

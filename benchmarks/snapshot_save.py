@@ -22,11 +22,12 @@ from tempfile import TemporaryDirectory
 
 from raftkv_node.bench import workloads
 
-from benchmarks.clusters import Cluster, EtcdCluster, Member, RaftKVCluster, interrupt_on_sigterm
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.etcd_binary import etcd_directory
 from benchmarks.load_generator import Result, run_plan
 from benchmarks.snapshot_restore import make
 from benchmarks.stages import record_idle_cpus, wait_until_idle
+from tests.support.server.processes import NodeProcess
 
 COMPILED = Path(__file__).parents[1] / "build" / "compiled"
 RAFTKV = Path(sys.executable).with_name("raftkv")
@@ -75,7 +76,7 @@ class Saving:
             self.child_bytes = max(self.child_bytes, self._leader.children_anonymous_bytes())
 
 
-def save(member: Member, file: Path, etcdctl: Path) -> None:
+def save(member: NodeProcess, file: Path, etcdctl: Path) -> None:
     """Saves a member's snapshot to a file."""
     command = [str(etcdctl), "--endpoints", member.endpoint, "snapshot", "save", str(file)]
     subprocess.run(command, check=True, capture_output=True, timeout=_TIMEOUT_SECONDS)
@@ -84,12 +85,11 @@ def save(member: Member, file: Path, etcdctl: Path) -> None:
 def restore(cluster: Cluster, file: Path, binary: Path) -> None:
     """Restores the data directories of all members from a snapshot."""
     for member in cluster.members:
-        peer = f"http://127.0.0.1:{member.peer_port}"
         command = [
-            *(binary, "snapshot", "restore", file, "--data-dir", member.directory / "data", "--name", member.name),
-            *("--initial-cluster", cluster.initial_cluster(), "--initial-advertise-peer-urls", peer),
+            *(binary, "snapshot", "restore", file, "--data-dir", member.data_dir, "--name", member.name),
+            *("--initial-cluster", cluster.initial_cluster(), "--initial-advertise-peer-urls", member.peer_url),
         ]
-        member.directory.mkdir(parents=True)
+        member.folder.mkdir(parents=True)
         subprocess.run(list(map(str, command)), check=True, capture_output=True, timeout=_TIMEOUT_SECONDS)
 
 

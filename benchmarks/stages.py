@@ -26,9 +26,10 @@ from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan, Watchers
 
-from benchmarks.clusters import Cluster, Member
+from benchmarks.clusters import Cluster
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES, Result, run_plan
 from benchmarks.slow_disk import SlowDisk
+from tests.support.server.processes import NodeProcess
 
 Figures = dict[str, float]
 IDLE_DEADLINE_SECONDS = 240.0
@@ -203,7 +204,7 @@ def renewals(cluster: Cluster, wanted: Wanted) -> Figures:
     return found
 
 
-def busiest_seconds(member: Member, before: dict[int, float]) -> float:
+def busiest_seconds(member: NodeProcess, before: dict[int, float]) -> float:
     """Returns the CPU time that the member's busiest thread has used since the sample ``before``."""
     return max(now - before.get(thread, 0.0) for thread, now in member.thread_seconds().items())
 
@@ -399,9 +400,9 @@ def restart(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures the time from starting a stopped member with 1,000,000 keys to its first linearizable read."""
     Session(cluster, wanted).fill(1_000_000)
     (member,) = cluster.members
-    cluster.stop(member)
+    member.stop()
     began = time.monotonic()
-    cluster.start(member)
+    member.start()
     cluster.wait_healthy()
     return {"restart": time.monotonic() - began}
 

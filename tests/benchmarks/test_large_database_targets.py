@@ -42,8 +42,8 @@ def test_every_stored_pod_is_named_after_its_key(cluster: Cluster) -> None:
 
 def test_the_size_of_a_data_directory_excludes_the_log_that_a_member_writes(cluster: Cluster) -> None:
     (member,) = cluster.members
-    cluster.stop(member)
-    data = member.directory / "data"
+    member.stop()
+    data = member.data_dir
     before = bytes_outside_log(data)
     segments = list(data.rglob("*.seg"))
     assert segments

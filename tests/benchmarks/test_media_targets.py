@@ -30,7 +30,7 @@ def setup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Setup:
 @pytest.mark.parametrize(("column", "pattern"), [("local-slow", "*.ring"), ("etcd-wal-slow", "*.wal")])
 def test_only_the_log_is_on_the_fast_disk(column: str, pattern: str, setup: Setup, tmp_path: Path) -> None:
     with MEDIA_COLUMNS[column].make(setup) as cluster:
-        assert cluster.members[0].directory.is_relative_to(tmp_path / "slow")
+        assert cluster.members[0].folder.is_relative_to(tmp_path / "slow")
         assert list((tmp_path / "fast").rglob(pattern))
         assert not list((tmp_path / "slow").rglob(pattern))
     assert not list((tmp_path / "fast").iterdir())

@@ -11,10 +11,11 @@ import pytest
 from raftkv_client import Client
 
 from benchmarks import scale, scale_stages, stages
-from benchmarks.clusters import Cluster, Member, RaftKVCluster
+from benchmarks.clusters import Cluster, RaftKVCluster
 from benchmarks.scale_stages import ScaleRun, Store
 from benchmarks.snapshot_save import RAFTKV
 from tests.support.server.etcd_process import etcd_programs
+from tests.support.server.processes import NodeProcess
 
 
 def test_the_tables_judge_the_ratio_to_etcd_and_the_growth_between_sizes() -> None:
@@ -69,7 +70,7 @@ def test_a_member_with_other_data_fails_its_step_and_the_run_continues_and_clean
 ) -> None:
     start_and_wait = scale_stages._start_and_wait
 
-    def start_and_lose_a_pod(cluster: Cluster, member: Member) -> None:
+    def start_and_lose_a_pod(cluster: Cluster, member: NodeProcess) -> None:
         start_and_wait(cluster, member)
         with Client(member.endpoint) as client:
             client.delete(scale_stages._PODS.key(0))

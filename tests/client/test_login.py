@@ -10,7 +10,7 @@ import pytest
 from raftkv_client import Client, PermissionDenied, Tls, Unavailable
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.client.clusters import Member, endpoints, members
+from tests.support.client.clusters import endpoints, make_member, members
 from tests.support.engine.certificates import Authority
 from tests.support.machine import free_ports
 from tests.support.server.processes import Cluster, channel
@@ -70,23 +70,16 @@ def test_tokens_that_a_restart_forgot_are_renewed(guarded: Cluster) -> None:
         assert next(watch).kv.value == b"2"
 
 
-class TlsMember(Member):
-    """A member whose clients come by TLS."""
-
-    def command(self) -> list[str]:
-        port = f"://127.0.0.1:{self.client_port}"
-        return [one.replace(f"http{port}", f"https{port}") for one in super().command()]
-
-
 def test_certificates_on_both_sides(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     server, mine = authority.pair("server"), authority.pair("client")
-    member = TlsMember("n1", tmp_path / "n1", *free_ports(2))
+    member = make_member("n1", tmp_path / "n1", *free_ports(2))
+    address = f"https://{member.endpoint}"
     member.arguments = [
+        *("--listen-client-urls", address, "--advertise-client-urls", address),
         *("--initial-cluster", f"n1={member.peer_url}", "--client-cert-auth"),
         *("--cert-file", server.cert, "--key-file", server.key, "--trusted-ca-file", authority.file),
     ]
-    address = f"https://{member.endpoint}"
     member.start()
     try:
         with Client(address, tls=Tls(authority.file, mine.cert, mine.key), timeout=60) as client:

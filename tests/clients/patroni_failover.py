@@ -19,8 +19,8 @@ from typing import Any
 
 from tests.clients.patroni_members import TTL_SECONDS, Database
 from tests.support.engine.certificates import Authority
+from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import Cluster, NodeProcess, cluster, wait_until
-from tools.debian import unpacked
 
 START_SECONDS = 120
 
@@ -49,7 +49,7 @@ class SecureMember(NodeProcess):
 
 def guarded(store: Cluster, authority: str) -> dict[str, Any]:
     """Enables auth with users and roles as an administrator would, and returns Patroni's connection settings."""
-    etcdctl = str(unpacked(("etcd-server", "etcd-client")) / "etcdctl")
+    etcdctl = str(etcd_programs() / "etcdctl")
     for words in (
         "user add root:secret",
         "user grant-role root root",

@@ -25,8 +25,8 @@ from tests.clients import patroni_members
 from tests.clients.applications import APPLICATIONS
 from tests.clients.known_failures import KNOWN
 from tests.clients.suites import SUITES, Suite
+from tests.support.server.etcd_process import etcd_programs
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
-from tools.debian import unpacked
 
 OWN_NETWORK = (
     *("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"),
@@ -131,7 +131,7 @@ def missing(chosen: list[str]) -> str | None:
     if subprocess.run([*OWN_NETWORK, "true"], capture_output=True, check=False).returncode:
         return "this user may not make a network of its own (unshare)"
     try:
-        unpacked(("etcd-server", "etcd-client"))
+        etcd_programs()
         for name in APPLICATIONS.keys() & chosen:
             APPLICATIONS[name].install()
     except PackageUnavailable as error:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conformance.etcd.run import EtcdProcess
 from tests.kubernetes.control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer, programs, running
+from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import Cluster, cluster
 
 

@@ -26,6 +26,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from tests.kubernetes.control_plane import START_SECONDS, ApiServer, running
 from tests.support.engine.certificates import Authority
 from tests.support.machine import free_ports
+from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, cluster
 from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_user, enable, grant
 
@@ -51,25 +52,23 @@ def prefix_end(tenant: str) -> bytes:
     return f"/tenants/{tenant}0".encode()
 
 
+@dataclass
+class EtcdWithTlsPort(EtcdProcess):
+    """An etcd member with a second client port, because etcd serves either TLS or plaintext on each."""
+
+    tls_endpoint: str = field(default_factory=lambda: f"127.0.0.1:{free_ports(1)[0]}")
+
+    def command(self) -> list[str]:
+        urls = f"--listen-client-urls=http://{self.endpoint},https://{self.tls_endpoint}"
+        return [*super().command(), urls, "--log-level=error"]
+
+
 class AuditedMember(NodeProcess):
     """A RaftKV member that records the writes of the tenant that fills its quota."""
 
     def command(self) -> list[str]:
         audit = (f"--audit-log-path={self.folder / 'audit.log'}", f"--audit-write-prefixes={prefix(FILLER).decode()}")
         return [*super().command(), "--client-tls=both", *audit]
-
-
-class EtcdMember(NodeProcess):
-    """An etcd member, for comparison. It needs a second client port, because it serves TLS or plaintext on each."""
-
-    def __init__(self, binary: Path, name: str, folder: Path, client_port: int, peer_port: int) -> None:
-        super().__init__(name, folder, client_port, peer_port)
-        self._binary = binary
-        self.tls_endpoint = f"127.0.0.1:{free_ports(1)[0]}"
-
-    def command(self) -> list[str]:
-        urls = f"--listen-client-urls=http://{self.endpoint},https://{self.tls_endpoint}"
-        return [str(self._binary), *super().command()[2:], urls, "--log-level=error"]
 
 
 @dataclass
@@ -203,7 +202,9 @@ def hosted_tenants(folder: Path, mode: str = "adr", etcd: Path | None = None) ->
     # An API server cannot log in with a password, so its certificate identifies it. The other tenants use plaintext.
     tls = ("--client-cert-auth", f"--trusted-ca-file={authority.file}")
     flags = (*tls, f"--cert-file={server.cert}", f"--key-file={server.key}", "--bcrypt-cost=4")
-    with cluster(folder, 3, mode, flags, partial(EtcdMember, etcd) if etcd else AuditedMember) as members:
+    with cluster(
+        folder, 3, mode, flags, partial(EtcdWithTlsPort, programs=etcd.parent) if etcd else AuditedMember
+    ) as members:
         root = enable(members.members[0])
         admin = admin_pb2_grpc.AdminStub(root.channel)
         for tenant in TENANTS:
@@ -218,7 +219,7 @@ def hosted_tenants(folder: Path, mode: str = "adr", etcd: Path | None = None) ->
             "--etcd-compaction-interval=0",  # compaction affects all tenants, and requires the root role
             *(f"--etcd-cafile={authority.file}", f"--etcd-certfile={client.cert}", f"--etcd-keyfile={client.key}"),
         )
-        endpoints = [one.tls_endpoint if isinstance(one, EtcdMember) else one.endpoint for one in members.members]
+        endpoints = [one.tls_endpoint if isinstance(one, EtcdWithTlsPort) else one.endpoint for one in members.members]
         api = ApiServer(folder / "api", [f"https://{endpoint}" for endpoint in endpoints], storage)
         with running(api):
             api.wait_ready()

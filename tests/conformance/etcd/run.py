@@ -25,22 +25,13 @@ from tests.conformance.etcd.operations import Operation, View, operation
 from tests.conformance.etcd.responses import Hashes, Normal, differences
 from tests.conformance.etcd.servers import Answer, Side
 from tests.conformance.etcd.shrinking import fewest
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.server.etcd_process import EtcdProcess, etcd_programs
+from tests.support.server.processes import cluster, wait_until
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
-from tools.debian import unpacked
 
 SERIES = 250
 """Number of operations in a series."""
 FLAGS = ("--bcrypt-cost", "4")
-
-
-class EtcdProcess(NodeProcess):
-    """A member of the real etcd."""
-
-    def command(self) -> list[str]:
-        """Runs the etcd binary with the same flags."""
-        etcd = unpacked(("etcd-server", "etcd-client")) / "etcd"
-        return [str(etcd), *super().command()[2:], "--log-level", "error"]
 
 
 @dataclass(frozen=True)
@@ -122,9 +113,9 @@ def pair(folder: Path) -> Iterator[Pair]:
     Raises:
         PackageUnavailable: etcd is not available.
     """
-    unpacked(("etcd-server", "etcd-client"))
+    etcd_programs()
     with (
-        cluster(folder / "etcd", 1, "disk", FLAGS, make=EtcdProcess) as etcd,
+        cluster(folder / "etcd", 1, "disk", (*FLAGS, "--log-level", "error"), make=EtcdProcess) as etcd,
         cluster(folder / "raftkv", 1, "adr", FLAGS) as ours,
     ):
         sides = [Side(one.members[0].endpoint) for one in (etcd, ours)]

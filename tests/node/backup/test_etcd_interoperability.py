@@ -11,8 +11,7 @@ import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2, kv_pb2, rpc_pb2, rpc_pb2_grpc
 
-from tests.support.backup.etcd_server import etcd
-from tests.support.server.etcd_process import etcd_programs
+from tests.support.server.etcd_process import etcd, etcd_programs
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
 
 Metadata = Sequence[tuple[str, str]]

@@ -14,7 +14,7 @@ from raftkv_node.backup.etcd_file import write_snapshot
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import admin_pb2, rpc_pb2
 
-from tests.support.backup.etcd_server import etcd
+from tests.support.server.etcd_process import etcd
 from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 from tests.support.server.users import Client, add_user, enable
 from tools.conda import installed

@@ -1,6 +1,6 @@
 """Clusters for the Python client's tests. They run RaftKV, or a real etcd if CLIENT_TESTS=etcd.
 
-CLIENT_TESTS may also be the path of an etcd binary.
+CLIENT_TESTS may also be the path of a binary named etcd.
 """
 
 from __future__ import annotations
@@ -8,31 +8,23 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
+from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster
-from tools.debian import unpacked
 
 ETCD = os.environ.get("CLIENT_TESTS", "")
-
-
-class EtcdProcess(NodeProcess):
-    """A member of a real etcd, which takes the same flags."""
-
-    def command(self) -> list[str]:
-        program = ETCD if "/" in ETCD else str(unpacked(("etcd-server", "etcd-client")) / "etcd")
-        return [program, *super().command()[2:]]
-
-
-Member = EtcdProcess if ETCD else NodeProcess
+_etcd = partial(EtcdProcess, programs=Path(ETCD).parent) if "/" in ETCD else EtcdProcess
+make_member = _etcd if ETCD else NodeProcess
 
 
 @contextmanager
 def members(root: Path, size: int, *extra: str) -> Iterator[Cluster]:
     """A running cluster."""
-    with cluster(root, size, "disk" if ETCD else "adr", extra, Member) as made:
+    with cluster(root, size, "disk" if ETCD else "adr", extra, make_member) as made:
         yield made
 
 

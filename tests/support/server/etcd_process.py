@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.support.server.processes import NodeProcess
+from tests.support.machine import free_ports
+from tests.support.server.processes import NodeProcess, wait_until
 from tools.debian import unpacked
 
 
@@ -35,3 +38,18 @@ class EtcdProcess(NodeProcess):
         """Runs etcdctl."""
         command = [str(self.programs / "etcdctl"), "--endpoints", self.endpoint, *arguments]
         subprocess.run(command, capture_output=True, check=True, timeout=60)
+
+
+@contextmanager
+def etcd(folder: Path, snapshot: Path | None = None, programs: Path | None = None) -> Iterator[EtcdProcess]:
+    """Runs etcd for the duration of the block, restored from `snapshot` if one is given."""
+    made = EtcdProcess("etcd", folder, *free_ports(2), programs=programs or etcd_programs())
+    made.arguments = ["--initial-cluster", f"etcd={made.peer_url}", "--unsafe-no-fsync"]
+    if snapshot is not None:
+        made.restore(snapshot)
+    made.start()
+    try:
+        wait_until("etcd", made.healthy)
+        yield made
+    finally:
+        made.kill()

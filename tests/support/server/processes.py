@@ -1,4 +1,4 @@
-"""Real member processes for tests, with temporary directories and free ports."""
+"""Real member processes for tests and benchmarks, with temporary directories and free ports."""
 
 from __future__ import annotations
 
@@ -7,19 +7,20 @@ import os
 import re
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import grpc
 
-from tests.support.machine import free_ports
+from tests.support.machine import cpu_seconds, free_ports, memory_bytes, thread_seconds
 
 RAFTKV = str(Path(sys.executable).with_name("raftkv"))
 START_SECONDS = 60.0
@@ -46,6 +47,16 @@ class NodeProcess:
     open_files: tuple[int, int] | None = None
     """Soft and hard limits on open files. If unset, the limits of this process are inherited."""
     process: subprocess.Popen[bytes] | None = None
+    tls_context: ssl.SSLContext | None = field(default=None, kw_only=True)
+    """If set, the member's URLs use https, and `get` connects with this context."""
+
+    def _url(self, address: str) -> str:
+        return f"{'https' if self.tls_context else 'http'}://{address}"
+
+    @property
+    def pid(self) -> int:
+        assert self.process is not None
+        return self.process.pid
 
     @property
     def endpoint(self) -> str:
@@ -53,14 +64,14 @@ class NodeProcess:
 
     @property
     def peer_url(self) -> str:
-        return f"http://127.0.0.1:{self.peer_port}"
+        return self._url(f"127.0.0.1:{self.peer_port}")
 
     @property
     def data_dir(self) -> Path:
         return self.folder / "data"
 
     def command(self) -> list[str]:
-        client = f"http://127.0.0.1:{self.client_port}"
+        client = self._url(f"127.0.0.1:{self.client_port}")
         return [
             *(RAFTKV, "node", "--name", self.name, "--data-dir", str(self.data_dir)),
             *("--listen-client-urls", client, "--advertise-client-urls", client),
@@ -118,7 +129,7 @@ class NodeProcess:
     def get(self, path: str) -> tuple[int, str]:
         """Sends an HTTP GET to the client port. Returns the status and body, or (0, "") if there is no response."""
         try:
-            with urllib.request.urlopen(f"http://{self.endpoint}{path}", timeout=5) as answer:
+            with urllib.request.urlopen(self._url(self.endpoint + path), timeout=5, context=self.tls_context) as answer:
                 return int(answer.status), answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -140,6 +151,40 @@ class NodeProcess:
         """Returns whether the member reports that it is the leader."""
         return "\netcd_server_is_leader 1" in self.get("/metrics")[1]
 
+    def cpu_seconds(self) -> float:
+        """User and system time of the process so far."""
+        return cpu_seconds(self.pid)
+
+    def thread_seconds(self) -> dict[int, float]:
+        """Returns the user and system time of each thread."""
+        return thread_seconds(self.pid)
+
+    def written_bytes(self) -> int:
+        """Returns the number of bytes that the process has written to disk."""
+        found = re.search(r"^write_bytes: (\d+)", Path(f"/proc/{self.pid}/io").read_text(), re.MULTILINE)
+        assert found is not None
+        return int(found[1])
+
+    def resident_bytes(self, *, shared: bool = True) -> int:
+        """Returns the process's resident memory. ``shared`` includes its pages on tmpfs (a log buffer)."""
+        return memory_bytes(self.pid, "RssAnon", "RssFile", *(["RssShmem"] if shared else []))
+
+    def reset_peak(self) -> None:
+        """Resets the recorded peak of resident memory."""
+        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
+
+    def peak_bytes(self) -> int:
+        """Returns the peak of resident memory since the last reset."""
+        return memory_bytes(self.pid, "VmHWM")
+
+    def children_anonymous_bytes(self) -> int:
+        """Returns the anonymous memory of the member's child processes, such as the one that writes a snapshot."""
+        total = 0
+        for children in Path(f"/proc/{self.pid}/task").glob("*/children"):
+            with suppress(OSError, LookupError, ValueError):  # The thread or the child has exited.
+                total += sum(memory_bytes(int(pid), "RssAnon") for pid in children.read_text().split())
+        return total
+
 
 class Cluster:
     """A standalone cluster, started without the operator."""
@@ -154,13 +199,16 @@ class Cluster:
     ) -> None:
         ports = free_ports(2 * size)
         self.members = [make(f"n{i + 1}", root / f"n{i + 1}", ports[2 * i], ports[2 * i + 1]) for i in range(size)]
-        initial = ",".join(f"{one.name}={one.peer_url}" for one in self.members)
         for one in self.members:
-            one.arguments = ["--initial-cluster", initial, *extra]
+            one.arguments = ["--initial-cluster", self.initial_cluster(), *extra]
             if ring_root is not None:
                 ring = ring_root / one.name
                 ring.mkdir(parents=True)
                 one.arguments += ["--adr-path", str(ring), "--minimum-durability", "process", "--adr-size", "8Mi"]
+
+    def initial_cluster(self) -> str:
+        """Returns the value of ``--initial-cluster``."""
+        return ",".join(f"{one.name}={one.peer_url}" for one in self.members)
 
     def start(self) -> None:
         for one in self.members:
