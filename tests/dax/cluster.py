@@ -31,7 +31,7 @@ _HERE = Path(__file__).parent
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """A member's report of its log recovery, from the log event "member"."""
+    """A member's report of its log recovery, from its start-up log."""
 
     row: int
     level: str
@@ -133,7 +133,7 @@ class Cluster:
         """Returns the member's recovery report for this boot."""
         for line in self.output(member.name).splitlines():
             event: dict[str, Any] = json.loads(line) if line.startswith("{") else {}
-            if event.get("event") == "member":
+            if event.get("event") == "recovered the log of this member":
                 return Recovery(
                     event["row"],
                     event["durability"],

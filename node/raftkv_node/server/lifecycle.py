@@ -181,7 +181,7 @@ def _main(arguments: Sequence[str]) -> int:
     if node is None:
         return 0
     # Logged only after a successful start, so that a failed start prints a single sentence.
-    logger.info("started", version=__version__, compiled=compiled(), **settings.texts())
+    logger.info("started the member process", version=__version__, compiled=compiled(), **settings.texts())
     return _run(node, logger, deferred.pending)
 
 
@@ -261,7 +261,7 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
     identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
     if identity.retired:
         wipe(config, identity)
-        logger.info("retired")
+        logger.info("this member is retired and its data is deleted")
         return None
     newer_data.check_store(config.data_dir)
     wal_dir.create(config)
@@ -309,7 +309,7 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
     certificates.start(engine, logger, node.metrics)
     _warn_about_file_systems(config, logger)
     logger.info(
-        "serving",
+        "listening for clients and peers",
         clients=",".join(address.url for address in config.listen_client_urls),
         peers=",".join(address.url for address in config.listen_peer_urls),
         name=config.name,
@@ -559,7 +559,7 @@ def _shut_down(node: Node, logger: Logger) -> int:
     node.workers.close()
     if node.retiring is not None:
         _retire(node, node.retiring)
-        logger.info("retired")
+        logger.info("this member is retired and its data is deleted")
         return 0
     if member is not None:
         member.close()

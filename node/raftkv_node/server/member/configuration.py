@@ -117,5 +117,7 @@ class ConfigurationTracker:
 
     def _level_changed(self, level: int) -> None:
         """Logs and records the feature level, when the cluster reaches it or when this member starts."""
-        self._logger.info("feature level", reached=level, oldest_release=FIRST_RELEASE.get(level, "unknown"))
+        self._logger.info(
+            "using the feature level of the cluster", reached=level, oldest_release=FIRST_RELEASE.get(level, "unknown")
+        )
         self._level_file.raised(level)

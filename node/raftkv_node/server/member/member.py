@@ -677,7 +677,7 @@ class Member:
                 self.had_leader = True
                 self.writes.fastest_commit_seconds = 0.0
                 self.metrics.leader_changes += 1
-                self._logger.info("leader", id=format_id(state.leader_id), term=state.term, own=is_leader)
+                self._logger.info("the leader changed", id=format_id(state.leader_id), term=state.term, own=is_leader)
             self._leader_lost_at = None
         elif self._leader_lost_at is None:
             self._last_leader = 0

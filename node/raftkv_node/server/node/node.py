@@ -187,7 +187,10 @@ class Node:
         try:
             etcd_guard.create(self.config.data_dir)
         except OSError as error:
-            self.logger.warn("etcd could start in the data directory", reason=os_errors.describe_error(error))
+            self.logger.warn(
+                "cannot create the file that keeps etcd out of the data directory",
+                reason=os_errors.describe_error(error),
+            )
         if member.log.on_durable is None:
             member.log.on_durable = self._wake_for_flush
         self.member, self._member_since = member, monotonic()
@@ -226,7 +229,7 @@ class Node:
         self._update_common_names()
         recovered = member.recovered
         self.logger.info(
-            "member",
+            "recovered the log of this member",
             id=format_id(self.identity.member_id),
             cluster=format_id(self.identity.cluster_id),
             durability=member.log.level,

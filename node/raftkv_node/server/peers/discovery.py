@@ -124,4 +124,4 @@ class Discovery:
     def _warn_once(self, text: str) -> None:
         if text != self._last_warning:
             self._last_warning = text
-            self._logger.warn("waiting for an identity", reason=text)
+            self._logger.warn("waiting to join the cluster", reason=text)

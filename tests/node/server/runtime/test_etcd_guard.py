@@ -74,7 +74,7 @@ def test_etcd_exits_if_the_log_is_in_the_member_directory(tmp_path: Path) -> Non
         (member,) = running.members
         put(member, b"key", b"value")
         member.kill()
-        assert "etcd could start" not in member.log_text()
+        assert "keeps etcd out" not in member.log_text()
         assert_etcd_exits(member)
         member.arguments.append(f"--wal-dir={member.data_dir}/member/wal")
         assert_etcd_exits(member)
@@ -116,7 +116,7 @@ def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
     database.write_bytes(b"etcd")
     assert_serves_its_data(stopped)
     assert database.read_bytes() == b"etcd"
-    assert "etcd could start in the data directory" in stopped.log_text()
+    assert "keeps etcd out of the data directory" in stopped.log_text()
     assert stopped.stop() == 0
     retire(stopped)
     assert [path.name for path in stopped.data_dir.iterdir()] == ["member"]
