@@ -191,7 +191,7 @@ class DashboardImage:
     def _stat(self, panel: Mapping[str, Any], box: _Box, found: Sequence[Series]) -> list[str]:
         """Draws the last value of each series in its threshold's colour, with its name if there are several series."""
         defaults, options = panel["fieldConfig"]["defaults"], panel["options"]
-        assert (options["reduceOptions"]["calcs"], options["colorMode"]) == (["lastNotNull"], "value")
+        assert (options["reduceOptions"]["calcs"], options["colorMode"]) == (["last"], "value")
         steps = defaults.get("thresholds", {"steps": _DEFAULT_STEPS})["steps"]
         mode = options.get("textMode", "auto")
         if mode == "auto":

@@ -92,6 +92,13 @@ affinity: {}
 # pods. If empty, the pods run on different nodes where possible.
 topologySpreadConstraints: []
 
+monitoring:
+  # Label that holds a cluster's name in the PodMonitors, the alerts and the dashboards. Change it, for example to
+  # `raftkv_cluster`, if Thanos or Grafana Cloud overwrites the label `cluster`.
+  clusterLabel: cluster
+  # Namespaces that each get their own PodMonitors and PrometheusRule, as OpenShift requires. The operator's namespace
+  # is then included. If empty, one set in the operator's namespace covers all managed namespaces.
+  namespaces: []
 podMonitor:
   # Scrape the operator, the members of all clusters that it manages, and their archive and follower pods. Requires the
   # Prometheus Operator's CRDs.

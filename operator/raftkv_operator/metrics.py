@@ -113,6 +113,12 @@ _QUORUM_MARGIN = Gauge(
     _CLUSTER,
     registry=REGISTRY,
 )
+_QUORUM_EXPECTED = Gauge(
+    "raftkv_operator_cluster_quorum_expected",
+    "0 if the cluster has not started yet, or is hibernated, being restored in place or being deleted. Otherwise 1.",
+    _CLUSTER,
+    registry=REGISTRY,
+)
 _GENERATION_LAG = Gauge(
     "raftkv_operator_cluster_observed_generation_lag",
     "Difference between metadata.generation and status.observedGeneration.",
@@ -125,7 +131,7 @@ _CERTIFICATE = Gauge(
     [*_CLUSTER, "secret"],
     registry=REGISTRY,
 )
-_PER_CLUSTER: Final = (_SPEC_REPLICAS, _READY_REPLICAS, _VOTERS, _QUORUM_MARGIN, _GENERATION_LAG)
+_PER_CLUSTER: Final = (_SPEC_REPLICAS, _READY_REPLICAS, _VOTERS, _QUORUM_MARGIN, _QUORUM_EXPECTED, _GENERATION_LAG)
 _BACKUP_DONE = Gauge(
     "raftkv_operator_backup_last_success_timestamp_seconds",
     "Unix time at which the cluster's latest successful backup completed.",
@@ -162,18 +168,31 @@ def member_rpc(rpc: str, code: str, seconds: float) -> None:
 
 
 def update_cluster(
-    namespace: str, name: str, status: Mapping[str, Any], *, spec_replicas: int, generation: int, margin: float
+    namespace: str,
+    name: str,
+    status: Mapping[str, Any],
+    *,
+    spec_replicas: int,
+    generation: int,
+    margin: float,
+    quorum_expected: bool = True,
 ) -> None:
     """Updates a cluster's gauges from its status. ``margin`` is the number of voters that can still fail."""
     _SPEC_REPLICAS.labels(namespace, name).set(spec_replicas)
     _READY_REPLICAS.labels(namespace, name).set(status.get("readyReplicas", 0))
     _VOTERS.labels(namespace, name).set(status.get("votingMembers", 0))
     _QUORUM_MARGIN.labels(namespace, name).set(margin)
+    _QUORUM_EXPECTED.labels(namespace, name).set(quorum_expected)
     _GENERATION_LAG.labels(namespace, name).set(generation - max(0, status.get("observedGeneration", 0)))
     _CERTIFICATE.remove_by_labels({"namespace": namespace, "cluster": name})
     for entry in (status.get("tls") or {}).get("certificates", ()):
         expires = datetime.fromisoformat(entry["expires"].replace("Z", "+00:00")).timestamp()
         _CERTIFICATE.labels(namespace, name, entry["secret"]).set(expires)
+    update_conditions(namespace, name, status)
+
+
+def update_conditions(namespace: str, name: str, status: Mapping[str, Any]) -> None:
+    """Updates the gauges of a cluster's conditions."""
     # These conditions are not always present.
     present = {entry["type"] for entry in status.get("conditions", ())}
     for kind in {"SpecApplied", "AuthManaged", "SecretsIntact", "QuotasApplied"} - present:

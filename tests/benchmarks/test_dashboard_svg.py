@@ -26,7 +26,7 @@ def _texts(root: ElementTree.Element) -> list[str]:
 
 
 def _stat(**options: Any) -> dict[str, Any]:
-    common = {"reduceOptions": {"calcs": ["lastNotNull"]}, "colorMode": "value", "graphMode": "none"}
+    common = {"reduceOptions": {"calcs": ["last"]}, "colorMode": "value", "graphMode": "none"}
     return {"type": "stat", "fieldConfig": {"defaults": {"unit": "wps"}}, "options": {**common, **options}}
 
 

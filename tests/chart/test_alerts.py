@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator import metrics
 
 from tools.debian import unpacked
@@ -20,7 +21,12 @@ _OPERATOR = 'job="raftkv-operator", namespace="raftkv-system", pod="raftkv-1"'
 _BY_HAND = 'job="mine", instance="10.0.0.3:2379"'
 _ARCHIVE = 'job="raftkv-backup", instance="10.0.0.7:9180", namespace="shop", cluster="demo", pod="demo-archive-7"'
 _FOLLOW = 'job="raftkv-backup", instance="10.0.0.8:9400", namespace="shop", cluster="demo", pod="demo-follow-8"'
+_WEAK = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="LogBufferReady", status="False"}}'
+_STALLED = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="Stalled", status="True"}}'
+_CORRUPT = f'raftkv_alarm{{{_MEMBER}, Alarm="CORRUPT", Member="a1"}}'
 _WELL = {
+    'raftkv_build_info{job="mine", instance="10.0.0.4:2379"}': "1+0x60",
+    'etcd_server_has_leader{job="mine", instance="10.0.0.4:2379"}': "1+0x60",
     f"raftkv_build_info{{{_MEMBER}}}": "1+0x60",
     f"up{{{_MEMBER}}}": "1+0x60",
     f"up{{{_BY_HAND}}}": "1+0x60",
@@ -29,7 +35,11 @@ _WELL = {
     f"raftkv_operator_cluster_quorum_margin{{{_CLUSTER}}}": "1+0x60",
     f"raftkv_operator_cluster_spec_replicas{{{_CLUSTER}}}": "3+0x60",
     f"raftkv_operator_cluster_ready_replicas{{{_CLUSTER}}}": "3+0x60",
-    f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="LogBufferReady", status="False"}}': "0+0x60",
+    _WEAK: "0+0x60",
+    f"raftkv_operator_cluster_quorum_expected{{{_CLUSTER}}}": "1+0x60",
+    _STALLED: "0+0x60",
+    _CORRUPT: "_x60",
+    **{f'raftkv_alarm{{{_MEMBER}, Alarm="CORRUPT", Member="{fence:x}"}}': "1+0x60" for fence in FENCES},
     f"adr_drain_stalled{{{_MEMBER}}}": "0+0x60",
     f"adr_ring_used_bytes{{{_MEMBER}}}": "10+0x60",
     f"adr_ring_size_bytes{{{_MEMBER}}}": "100+0x60",
@@ -62,12 +72,14 @@ _WELL = {
 }
 # What is changed in it, by the beginnings of the series' names, for each alert alone.
 _ILL = {
-    "RaftKVNoLeader": {"etcd_server_has_leader": "0+0x60"},
+    "RaftKVNoLeader": {f"etcd_server_has_leader{{{_MEMBER}": "0+0x60"},
     "RaftKVQuorumLost": {"raftkv_operator_cluster_quorum_margin": "-1+0x60"},
     "RaftKVQuorumAtRisk": {"raftkv_operator_cluster_quorum_margin": "0+0x60"},
     "RaftKVMembersNotReady": {"raftkv_operator_cluster_ready_replicas": "2+0x60"},
     "RaftKVMemberDown": {f"up{{{_BY_HAND}": "0+0x60", f"raftkv_build_info{{{_BY_HAND}": "1+0x20"},
-    "RaftKVDurabilityTooWeak": {"raftkv_operator_cluster_condition": "1+0x60"},
+    "RaftKVDurabilityTooWeak": {_WEAK: "1+0x60"},
+    "RaftKVStalled": {_STALLED: "1+0x60"},
+    "RaftKVCorruptAlarm": {_CORRUPT: "1+0x60"},
     "RaftKVDrainStalled": {"adr_drain_stalled": "1+0x60"},
     "RaftKVLogBufferNearlyFull": {"adr_ring_used_bytes": "95+0x60"},
     "RaftKVNoSpace": {"raftkv_backend_no_space": "1+0x60"},
@@ -122,6 +134,10 @@ def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
     cases.append(_case({"raftkv_operator_certificate": "86400+0x120"}, "RaftKVCertificateExpires"))
     cases.append(_case({"raftkv_quota_used_keys": "9+0x60"}, "RaftKVPrefixQuotaNearlyFull"))
     cases.append(_case({"raftkv_memory_limit_bytes": "0+0x60"}, ""))
+    for alert in ("RaftKVQuorumLost", "RaftKVDurabilityTooWeak"):
+        cases.append(_case({**_ILL[alert], "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
+    unreachable = {f"up{{{_BY_HAND}": "1+0x56 0+0x3", 'etcd_server_has_leader{job="mine"': "1+0x56 stale"}
+    cases.append(_case(unreachable, "RaftKVNoLeader"))
     restarted = {"raftkv_archive_drill_last_success": "-200000+0x30 stale _x8 -200000+0x20"}
     cases.append(_case(restarted, "RaftKVRestoreDrillOverdue"))
     file = tmp_path / "test.yaml"

@@ -76,6 +76,7 @@ STAGES = _named("queue", "append", "replicate", "quorum", "apply", "reply")
 SHOWN: dict[tuple[str, str], Shown] = {
     ("Members with a leader", "members"): Shown(_between(MEMBERS, MEMBERS)),
     ("Leader", "{{pod}}"): Shown(_between(1, 1), lambda work: {work.leader}),
+    ("Alarms", "alarms"): Shown(_between(0, 0)),
     ("Commit p99", "p99"): Shown(_part_of_a_put),
     ("Writes", "puts/s"): Shown(_count(ALL_PUTS)),
     ("Durability", "{{level}}"): Shown(_between(MEMBERS, MEMBERS)),
@@ -110,6 +111,7 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("Clusters", "clusters"): Shown(_between(1, 1)),
     ("Clusters without a leader", "clusters"): Shown(_between(0, 0)),
     ("Members without a leader", "members"): Shown(_between(0, 0)),
+    ("Clusters with an alarm", "clusters"): Shown(_between(0, 0)),
     ("Writes of all clusters", "puts/s"): Shown(_count(ALL_PUTS)),
     ("Commit p99 by cluster", CLUSTER): Shown(_part_of_a_put, THIS_ONE),
     ("Writes by cluster", CLUSTER): Shown(_count(ALL_PUTS), THIS_ONE),

@@ -4,7 +4,10 @@ groups:
   - name: raftkv
     rules:
       - alert: RaftKVNoLeader
-        expr: max by (job, namespace, cluster) (etcd_server_has_leader and on (job, instance) raftkv_build_info) == 0
+        # A standalone member that cannot be scraped counts as having no leader. RaftKVQuorumLost covers pods.
+        expr: >-
+          max by (job, namespace, cluster) (
+          (etcd_server_has_leader or up{pod=""} == 0) and on (job, instance) last_over_time(raftkv_build_info[1d])) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -14,7 +17,9 @@ groups:
           runbook: docs/alerts.md#raftkvnoleader
 
       - alert: RaftKVQuorumLost
-        expr: raftkv_operator_cluster_quorum_margin < 0 and raftkv_operator_cluster_spec_replicas > 0
+        expr: >-
+          raftkv_operator_cluster_quorum_margin < 0 and raftkv_operator_cluster_spec_replicas > 0
+          unless raftkv_operator_cluster_quorum_expected == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -43,6 +48,17 @@ groups:
             has {{ $value }} ready members, fewer than spec.replicas.
           runbook: docs/alerts.md#raftkvmembersnotready
 
+      - alert: RaftKVStalled
+        expr: raftkv_operator_cluster_condition{type="Stalled", status="True"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The operator cannot reconcile
+            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            without manual action. The condition Stalled has the cause.
+          runbook: docs/alerts.md#raftkvstalled
+
       - alert: RaftKVMemberDown
         # Covers standalone members, whose targets have no pod label. The operator reports members on Kubernetes.
         expr: up{pod=""} == 0 and on (job) max_over_time(raftkv_build_info{pod=""}[1d])
@@ -54,7 +70,9 @@ groups:
 
       - alert: RaftKVDurabilityTooWeak
         # Covers every reason of the condition. The metric has no label for the reason, and each reason stops a member.
-        expr: raftkv_operator_cluster_condition{type="LogBufferReady", status="False"} == 1
+        expr: >-
+          raftkv_operator_cluster_condition{type="LogBufferReady", status="False"} == 1
+          unless ignoring (type, status) raftkv_operator_cluster_quorum_expected == 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -83,6 +101,16 @@ groups:
             The log buffer of {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} is
             {{ $value | humanizePercentage }} full. Writes wait above 90%.
           runbook: docs/alerts.md#raftkvlogbuffernearlyfull
+
+      - alert: RaftKVCorruptAlarm
+        # The two excluded IDs are not members. A final backup, a restore or a cutover uses them to stop writes.
+        expr: max by (job, namespace, cluster) (raftkv_alarm{Alarm="CORRUPT", Member!~"524146544b5[67]"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            has a CORRUPT alarm and rejects writes.
+          runbook: docs/alerts.md#raftkvcorruptalarm
 
       - alert: RaftKVNoSpace
         expr: raftkv_backend_no_space == 1

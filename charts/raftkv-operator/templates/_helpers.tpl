@@ -69,6 +69,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- toYaml (ternary (dict "matchNames" .Values.namespaces) (dict "any" true) (not (empty .Values.namespaces))) }}
 {{- end }}
 
+{{- define "raftkv-operator.clusterLabel" -}}
+{{- (.Values.monitoring).clusterLabel | default "cluster" }}
+{{- end }}
+
 {{- define "raftkv-operator.leaseRules" -}}
 - apiGroups: [coordination.k8s.io]
   resources: [leases]

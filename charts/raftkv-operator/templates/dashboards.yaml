@@ -14,6 +14,8 @@ metadata:
   {{- end }}
 data:
   {{ base $path }}: |-
-    {{- $.Files.Get $path | trim | nindent 4 }}
+    {{- /* The label occurs in matchers, at the end of label lists, and in legends. */}}
+    {{- $renamed := printf "%s${1}" (include "raftkv-operator.clusterLabel" $) }}
+    {{- regexReplaceAll `\bcluster(=|!=|\)|}})` ($.Files.Get $path) $renamed | trim | nindent 4 }}
 {{- end }}
 {{- end }}

@@ -1,3 +1,5 @@
+{{- $label := include "raftkv-operator.clusterLabel" . }}
+{{- $separate := (.Values.monitoring).namespaces | default list }}
 {{- if (.Values.podMonitor).enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -15,48 +17,65 @@ spec:
       {{- with (.Values.podMonitor).interval }}
       interval: {{ . }}
       {{- end }}
+      {{- if ne $label "cluster" }}
+      metricRelabelings:
+        - sourceLabels: [cluster]
+          targetLabel: {{ quote $label }}
+          action: replace
+        - regex: cluster
+          action: labeldrop
+      {{- end }}
+{{- end }}
+{{- range $namespace := prepend $separate .Release.Namespace | uniq }}
+{{- if ($.Values.podMonitor).enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "raftkv-operator.fullname" . }}-members
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "raftkv-operator.fullname" $ }}-members
+  namespace: {{ quote $namespace }}
   labels:
-    {{- toYaml (merge (include "raftkv-operator.labels" . | fromYaml) (.Values.podMonitor).labels) | nindent 4 }}
+    {{- toYaml (merge (include "raftkv-operator.labels" $ | fromYaml) ($.Values.podMonitor).labels) | nindent 4 }}
 spec:
+  {{- if not $separate }}
   namespaceSelector:
-    {{- include "raftkv-operator.namespaceSelector" . | nindent 4 }}
+    {{- include "raftkv-operator.namespaceSelector" $ | nindent 4 }}
+  {{- end }}
   selector:
     matchExpressions:
       - {key: raftkv.dev/cluster, operator: Exists}
   podMetricsEndpoints:
     - port: metrics
-      {{- with (.Values.podMonitor).interval }}
+      {{- with ($.Values.podMonitor).interval }}
       interval: {{ . }}
       {{- end }}
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_label_raftkv_dev_cluster]
-          targetLabel: cluster
+          targetLabel: {{ quote $label }}
+          action: replace
         - sourceLabels: [__meta_kubernetes_pod_node_name]
           targetLabel: node
-{{- if (.Values.podMonitor).etcd }}
+          action: replace
+{{- if ($.Values.podMonitor).etcd }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "raftkv-operator.fullname" . }}-etcd
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "raftkv-operator.fullname" $ }}-etcd
+  namespace: {{ quote $namespace }}
   labels:
-    {{- toYaml (merge (include "raftkv-operator.labels" . | fromYaml) (.Values.podMonitor).labels) | nindent 4 }}
+    {{- toYaml (merge (include "raftkv-operator.labels" $ | fromYaml) ($.Values.podMonitor).labels) | nindent 4 }}
 spec:
+  {{- if not $separate }}
   namespaceSelector:
-    {{- include "raftkv-operator.namespaceSelector" . | nindent 4 }}
+    {{- include "raftkv-operator.namespaceSelector" $ | nindent 4 }}
+  {{- end }}
   selector:
     matchExpressions:
       - {key: raftkv.dev/cluster, operator: Exists}
   podMetricsEndpoints:
     - port: metrics
-      {{- with (.Values.podMonitor).interval }}
+      {{- with ($.Values.podMonitor).interval }}
       interval: {{ . }}
       {{- end }}
       relabelings:
@@ -65,6 +84,7 @@ spec:
           regex: (.+)
           replacement: etcd-$1
           targetLabel: job
+          action: replace
         - regex: namespace|pod|container|endpoint
           action: labeldrop
       metricRelabelings:
@@ -76,44 +96,52 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "raftkv-operator.fullname" . }}-backup
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "raftkv-operator.fullname" $ }}-backup
+  namespace: {{ quote $namespace }}
   labels:
-    {{- toYaml (merge (include "raftkv-operator.labels" . | fromYaml) (.Values.podMonitor).labels) | nindent 4 }}
+    {{- toYaml (merge (include "raftkv-operator.labels" $ | fromYaml) ($.Values.podMonitor).labels) | nindent 4 }}
 spec:
+  {{- if not $separate }}
   namespaceSelector:
-    {{- include "raftkv-operator.namespaceSelector" . | nindent 4 }}
+    {{- include "raftkv-operator.namespaceSelector" $ | nindent 4 }}
+  {{- end }}
   selector:
     matchExpressions:
       - {key: app.kubernetes.io/name, operator: In, values: [raftkv-archive, raftkv-follow]}
   podMetricsEndpoints:
     - port: metrics
-      {{- with (.Values.podMonitor).interval }}
+      {{- with ($.Values.podMonitor).interval }}
       interval: {{ . }}
       {{- end }}
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
-          targetLabel: cluster
+          targetLabel: {{ quote $label }}
+          action: replace
 {{- end }}
-{{- if (.Values.prometheusRule).enabled }}
+{{- if ($.Values.prometheusRule).enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ include "raftkv-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "raftkv-operator.fullname" $ }}
+  namespace: {{ quote $namespace }}
   labels:
-    {{- toYaml (merge (include "raftkv-operator.labels" . | fromYaml) (.Values.prometheusRule).labels) | nindent 4 }}
+    {{- toYaml (merge (include "raftkv-operator.labels" $ | fromYaml) ($.Values.prometheusRule).labels) | nindent 4 }}
 spec:
-  {{- $alerts := .Files.Get "files/alerts.yaml" | fromYaml }}
-  {{- with $base := (.Values.prometheusRule).runbookBaseURL }}
+  {{- $alerts := $.Files.Get "files/alerts.yaml" | fromYaml }}
   {{- range $alerts.groups }}
-  {{- range .rules }}
-  {{- if .alert }}
-  {{- $_ := set .annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" $base) .annotations.runbook) }}
+  {{- range $rule := .rules }}
+  {{- $_ := set . "expr" (regexReplaceAll `\bcluster\b` .expr $label) }}
+  {{- $_ := set .annotations "summary" (replace "$labels.cluster" (print "$labels." $label) .annotations.summary) }}
+  {{- if $separate }}
+  {{- /* Without this filter, a Prometheus that does not confine rules to their namespace would fire every copy. */}}
+  {{- $_ := set . "expr" (printf `(%s) and on (namespace) label_replace(vector(1), "namespace", %q, "", "")` .expr $namespace) }}
   {{- end }}
+  {{- with ($.Values.prometheusRule).runbookBaseURL }}
+  {{- $_ := set $rule.annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" .) $rule.annotations.runbook) }}
   {{- end }}
   {{- end }}
   {{- end }}
   {{- toYaml $alerts | nindent 2 }}
+{{- end }}
 {{- end }}

@@ -48,6 +48,8 @@ class Reporter:
         status = build_status(spec, observed, summary, old)
         if spec is not None:
             self.update_metrics(spec, observed, {**old, **status})
+        else:
+            metrics.update_conditions(*self._key, status)
         patch = changes(status, old)
         if not patch:
             return observed
@@ -104,5 +106,20 @@ class Reporter:
         """Updates the cluster's metrics."""
         margin = math.nan if observed.token_rejected else observed.quorum_margin  # NaN matches no alert's comparison.
         metrics.update_cluster(
-            *self._key, status, spec_replicas=spec.replicas, generation=observed.generation, margin=margin
+            *self._key,
+            status,
+            spec_replicas=spec.replicas,
+            generation=observed.generation,
+            margin=margin,
+            quorum_expected=not spec.hibernates and _quorum_expected(observed),
         )
+
+
+def _quorum_expected(observed: Observed) -> bool:
+    """Returns whether the absence of a quorum is an unplanned outage, which it remains during a forced recovery."""
+    identity = observed.cluster_identity
+    if identity is None or observed.deleting_since is not None:
+        return False
+    if identity.restoring_in_place or identity.awaiting_first_start:
+        return False
+    return identity.phase == "Opened" or identity.abandoned != 0

@@ -18,6 +18,8 @@ READS: Final = frozenset({"Range", "RangeStream"})
 _HANDLED: Final = "grpc_server_handled_total"
 _COMMIT: Final = "adr_log_commit_duration_seconds_bucket"
 _STAGE: Final = "raftkv_commit_duration_seconds_bucket"
+_FORWARDED_COMMIT: Final = "raftkv_forwarded_commit_duration_seconds_bucket"
+_FORWARDED_STAGE: Final = "raftkv_forwarded_stage_duration_seconds_bucket"
 _SINGLE: Final = {
     "process_cpu_seconds_total": "cpu",
     "process_resident_memory_bytes": "memoryBytes",
@@ -42,27 +44,41 @@ class Counts:
     """The cumulative histogram of log commit latency: counts by the bucket's upper bound in seconds."""
     stages: Mapping[str, Mapping[float, float]] = field(default_factory=dict)
     """A cumulative latency histogram like `commits` for each stage of a write."""
+    forwarded_commits: Mapping[float, float] = field(default_factory=dict)
+    forwarded_stages: Mapping[str, Mapping[float, float]] = field(default_factory=dict)
+    """Like `commits` and `stages`, for the entries that other members forwarded to this leader."""
 
 
 def read(text: str, seconds: float) -> Counts:
     """Parses a member's metrics into a sample. Raises ``ValueError`` or ``LookupError`` if the text is invalid."""
-    lines = "".join(f"{line}\n" for line in text.splitlines() if line.startswith((_HANDLED, _COMMIT, _STAGE, *_SINGLE)))
+    commits: dict[str, dict[float, float]] = {_COMMIT: {}, _FORWARDED_COMMIT: {}}
+    stages: dict[str, dict[str, dict[float, float]]] = {_STAGE: {}, _FORWARDED_STAGE: {}}
+    lines = "".join(
+        f"{line}\n" for line in text.splitlines() if line.startswith((_HANDLED, *commits, *stages, *_SINGLE))
+    )
     single: dict[str, float] = {}
-    commits: dict[float, float] = {}
-    stages: dict[str, dict[float, float]] = {}
     writes = reads = 0.0
     for sample in (item for family in text_string_to_metric_families(lines) for item in family.samples):
         if sample.name in _SINGLE:
             single[_SINGLE[sample.name]] = sample.value
-        elif sample.name == _COMMIT:
-            commits[float(sample.labels["le"])] = sample.value
-        elif sample.name == _STAGE:
-            stages.setdefault(sample.labels["stage"], {})[float(sample.labels["le"])] = sample.value
+        elif sample.name in commits:
+            commits[sample.name][float(sample.labels["le"])] = sample.value
+        elif sample.name in stages:
+            stages[sample.name].setdefault(sample.labels["stage"], {})[float(sample.labels["le"])] = sample.value
         elif sample.labels["grpc_method"] in WRITES:
             writes += sample.value
         elif sample.labels["grpc_method"] in READS:
             reads += sample.value
-    return Counts(seconds, single, writes, reads, commits, stages)
+    return Counts(
+        seconds,
+        single,
+        writes,
+        reads,
+        commits[_COMMIT],
+        stages[_STAGE],
+        commits[_FORWARDED_COMMIT],
+        stages[_FORWARDED_STAGE],
+    )
 
 
 def between(before: Counts, after: Counts) -> Object:
@@ -73,10 +89,14 @@ def between(before: Counts, after: Counts) -> Object:
     if elapsed <= 0 or cpu_seconds < 0:
         return found
     commits = _difference(after.commits, before.commits)
+    stages_before, stages_after = before.stages, after.stages
+    if not any(commits.values()):  # A leader without clients of its own still commits the other members' writes.
+        commits = _difference(after.forwarded_commits, before.forwarded_commits)
+        stages_before, stages_after = before.forwarded_stages, after.forwarded_stages
     stages = {
         stage: value
-        for stage, buckets in after.stages.items()
-        if (value := quantile(_difference(buckets, before.stages.get(stage, {})), 0.99)) is not None
+        for stage, buckets in stages_after.items()
+        if (value := quantile(_difference(buckets, stages_before.get(stage, {})), 0.99)) is not None
     }
     return {
         **found,

@@ -61,6 +61,15 @@ def test_rates_are_of_the_time_between() -> None:
     ]
 
 
+def test_a_leader_without_clients_shows_the_latency_of_forwarded_writes() -> None:
+    def measured(text: str) -> dict[str, object]:
+        before = rates.read(text.format(puts=1000, ranges=0, fast=900, cpu=10), 100.0)
+        return rates.between(before, rates.read(text.format(puts=1200, ranges=0, fast=1000, cpu=11), 102.0))
+
+    forwarded = TEXT.replace("raftkv_commit_", "raftkv_forwarded_stage_").replace("adr_log_", "raftkv_forwarded_")
+    assert measured(forwarded) == measured(TEXT)
+
+
 def test_a_member_that_was_started_anew_has_no_rates_yet() -> None:
     before = rates.read(TEXT.format(puts=1000, ranges=50, fast=900, cpu=10), 100.0)
     after = rates.read(TEXT.format(puts=1, ranges=0, fast=1, cpu=0.5), 102.0)

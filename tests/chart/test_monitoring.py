@@ -1,0 +1,70 @@
+"""The chart's options for monitoring stacks that reserve the label `cluster` or confine objects to their namespace."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.chart.helm import Release, RenderError, render, why_not
+from tests.chart.values import EVERYTHING
+from tools.debian import unpacked
+
+pytestmark = pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
+
+
+@pytest.fixture(scope="module")
+def release() -> Release:
+    monitoring = {"clusterLabel": "rkv", "namespaces": ["shop", "bank"]}
+    return render("raftkv", "raftkv-system", {**EVERYTHING, "monitoring": monitoring})
+
+
+def test_every_relabeling_has_an_action_and_uses_the_chosen_label(release: Release) -> None:
+    for monitor in release.of("PodMonitor"):
+        (endpoint,) = monitor["spec"]["podMetricsEndpoints"]
+        relabelings = endpoint.get("relabelings", []) + endpoint.get("metricRelabelings", [])
+        targets = {entry["targetLabel"] for entry in relabelings if entry["action"] == "replace"}
+        assert targets - {"node"} == {"job" if monitor["metadata"]["name"].endswith("-etcd") else "rkv"}
+
+
+def test_no_query_or_legend_keeps_the_default_label(release: Release) -> None:
+    rules = release.of("PrometheusRule")[0]["spec"]["groups"][0]["rules"]
+    texts = [rule["expr"] for rule in rules]
+    assert "$labels.cluster" not in json.dumps(rules)
+    for dashboard in (json.loads(text) for config in release.of("ConfigMap") for text in config["data"].values()):
+        texts += [variable["query"]["query"] for variable in dashboard["templating"]["list"][1:]]
+        texts += [json.dumps(panel.get("targets")) for panel in dashboard["panels"]]
+    assert [text for text in texts if re.search(r"(?<!\$)\bcluster\b|\$rkv", text)] == []
+    assert any('rkv=\\"$cluster' in text for text in texts)
+
+
+def test_each_namespace_has_monitors_for_its_own_pods(release: Release) -> None:
+    monitors = [monitor for monitor in release.of("PodMonitor") if monitor["metadata"]["name"].endswith("-members")]
+    assert sorted(monitor["metadata"]["namespace"] for monitor in monitors) == ["bank", "raftkv-system", "shop"]
+    assert not any("namespaceSelector" in monitor["spec"] for monitor in release.of("PodMonitor"))
+
+
+def test_the_rules_of_a_namespace_fire_only_for_its_clusters(release: Release, tmp_path: Path) -> None:
+    (rules,) = (rules for rules in release.of("PrometheusRule") if rules["metadata"]["namespace"] == "shop")
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules["spec"]))
+    alarms = [f'raftkv_alarm{{Alarm="CORRUPT", namespace="{name}", rkv="demo"}}' for name in ("shop", "bank")]
+    expected = [{"labels": '{namespace="shop", rkv="demo"}', "value": 1}]
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": series, "values": "1 1"} for series in alarms],
+        "promql_expr_test": [
+            {"expr": "count by (namespace, rkv) (ALERTS)", "eval_time": "1m", "exp_samples": expected}
+        ],
+    }
+    (tmp_path / "test.yaml").write_text(yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": [case]}))
+    subprocess.run([unpacked(("promtool",)) / "promtool", "test", "rules", tmp_path / "test.yaml"], check=True)
+
+
+@pytest.mark.parametrize("label", ["raftkv-cluster", "namespace"])
+def test_an_unusable_label_is_rejected(label: str) -> None:
+    with pytest.raises(RenderError, match="clusterLabel"):
+        render("raftkv", "raftkv-system", {"monitoring": {"clusterLabel": label}})
