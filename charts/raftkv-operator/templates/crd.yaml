@@ -1139,6 +1139,30 @@ spec:
                             maxItems: 32
                             x-kubernetes-list-type: set
                             items: {type: string, maxLength: 63}
+                          weight:
+                            description: >-
+                              The user's share of a saturated member, relative to other users. Defaults to 1.
+                              A change restarts the members one at a time.
+                            type: integer
+                            minimum: 1
+                            maximum: 9999999
+                          requestsPerSecond:
+                            description: >-
+                              Maximum rate of the user's requests on each member. If unset, the rate is not limited.
+                              A change restarts the members one at a time.
+                            type: integer
+                            minimum: 1
+                            maximum: 9999999
+                          writeBytesPerSecond:
+                            description: >-
+                              Maximum bytes per second that the user writes through each member, for example 1Mi. If unset,
+                              the rate is not limited. Requires version 0.4.0. A change restarts the members one at a time.
+                            anyOf: [{type: integer}, {type: string}]
+                            x-kubernetes-int-or-string: true
+                            minimum: 1
+                            maximum: 999999999999
+                            maxLength: 32
+                            pattern: '^([1-9][0-9]{0,11}|[1-9][0-9]{0,3}(\.[0-9]{1,3})?(Ki|Mi|Gi|k|M|G))$'
                           clientCertificate:
                             description: >-
                               If true, the user's Secret holds a client certificate with the user's name as its common

@@ -165,6 +165,7 @@ class NodeOptions:
             validation_error = (
                 validation_error or "options.extraArgs: --tls-min-version is higher than --tls-max-version"
             )
+        validation_error = validation_error or _add_user_limits(flags, spec, version)
         return cls(flags, validation_error, tuple(ignored))
 
     def fitted_to(self, buffer: LogBuffer, version: str) -> Self:
@@ -191,6 +192,29 @@ _FIELD_FLAGS: Final[tuple[tuple[str, bool, str, Callable[[Any], str]], ...]] = (
 )
 """Flags that come from fields of ``spec.options``. Each entry has the flag, whether the field is in
 ``options.logRetention``, the field's name, and a function that formats its value."""
+
+
+_USER_FLAGS: Final = (
+    ("weight", "user-weights", "0.3.0"),
+    ("requestsPerSecond", "user-rate-limits", "0.3.0"),
+    ("writeBytesPerSecond", "user-write-limits", "0.4.0"),
+)
+"""Fields of ``auth.users``, each with its flag and the release that introduced the flag."""
+
+
+def _add_user_limits(flags: dict[str, str], spec: Mapping[str, Any], version: str) -> str:
+    """Appends the weights and limits of ``auth.users`` to ``flags``. Returns the first error, or an empty string."""
+    for user in sorted(spec.get("auth", {}).get("users", ()), key=lambda user: user["name"]):
+        for name, flag, since in _USER_FLAGS:
+            if name not in user:
+                continue
+            if older(version, since):
+                return f"auth.users: version {version} does not support {name}, which requires {since}"
+            pairs = flags[flag].split(",") if flag in flags else []
+            if any(pair.rpartition("=")[0] == user["name"] for pair in pairs):
+                return f"auth.users: user {user['name']} has both {name} and --{flag} in options.extraArgs. Remove one"
+            flags[flag] = ",".join([*pairs, f"{user['name']}={whole_bytes(user[name])}"])
+    return ""
 
 
 def _current_name(name: str) -> str:

@@ -1,4 +1,4 @@
-"""`spec.audit` and the slow-request threshold, from the custom resource to the member's configuration."""
+"""`spec.audit`, user limits and the slow-request threshold, from the custom resource to the member's configuration."""
 
 from __future__ import annotations
 
@@ -24,6 +24,25 @@ def member_config(spec: ClusterSpec) -> NodeConfig:
     variables = {variable["name"]: variable["value"] for variable in container["env"] if "value" in variable}
     assert not any("$" in value for name, value in variables.items() if "AUDIT" in name)
     return parse_arguments([], variables)
+
+
+def test_the_limits_of_declared_users_are_added_to_those_in_extra_args() -> None:
+    users = [
+        {"name": "b", "weight": 2, "writeBytesPerSecond": "1Mi"},
+        {"name": "a", "weight": 4, "requestsPerSecond": 9},
+    ]
+    spec = spec_with(auth={"users": users}, options={"extraArgs": ["--user-weights=manual=3"]})
+    config = member_config(spec)
+    assert (dict(config.user_weights), dict(config.user_rate_limits)) == ({"manual": 3, "a": 4, "b": 2}, {"a": 9})
+    assert spec.options.flags["user-write-limits"] == "b=1048576"
+    assert settings(spec_with(auth={"users": users})) == settings(spec_with(auth={"users": users[::-1]}))
+    assert "options" not in settings(spec_with(auth={"users": [{"name": "a"}]}))
+
+
+def test_a_user_limit_is_rejected_if_it_is_set_twice_or_members_would_ignore_it() -> None:
+    auth = {"users": [{"name": "a", "weight": 2, "writeBytesPerSecond": 1000}]}
+    assert "Remove one" in spec_with(auth=auth, options={"extraArgs": ["--user-weights=a=3"]}).options.validation_error
+    assert "requires 0.4.0" in spec_with(auth=auth, version="0.3.0").options.validation_error
 
 
 def test_there_is_no_audit_log_and_no_new_setting_by_default() -> None:
