@@ -106,6 +106,8 @@ _CONDITION = Gauge(
     [*_CLUSTER, "type", "status"],
     registry=REGISTRY,
 )
+_condition_types: set[str] = set()
+"""Every type that was exported. Some conditions are absent while all is well, and their series must then be removed."""
 _QUORUM_MARGIN = Gauge(
     "raftkv_operator_cluster_quorum_margin",
     "Number of voters that can fail without losing the quorum. -1 if there is no quorum or no leader. NaN while "
@@ -193,9 +195,9 @@ def update_cluster(
 
 def update_conditions(namespace: str, name: str, status: Mapping[str, Any]) -> None:
     """Updates the gauges of a cluster's conditions."""
-    # These conditions are not always present.
     present = {entry["type"] for entry in status.get("conditions", ())}
-    for kind in {"SpecApplied", "AuthManaged", "SecretsIntact", "QuotasApplied"} - present:
+    _condition_types.update(present)
+    for kind in _condition_types - present:
         _CONDITION.remove_by_labels({"namespace": namespace, "cluster": name, "type": kind})
     for condition in status.get("conditions", ()):
         for value in ("True", "False", "Unknown"):

@@ -46,7 +46,6 @@ from raftkv_node.adr import (
 from raftkv_node.adr import wipe as wipe_log
 from raftkv_node.adr.disk_durability import is_network
 from raftkv_node.adr.feature_level import read_feature_level
-from raftkv_node.adr.local_disk_ring import rewrite_risk
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
@@ -90,6 +89,7 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log_outputs import open_logger
 from raftkv_node.server.runtime.memory_limit import MemoryBudget, cgroup_memory_limit
 from raftkv_node.server.runtime.output import Output, drain, non_blocking_descriptor, outputs
+from raftkv_node.server.services.admin import log_buffer_risk
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.server.services.startup_probes import listening_during_start
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
@@ -321,17 +321,14 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
 
 def _warn_about_file_systems(config: NodeConfig, logger: Logger) -> None:
     """Logs the risks that do not stop a member, because existing members must keep running."""
-    disks, buffer = Environment().disks, config.adr_path
-    kind = disks.mount_of(config.data_dir).kind
+    kind = Environment().disks.mount_of(config.data_dir).kind
     if is_network(kind):
         logger.warn(
             "the data directory is on a network file system",
             file_system=kind,
             reason="LMDB, the member's database, does not support this: replace the member with one on a local disk",
         )
-    if config.adr_medium != "local-disk" or buffer is None or not buffer.is_dir():
-        return
-    if reason := rewrite_risk(buffer, disks.mount_of(buffer).kind):
+    if reason := log_buffer_risk(config):
         logger.warn("a power loss can damage acknowledged writes in the log buffer", reason=reason)
 
 

@@ -160,6 +160,7 @@ class MemberClient:
             version=answer.version,
             durability=answer.durability,
             medium=answer.medium,
+            log_buffer_risk=answer.log_buffer_risk,
             host=answer.host,
             voters=frozenset(answer.voter_ids),
             highest_feature_level=answer.highest_feature_level,

@@ -140,6 +140,8 @@ class NodeView:
     it."""
     defragmentation: DefragmentationState | None = None
     """None if the member's release cannot defragment."""
+    log_buffer_risk: str = ""
+    """Why a power loss can damage acknowledged records in the log buffer (D18). Empty if it cannot."""
 
 
 @dataclass(frozen=True, slots=True)

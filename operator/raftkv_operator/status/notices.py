@@ -23,7 +23,8 @@ from raftkv_operator.status.credentials import (
 from raftkv_operator.status.ignored import ignored_requests
 
 SPEC_APPLIED: Final = "SpecApplied"
-_TYPES: Final = (SPEC_APPLIED, AUTH_ENFORCED, AUTH_MANAGED, SECRETS_INTACT)
+LOG_BUFFER_ALIGNED: Final = "LogBufferAligned"
+_TYPES: Final = (SPEC_APPLIED, AUTH_ENFORCED, AUTH_MANAGED, SECRETS_INTACT, LOG_BUFFER_ALIGNED)
 _NOT_APPLICABLE: Final = "RequestNotApplicable"
 """Reason while every ignored request is an expected one. It causes no event."""
 _SEPARATOR: Final = "; "
@@ -42,6 +43,10 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[Object] 
     found += filter(None, (unenforced_auth(spec, observed), unmanaged_auth(spec, observed)))
     if deleted := list(deleted_secrets(spec, observed, secrets or [])):
         found.append(Condition(SECRETS_INTACT, "False", "SecretDeleted", _SEPARATOR.join(deleted)))
+    if risks := {number: node.log_buffer_risk for number, node in observed.nodes.items() if node.log_buffer_risk}:
+        names = ", ".join(f"{observed.name}-{number}" for number in sorted(risks))
+        text = f"a power loss can damage acknowledged writes in the log buffer of {names}: {risks[min(risks)]}"
+        found.append(Condition(LOG_BUFFER_ALIGNED, "False", "BlocksTooLarge", text))
     return found
 
 

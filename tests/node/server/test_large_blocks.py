@@ -11,8 +11,11 @@ from types import SimpleNamespace
 import pytest
 from raftkv_node.adr.disk_durability import Disks
 from raftkv_node.config import parse_arguments
+from raftkv_node.pb import admin_pb2
 from raftkv_node.server import lifecycle
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.services.admin import AdminService
 
 
 @pytest.mark.parametrize(
@@ -29,3 +32,8 @@ def test_d18_a_member_warns_if_a_sync_may_rewrite_acknowledged_records(
     lines = io.StringIO()
     lifecycle._warn_about_file_systems(config, Logger(stream=lines))
     assert ("units of 65536 bytes" in lines.getvalue(), bool(lines.getvalue())) == (warns, warns)
+
+    replies: list[bytes] = []
+    host = SimpleNamespace(config=config, member=None, identity=Identity(bytes(16)), started=0.0)
+    AdminService(host)._describe(SimpleNamespace(ok=replies.append), admin_pb2.DescribeRequest(), 0.0)
+    assert ("units of 65536 bytes" in admin_pb2.DescribeResponse.FromString(replies[0]).log_buffer_risk) == warns

@@ -8,6 +8,7 @@ from itertools import groupby
 from typing import Any
 
 import pytest
+from raftkv_operator import metrics
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
@@ -199,3 +200,17 @@ def test_a_patience_below_a_minute_is_said_to_be_one(patience: str, said: bool) 
 
 def test_a_single_member_is_reported_in_the_singular() -> None:
     assert settled(1).status["message"] == "The only member is ready"
+
+
+def test_blocks_that_are_too_large_for_a_log_buffer_are_reported_until_they_are_gone() -> None:
+    world, risk = settled(3), "/ring (xfs) is written in units of 65536 bytes"
+    labels = {"namespace": "default", "cluster": NAME, "type": "LogBufferAligned", "status": "False"}
+    world.running()[2].log_buffer_risk = risk
+    _steps(world, world.operator(), 3)
+    assert f"{NAME}-2: {risk}" in world.status["message"] and world.condition("Ready")["status"] == "True"
+    assert [event["reason"] for event in world.events if risk in event["message"]] == ["BlocksTooLarge"]
+    assert metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_condition", labels) == 1
+    world.running()[2].log_buffer_risk = ""
+    world.settle()
+    assert risk not in str(world.status)
+    assert metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_condition", labels) is None

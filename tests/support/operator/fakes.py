@@ -379,6 +379,7 @@ class FakeMembers:
             alarms=frozenset(self.world.alarms),
             oldest_release=FIRST_OF_LEVEL[raft.feature_level] if level else "",
             defragmentation=disk.defragmentation,
+            log_buffer_risk=disk.log_buffer_risk,
         )
 
     async def configuration(self, address: str) -> Configuration:

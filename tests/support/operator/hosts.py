@@ -58,6 +58,7 @@ class Disk:
     made_by: str = ""
     """The UID of the pod that created this disk's log."""
     defragmentation: DefragmentationState | None = None
+    log_buffer_risk: str = ""
 
 
 class Machines:

@@ -8,7 +8,8 @@ from time import monotonic
 
 from google.protobuf.message import Message
 
-from raftkv_node.adr import Log
+from raftkv_node.adr import Environment, Log
+from raftkv_node.adr.local_disk_ring import rewrite_risk
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER
 from raftkv_node.api.methods import ADMIN, SINCE_0_2
 from raftkv_node.config import NodeConfig, parse_url
@@ -96,6 +97,7 @@ class AdminService(UnaryService):
     def __init__(self, host: NodeContext) -> None:
         self._host = host
         self.token = TokenFile(host.config.admin_token_file)
+        self._log_buffer_risk = log_buffer_risk(host.config)
         super().__init__((ADMIN,))
 
     def handle(self, call: Call, message: bytes, authorization: bytes | None, now: float) -> None:
@@ -133,6 +135,7 @@ class AdminService(UnaryService):
             uptime_milliseconds=int((monotonic() - host.started) * 1000),
             highest_feature_level=FEATURE_LEVEL,
             oldest_release=FIRST_RELEASE[0],
+            log_buffer_risk=self._log_buffer_risk,
         )
         if host.identity.retired:
             response.phase = admin_pb2.PHASE_RETIRED
@@ -443,6 +446,13 @@ def own_role(member: Member) -> admin_pb2.Role:
     if member.is_voter:
         return admin_pb2.ROLE_VOTER
     return admin_pb2.ROLE_STANDBY if member.is_standby else admin_pb2.ROLE_LEARNER
+
+
+def log_buffer_risk(config: NodeConfig) -> str:
+    """Returns why the configured log buffer cannot keep D18, or an empty string if it can."""
+    if config.adr_medium != "local-disk" or config.adr_path is None or not config.adr_path.is_dir():
+        return ""
+    return rewrite_risk(config.adr_path, Environment().disks.mount_of(config.adr_path).kind)
 
 
 def log_buffer_bytes(log: Log, config: NodeConfig) -> tuple[int, int]:
