@@ -477,6 +477,45 @@ class RingImage:
     def holds_any(self, generation: int, seed: int) -> bool: ...
     def linear(self, lo: int, hi: int, generation: int, seed: int, max_bytes: int = ...) -> bytes: ...
 
+class KeyOrderError(ValueError):
+    """A key is malformed, or does not sort after the previous key."""
+
+def item_sum(table: bytes, key: bytes, value: bytes) -> int:
+    """Returns the amount that an item adds to the sum of its table."""
+
+class TableSum:
+    """Adds up the checksums of a table that is read in key order."""
+
+    def __init__(self, table: bytes | None) -> None:
+        """`table` is the name of a table of items, or None for records."""
+    @property
+    def sum(self) -> int: ...
+    def add(self, pair: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+        """Adds a key and value, and returns them for use with `map`. Raises `KeyOrderError`."""
+
+class ChecksumList:
+    """The ids and checksums of records, in id order. Any thread may use it. Range bounds may have any length."""
+
+    def __len__(self) -> int: ...
+    def __contains__(self, id: bytes, /) -> bool: ...
+    @property
+    def sum(self) -> int: ...
+    def sum_from(self, start: bytes) -> int: ...
+    def add(self, pair: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+        """Appends an id and record, and returns them for use with `map`. Raises `KeyOrderError`."""
+    def remove(self, ids: Sequence[bytes]) -> None: ...
+    def mismatches(self, ids: Sequence[bytes], records: Sequence[bytes | None]) -> list[int]:
+        """Returns the positions of the records that are None, are not listed, or fail their checksum."""
+    def ids(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
+        """Returns the first `limit` ids in [start, end)."""
+    def load_block(self, key: bytes, block: bytes) -> bool:
+        """Appends a stored block. Returns False if it is malformed, and the list must then be discarded."""
+    def blocks(self, start: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        """Returns the first `limit` blocks whose key is at least `start`, with their keys."""
+    def take_changes(self) -> list[tuple[bytes, bytes | None]]:
+        """Returns the blocks that changed since the last call, by key. None means that the block was removed."""
+    def forget_changes(self) -> None: ...
+
 def lz4_compress(data: bytes) -> bytes:
     """Returns the length of `data` as a little-endian u32, followed by an LZ4 block."""
 

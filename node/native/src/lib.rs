@@ -1,11 +1,12 @@
 //! RaftKV's native engine.
 //!
-//! The engine has five modules, none of which depends on etcd or Raft concepts:
+//! The engine has six modules, none of which depends on etcd or Raft concepts:
 //!
 //! - [`transport`] implements HTTP/2, gRPC framing, HTTP/1.1, TLS and peer links. It passes batches of events to Python
 //!   and accepts batches of replies.
 //! - [`pmem`] maps persistent memory, and stores, flushes and fences log records in it.
 //! - [`bolt`] reads and writes Bolt database files.
+//! - [`checksums`] verifies stored keys and values.
 //! - [`lz4`] compresses values.
 //! - [`bench`] generates load against other servers.
 
@@ -13,6 +14,7 @@ use pyo3::prelude::*;
 
 mod bench;
 mod bolt;
+mod checksums;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;
 mod lz4;
@@ -28,6 +30,7 @@ fn _engine(m: &Bound<'_, PyModule>) -> PyResult<()> {
     transport::register(m)?;
     pmem::register(m)?;
     bolt::register(m)?;
+    checksums::register(m)?;
     lz4::register(m)?;
     bench::register(m)?;
     Ok(())

@@ -19,7 +19,8 @@ from pathlib import Path
 import lmdb
 
 from raftkv_node.adr import Files
-from raftkv_node.store.backend.database import (
+from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
+from raftkv_node.store.backend.schema import (
     APPLIED,
     APPLIED_KEY,
     LMDB_LIB_VERSION,
@@ -29,7 +30,6 @@ from raftkv_node.store.backend.database import (
     REVISIONS,
     SECOND_VERSION,
     SNAPSHOT_KEY,
-    UNLIMITED_QUOTA_BYTES,
     VERSION,
     VERSION_KEY,
 )

@@ -16,28 +16,23 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import cast
 
-import lmdb
 from google.protobuf.message import DecodeError
 
 from raftkv_node._engine import BoltError, BoltReader, BoltWriter
 from raftkv_node.pb import auth_pb2, kv_pb2
 from raftkv_node.raft import Configuration, ConfigurationError
 from raftkv_node.store.auth.state import ENABLED_KEY, ROLE_TAG, STATE, STATE_KEY, USER_TAG
-from raftkv_node.store.backend.database import (
+from raftkv_node.store.backend.defragment import stable_files
+from raftkv_node.store.backend.environment import Commit, read_commit
+from raftkv_node.store.backend.schema import (
     APPLIED,
     APPLIED_KEY,
     CONFIGURATION_KEY,
-    FIRST_VERSION,
     QUOTAS_KEY,
     REVISION_KEY,
     REVISIONS,
-    VERSION,
-    VERSION_KEY,
-    check_version,
 )
-from raftkv_node.store.backend.defragment import stable_files
 from raftkv_node.store.encoding import (
     LEASE,
     LEASE_ID,
@@ -51,7 +46,7 @@ from raftkv_node.store.encoding import (
     tombstone_record,
     varint,
 )
-from raftkv_node.store.errors import StoreError
+from raftkv_node.store.errors import StoreDamaged, StoreError
 from raftkv_node.store.mvcc.quotas import decode_quotas
 
 from .errors import Kind, SnapshotFileError
@@ -251,25 +246,29 @@ def _integers(message: bytes) -> Iterator[tuple[int, int]]:
 
 
 @contextmanager
-def open_snapshot(backend: Path) -> Iterator[tuple[int, Iterator[bytes]]]:
+def open_snapshot(backend: Path, min_index: int = 0) -> Iterator[tuple[int, Iterator[bytes]]]:
     """Converts a member's LMDB directory, which the member may have open. Yields the snapshot's size and its pieces.
 
     The snapshot holds the state of a single commit. The data is read twice, because a Bolt file starts with its size
     and the position of its root. That is cheaper than a temporary file, and needs no disk space. Raises `StoreError`,
-    `lmdb.Error` or `OSError` on failure.
+    `lmdb.Error` or `OSError` on failure. Both passes are verified (D19). `min_index` is an applied index that the
+    member has committed.
     """
     with ExitStack() as stack:
         with stable_files(backend):
-            # Leave space in the mapping for data that the member adds before the read transaction begins.
-            map_bytes = 2 * (backend / "data.mdb").stat().st_size + (1 << 30)
-            opened = lmdb.open(str(backend), readonly=True, create=False, max_dbs=8, map_size=map_bytes)
-            env = stack.enter_context(opened)
-            txn = stack.enter_context(env.begin())
+            commit = stack.enter_context(read_commit(backend, lock=True))
+        commit.verify_items()
+        if APPLIED.unpack(dict(commit.read(b"meta")).get(APPLIED_KEY, bytes(APPLIED.size)))[0] < min_index:
+            raise StoreDamaged(f"the backend in {backend} is damaged: it has reverted to an earlier commit")
 
         def pages(writer: BoltWriter) -> Iterator[bytes]:
-            for name, items in _buckets(env, txn, backend):
-                writer.begin(name)
-                yield from map(writer.add, _batches(items))
+            try:
+                for name, items in _buckets(commit):
+                    writer.begin(name)
+                    yield from map(writer.add, _batches(items))
+            except (BoltError, IndexError, ValueError, struct.error):
+                deque(commit.read(b"revisions"), maxlen=0)  # Raises `StoreDamaged` instead if damage is the cause.
+                raise
 
         def all_pages() -> Iterator[bytes]:
             yield first_pages
@@ -303,22 +302,14 @@ def write_snapshot(backend: Path, path: Path) -> None:
 Items = Iterable[tuple[bytes, bytes]]
 
 
-def _buckets(env: lmdb.Environment, txn: lmdb.Transaction, backend: Path) -> Iterator[tuple[bytes, Items]]:
+def _buckets(commit: Commit) -> Iterator[tuple[bytes, Items]]:
     """Yields the name of each etcd bucket and its items in key order."""
-
-    def items(name: bytes) -> Items:
-        try:
-            return cast(Items, txn.cursor(env.open_db(name, txn=txn, create=False)))
-        except lmdb.NotFoundError:  # Release 0.1.0 had fewer databases.
-            return ()
-
-    meta = dict(items(b"meta"))
-    check_version(backend, meta.get(VERSION_KEY, VERSION.pack(FIRST_VERSION)))
+    meta = dict(commit.read(b"meta"))
     revision, compacted = REVISIONS.unpack(meta.get(REVISION_KEY, REVISIONS.pack(1, -1)))
-    yield _KEY, _records(items(b"revisions"), max(compacted, 1), revision)
+    yield _KEY, _records(commit.read(b"revisions"), max(compacted, 1), revision)
     yield _META, sorted(_meta(meta, compacted).items())
-    yield _LEASE, (_lease(*item) for item in items(b"leases"))
-    accounts = dict(items(b"accounts"))
+    yield _LEASE, (_lease(*item) for item in commit.read(b"leases"))
+    accounts = dict(commit.read(b"accounts"))
     (auth_revision,) = STATE.unpack(accounts.get(STATE_KEY, STATE.pack(1)))
     enabled = b"\1" if ENABLED_KEY in accounts else b"\0"
     yield _AUTH, [(_AUTH_ENABLED, enabled), (_AUTH_REVISION, _U64.pack(auth_revision))]
@@ -339,7 +330,7 @@ def _records(records: Items, known: int, revision: int) -> Iterator[tuple[bytes,
     rid, end = b"", record_id(revision + 1)
     for next_rid, record in records:
         if next_rid >= end:
-            break  # A replica cluster may already hold part of the next revision.
+            continue  # A replica cluster may hold part of the next revision. Verification requires reading on.
         rid = next_rid
         sub = int.from_bytes(rid[8:], "big")
         if not sub:

@@ -1,7 +1,8 @@
 """The subprocess in which a member converts its backend to a snapshot for a client.
 
-It is started as `python -m raftkv_node.backup.snapshot_process BACKEND`. Its standard output receives the snapshot's
-size as a decimal line, and then the snapshot. It runs at a reduced CPU priority, and is killed when the member exits.
+It is started as `python -m raftkv_node.backup.snapshot_process BACKEND COMMITTED_INDEX`. Its standard output receives
+the snapshot's size as a decimal line, and then the snapshot. It runs at a reduced CPU priority, and is killed when the
+member exits.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ import signal
 import sys
 from pathlib import Path
 
+from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.backup.etcd_file import open_snapshot
+from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.util.threads import lower_priority
 
 _PR_SET_PDEATHSIG = 1
@@ -23,13 +26,13 @@ def main() -> int:
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     try:
-        with open_snapshot(Path(sys.argv[1])) as (size_bytes, pieces):
+        with open_snapshot(Path(sys.argv[1]), int(sys.argv[2])) as (size_bytes, pieces):
             sys.stdout.buffer.write(b"%d\n" % size_bytes)
             sys.stdout.buffer.writelines(pieces)
             sys.stdout.buffer.flush()
     except Exception as error:
         print(str(error) or repr(error), file=sys.stderr)
-        return 1
+        return EXIT_CORRUPT if isinstance(error, StoreDamaged) else 1
     return 0
 
 

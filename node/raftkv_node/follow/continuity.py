@@ -24,7 +24,7 @@ from raftkv_node.follow.target import Overtaken, Record, Target
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Remote, RemoteError, stub
 from raftkv_node.store.apply.replica_cluster import record_digests
-from raftkv_node.store.backend.database import LMDB_LIB_VERSION
+from raftkv_node.store.backend.schema import LMDB_LIB_VERSION
 from raftkv_node.store.encoding import is_tombstone, main_of, record_id
 
 _INDEX_MAX_BYTES: Final = 1 << 40

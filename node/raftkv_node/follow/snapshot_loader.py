@@ -16,7 +16,7 @@ from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.target import FOLLOWING, LOADING, Record, Target, in_steps
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import in_pages
-from raftkv_node.store.backend.database import LMDB_LIB_VERSION
+from raftkv_node.store.backend.schema import LMDB_LIB_VERSION
 from raftkv_node.store.encoding import main_of
 
 SNAPSHOT: Final = "snapshot.db"

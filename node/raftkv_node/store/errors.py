@@ -62,7 +62,16 @@ class StoreUnusable(StoreError):
 
 
 class StoreCorrupt(StoreError):
-    """The store's files are inconsistent. No automatic repair is attempted."""
+    """The store's files are inconsistent."""
+
+
+class StoreDamaged(StoreCorrupt):
+    """The backend's file failed its verification. A peer's data can repair it."""
+
+    def __init__(self, message: str, needs_snapshot: bool = False) -> None:
+        super().__init__(message)
+        self.needs_snapshot = needs_snapshot
+        """Whether fetching single records cannot repair the damage."""
 
 
 class StoreNewer(Newer, StoreUnusable):

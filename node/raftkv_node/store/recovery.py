@@ -1,4 +1,4 @@
-"""Rebuilds the in-memory state from the backend. Inconsistent data is rejected, never repaired.
+"""Rebuilds the in-memory state from the backend. Inconsistent data is rejected.
 
 Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
@@ -17,21 +17,18 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, ReplicaState
-from raftkv_node.store.backend.database import (
+from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.environment import read_commit, read_error
+from raftkv_node.store.backend.schema import (
     ALARMS_KEY,
     APPLIED,
     APPLIED_KEY,
     CONFIGURATION_KEY,
-    FIRST_VERSION,
     FOLLOWING_KEY,
+    META_TABLE,
     QUOTAS_KEY,
     REVISION_KEY,
     REVISIONS,
-    VERSION,
-    VERSION_KEY,
-    Backend,
-    check_version,
-    read_error,
 )
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.util.threads import run_at_low_priority
@@ -74,13 +71,11 @@ def read_last_commit(directory: Path) -> LastCommit | None:
     Returns None if the backend is missing or unreadable. Raises `StoreNewer` if a newer release wrote it.
     """
     try:
-        with lmdb.open(str(directory), max_dbs=8, readonly=True, create=False, lock=False) as env, env.begin() as txn:
-            meta = env.open_db(b"meta", txn=txn, create=False)
-            found = {key: txn.get(key, db=meta) for key in (VERSION_KEY, APPLIED_KEY, CONFIGURATION_KEY)}
-        check_version(directory, found[VERSION_KEY] or VERSION.pack(FIRST_VERSION))
-        index, term = APPLIED.unpack(found[APPLIED_KEY] or bytes(APPLIED.size))
-        return LastCommit(index, term, (found[CONFIGURATION_KEY] or b"")[_INDEX_BYTES:])
-    except (lmdb.Error, struct.error, StoreCorrupt):
+        with read_commit(directory) as commit:
+            meta = dict(commit.read(META_TABLE))
+        index, term = APPLIED.unpack(meta.get(APPLIED_KEY, bytes(APPLIED.size)))
+        return LastCommit(index, term, meta.get(CONFIGURATION_KEY, b"")[_INDEX_BYTES:])
+    except (lmdb.Error, OSError, struct.error, StoreCorrupt):
         return None
 
 

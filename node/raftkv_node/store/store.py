@@ -14,6 +14,7 @@ applied index of the last synced transaction, and the log is replayed from there
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -25,6 +26,7 @@ from raftkv_node.store.apply import prefetch
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.apply.state_machine import StateMachine
 from raftkv_node.store.auth.state import AuthState
+from raftkv_node.store.backend.checksums import Digest
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
 from raftkv_node.store.encoding import one_record_response
@@ -101,6 +103,7 @@ class Store(StateMachine):
             urgent_bytes=buffer_limit_bytes // 2,
             on_commit=on_commit,
             listed=listed,
+            defer_scan=True,
         )
         try:
             store = cls(backend, value_cache_bytes, buffer_limit_bytes)
@@ -270,6 +273,14 @@ class Store(StateMachine):
         After a log truncation, call this with the lower index before applying any replacement entry.
         """
         self.backend.set_durable_index(index)
+
+    def request_digest(self, index: int) -> Future[Digest | None]:
+        """Returns the digest of the state at `index`, which is available once the backend has committed that index.
+
+        The result is None if the backend is already beyond `index`, if it is retired, or if another request follows.
+        """
+        is_purged = not (self.compacting or self.paused or self.backend.queued_deletes)
+        return self.backend.request_digest(index, self.compact_revision if is_purged else None)
 
     def metrics(self) -> dict[str, Any]:
         """Returns counters and gauges for an exporter. Names end in their unit, and counters in `_total`."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from raftkv_node.backup.etcd_file import SnapshotFile, write_snapshot
 from raftkv_node.backup.restore import build
 from raftkv_node.pb import admin_pb2
-from raftkv_node.store.backend.database import QUOTAS_VERSION, SECOND_VERSION
+from raftkv_node.store.backend.schema import QUOTAS_VERSION, SECOND_VERSION
 
 from tests.support.backup.records import example
 from tests.support.store.driver import Driver

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import PendingCompaction
-from raftkv_node.store.backend.database import VERSION_KEY
+from raftkv_node.store.backend.schema import VERSION_KEY
 from raftkv_node.store.reads.cold import ColdRead
 
 from tests.support.store.comparison import SETTINGS, Pair, moments, plain

@@ -24,15 +24,15 @@ from pathlib import Path
 from time import sleep
 from typing import Any, Final
 
-import lmdb
-
 from raftkv_node import raft
 from raftkv_node.adr.errors import Newer as NewerRelease
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import Store, StoreError, StoreUnusable, commands
-from raftkv_node.store.backend.database import QUOTAS_KEY, UNLIMITED_QUOTA_BYTES
+from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
+from raftkv_node.store.backend.environment import read_commit
+from raftkv_node.store.backend.schema import QUOTAS_KEY
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
 
@@ -100,38 +100,27 @@ class PastState:
         self.index, self.term = store.applied_index, store.applied_term
         self._folder = directory
 
-    @contextmanager
-    def _database(self, name: bytes) -> Iterator[Any]:
-        with (
-            lmdb.open(str(self._folder), max_dbs=8, readonly=True, create=False, lock=False) as env,
-            env.begin() as txn,
-        ):
-            yield txn.cursor(env.open_db(name, txn=txn, create=False))
+    def _read(self, name: bytes) -> Iterator[tuple[bytes, bytes]]:
+        with read_commit(self._folder) as commit:
+            yield from commit.read(name)
 
     def records(self) -> Iterator[tuple[bytes, bytes]]:
         """Yields (record ID, record) in revision order, up to `revision`."""
-        with self._database(b"revisions") as cursor:
-            for rid, record in cursor:
-                if main_of(rid) > self.revision:
-                    return
-                yield rid, record
+        return (pair for pair in self._read(b"revisions") if main_of(pair[0]) <= self.revision)
 
     def leases(self) -> Iterator[tuple[int, int, int]]:
         """Yields (lease ID, granted TTL, remaining TTL) for each lease, in seconds."""
-        with self._database(b"leases") as cursor:
-            for key, value in cursor:
-                granted, left, _ = LEASE.unpack(value)
-                yield signed(LEASE_ID.unpack(key)[0]), granted, left
+        for key, value in self._read(b"leases"):
+            granted, left, _ = LEASE.unpack(value)
+            yield signed(LEASE_ID.unpack(key)[0]), granted, left
 
     def accounts(self) -> Mapping[bytes, bytes]:
         """Returns the users, roles and auth settings in the backend's storage format."""
-        with self._database(b"accounts") as cursor:
-            return dict(cursor)
+        return dict(self._read(b"accounts"))
 
     def quotas(self) -> bytes:
         """Returns the quotas per prefix in the backend's storage format."""
-        with self._database(b"meta") as cursor:
-            return bytes(cursor.get(QUOTAS_KEY, b""))
+        return dict(self._read(b"meta")).get(QUOTAS_KEY, b"")
 
 
 @contextmanager

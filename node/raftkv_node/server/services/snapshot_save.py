@@ -23,6 +23,7 @@ from typing import Final
 
 import lmdb
 
+from raftkv_node.adr.errors import EXIT_CORRUPT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member.member import Member
@@ -31,10 +32,11 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Job, Workers
 from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, ServerStream, Steps, no_cleanup
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
+from raftkv_node.store.backend.damage import Damage
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.backend.snapshot import max_backend_bytes
-from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError, StoreDamaged
 
 DIRECTORY: Final = "saving"
 """Subdirectory of the data directory in which release 0.2.0 built snapshot files. It is deleted at startup."""
@@ -244,10 +246,12 @@ class _Builder:
         self.max_backend_bytes = sys.maxsize
         """The size to which the backend's file may grow while the subprocess holds its read transaction."""
         self._process: subprocess.Popen[bytes] | None = None
+        self._damage: Damage | None = None
 
     def start(self, backend: Backend) -> bytes:
         self.max_backend_bytes = max_backend_bytes(backend)
-        command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend)]
+        self._damage = backend.database.damage
+        command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(backend.committed_index)]
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self._process = process
         assert process.stdout is not None
@@ -277,6 +281,8 @@ class _Builder:
         self._process.stdout.close()  # A process that is still writing would otherwise never exit.
         lines = self._process.stderr.read().decode(errors="replace").strip().splitlines()
         reason = lines[-1] if lines else f"its process exited with code {self._process.wait()}"
+        if self._process.wait() == EXIT_CORRUPT and self._damage is not None:
+            self._damage.report(StoreDamaged(reason))
         return EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {reason}")
 
     def kill(self) -> None:

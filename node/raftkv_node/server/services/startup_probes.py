@@ -22,7 +22,7 @@ from raftkv_node import _engine
 from raftkv_node.api.http import TEXT
 from raftkv_node.config import NodeConfig
 from raftkv_node.store.backend import install
-from raftkv_node.store.backend.defragment import DATA_FILE
+from raftkv_node.store.backend.schema import DATA_FILE
 from raftkv_node.util.threads import daemon
 
 LARGE_BYTES: Final = 1 << 30

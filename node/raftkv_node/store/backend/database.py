@@ -22,6 +22,9 @@ closing. An urgent commit takes as much as it can and does not pause.
 **Failure.** A failed transaction or sync is not retried, because the state of the page cache is unknown after a failed
 sync. The error is recorded permanently, nothing more is committed, and the member must stop.
 
+**Verification.** The checksum list decides which records exist, and every record from LMDB is checked against it (D19).
+A commit updates the list before LMDB. A listed record is therefore in the queue or in LMDB, or else it is damaged.
+
 **Defragmentation.** The backend thread also runs at most one `Task`, in steps between its commits. Such a task may
 replace `Backend.database` with a smaller file of the same contents (`defragment`). A reader therefore reads that
 attribute once, after the queue, and keeps the `Database` for as long as it uses the transaction.
@@ -37,37 +40,54 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
-import struct
 import sys
 import threading
 import time
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from operator import attrgetter
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import lmdb
 
-from raftkv_node.adr import os_errors
+from raftkv_node._engine import ChecksumList
+from raftkv_node.store.backend.checksums import FIRST_ID, Checksums, Digest, write_blocks
 from raftkv_node.store.backend.chunk import Chunk
+from raftkv_node.store.backend.damage import DAMAGE_ERRORS
+from raftkv_node.store.backend.environment import Commit, Database, Pairs, file_bytes, open_error, read_error
 from raftkv_node.store.backend.pacing import Pacer
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, PrefixUsage
+from raftkv_node.store.backend.schema import (
+    AFTER_LAST_ID,
+    ALARMS_KEY,
+    APPLIED,
+    APPLIED_KEY,
+    CHECKSUMS_TABLE,
+    CHECKSUMS_VERSION,
+    CONFIGURATION_KEY,
+    DATA_FILE,
+    FIRST_VERSION,
+    FOLLOWING_KEY,
+    ITEM_TABLES,
+    MEMBER_ID,
+    META_TABLE,
+    QUOTAS_KEY,
+    QUOTAS_VERSION,
+    REVISION_KEY,
+    REVISIONS,
+    REVISIONS_TABLE,
+    ROOT_KEY,
+    SECOND_VERSION,
+    VERSION,
+    VERSION_KEY,
+)
 from raftkv_node.store.encoding import main_of, record_id
-from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer, StoreUnusable
+from raftkv_node.store.errors import StoreDamaged, StoreError, StoreUnusable
 from raftkv_node.util.threads import daemon, lower_priority
 
-FIRST_VERSION = 1
-SECOND_VERSION = 2
-"""The format version of a backend that has ever held leases, users, roles or similar state. Release 0.1.0 would
-silently ignore that state, so this version makes it refuse the backend. All other backends stay at `FIRST_VERSION`,
-which allows an upgrade to be rolled back."""
-QUOTAS_VERSION = 3
-"""The format version of a backend that has ever held quotas, which release 0.2.0 would silently ignore."""
-FORMAT_VERSION = QUOTAS_VERSION
-"""The newest format version that this release can read."""
-LMDB_LIB_VERSION = 0
-"""Selects LMDB 0.9 for a new file. `LMDB_DEFAULT_LIB_VERSION` could otherwise select the incompatible format of 1.0."""
 DEFAULT_QUOTA_BYTES = 2 << 30
 UNLIMITED_QUOTA_BYTES = 1 << 40
 """The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
@@ -84,30 +104,8 @@ MAX_PAUSE_SECONDS = 0.01
 """Maximum pause between slices. At this limit, about 40 MiB or 90,000 records per second are still committed."""
 TRANSACTION_BYTES = 16 << 20
 """No further chunk is added to a transaction once it has reached this size."""
-MAX_READERS = 512
-MAX_TABLES = 16
-REVISIONS_TABLE = b"revisions"
-TABLES = (REVISIONS_TABLE, b"meta", b"members", b"leases", b"accounts")
-"""The named LMDB databases that every backend has."""
-
 LOW_DISK_BYTES = 2 * TRANSACTION_BYTES
 """If a commit fails with less free disk space than this, the error message reports the free space."""
-
-VERSION_KEY = b"version"
-APPLIED_KEY = b"applied"
-CONFIGURATION_KEY = b"configuration"
-ALARMS_KEY = b"alarms"
-FOLLOWING_KEY = b"following"
-QUOTAS_KEY = b"quotas"
-REVISION_KEY = b"revision"
-SNAPSHOT_KEY = b"snapshot"
-"""The key of the snapshot's index and term (encoded as `APPLIED`), in a backend that was created from a snapshot."""
-
-APPLIED = struct.Struct(">QQ")
-REVISIONS = struct.Struct(">qq")
-VERSION = struct.Struct(">I")
-MEMBER_ID = struct.Struct(">Q")
-
 
 _first = attrgetter("first")
 Chunks = list[Chunk]
@@ -126,73 +124,16 @@ def find(chunks: Chunks, rid: bytes) -> bytes | None:
     return found
 
 
-def open_error(directory: Path, error: Exception) -> StoreError:
-    """Returns the error to raise when opening the environment failed for a reason other than corruption.
-
-    The result is `StoreUnusable` if an administrator can fix the cause, and `StoreError` otherwise.
-    """
-    number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
-    if number not in os_errors.REPAIRABLE_ERRORS:
-        return StoreError(f"the backend in {directory} cannot be opened: {error}")
-    # LMDB's error names only the directory, so find the file that is inaccessible.
-    files = (directory, directory / "data.mdb", directory / "lock.mdb")
-    path = next((path for path in files if path.exists() and not os_errors.has_access(path)), directory)
-    return StoreUnusable(os_errors.describe_error(OSError(number, os.strerror(number), str(path))))
-
-
-def read_error(directory: Path, error: lmdb.Error) -> StoreError:
-    """Returns the error to raise for a failed read: `StoreCorrupt`, unless the cause is a fixable host problem."""
-    if getattr(error, "code", 0) in os_errors.REPAIRABLE_ERRORS:
-        return open_error(directory, error)
-    return StoreCorrupt(f"the backend in {directory} cannot be read: {error}")
-
-
-def check_version(directory: Path, found: bytes) -> int:
-    """Decodes and returns a backend's stored format version.
-
-    Raises `StoreNewer` if the version is too new, and `StoreCorrupt` if it is invalid.
-    """
-    version = VERSION.unpack(found)[0] if len(found) == VERSION.size else 0
-    if version > FORMAT_VERSION:
-        raise StoreNewer(f"the backend in {directory}", f"format version {version}")
-    if version < FIRST_VERSION:
-        raise StoreCorrupt(f"the backend in {directory} has an invalid format version")
-    return int(version)
-
-
-def _file_bytes(file: Path) -> int:
-    return file.stat().st_size if file.exists() else 0
-
-
 def _map_bytes(directory: Path, quota_bytes: int) -> int:
     is_limited = resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
     headroom_bytes = MIN_MAP_HEADROOM_BYTES if is_limited else MAP_HEADROOM_BYTES
-    return max(2 * quota_bytes, _file_bytes(directory / "data.mdb")) + headroom_bytes
+    return max(2 * quota_bytes, file_bytes(directory / DATA_FILE)) + headroom_bytes
 
 
-class Database:
-    """An open LMDB environment and all of its tables."""
-
-    def __init__(self, path: Path, map_bytes: int, tables: Sequence[bytes] = TABLES, subdir: bool = True) -> None:
-        """Opens or creates the environment and `tables`. `path` is a directory, or without `subdir` the data file."""
-        file = path / "data.mdb" if subdir else path
-        self.env = lmdb.open(
-            str(path),
-            # None detects the format. The binding documents that value, but its type stub omits it.
-            lib_version=None if _file_bytes(file) else LMDB_LIB_VERSION,  # type: ignore[arg-type, unused-ignore]
-            subdir=subdir,
-            map_size=map_bytes,
-            max_dbs=MAX_TABLES,
-            max_readers=MAX_READERS,
-            mode=0o600,
-            # Startup, snapshots and compaction scan the file. Without readahead, scanning uncached pages takes four
-            # times as long. The kernel turns readahead off by itself where it does not help.
-            readahead=True,
-        )
-        with self.env.begin() as txn:
-            existing = [name for name, _ in txn.cursor()]
-        self.tables = {name: self.env.open_db(name) for name in (*tables, *existing)}
-        self.revisions = self.tables[REVISIONS_TABLE]
+class _DigestRequest(NamedTuple):
+    applied_index: int
+    purged_revision: int | None
+    result: Future[Digest | None]
 
 
 class Task(Protocol):
@@ -224,12 +165,17 @@ class Backend:
         urgent_bytes: int = 32 << 20,
         on_commit: Callable[[int], None] | None = None,
         listed: MonitoredPrefixes | None = None,
+        readonly: bool = False,
+        defer_scan: bool = False,
     ) -> None:
         """Opens or creates the environment in the directory `path`. Call `start` after recovery has read it.
 
         A commit starts `commit_interval_seconds` after the previous one ended, or immediately while at least
         `urgent_bytes` are buffered. A `quota_bytes` of 0 means 2 GiB, and a negative value disables the quota. Raises
         `StoreError` or a subclass if the backend cannot be used.
+
+        A file without stored checksums is scanned to compute them. With `defer_scan`, `all_records` does that instead,
+        and the caller must call it before it reads or writes records.
         """
         self.path = path
         self.quota_bytes = UNLIMITED_QUOTA_BYTES if quota_bytes < 0 else quota_bytes or DEFAULT_QUOTA_BYTES
@@ -264,19 +210,33 @@ class Backend:
         self._stopping = False
         self._thread: threading.Thread | None = None
         self._task: Task | None = None
+        self.checksums = Checksums()
+        self.has_checksums = False
+        """Whether the checksums are stored in the file. Otherwise they cover only damage since it was opened."""
+        self._is_listed = False
+        self._wants_checksums = False
+        self._migrated_to = FIRST_ID
+        """The key below which the stored blocks equal the checksum list."""
+        self._digest_request: _DigestRequest | None = None
         try:
             self.map_bytes = _map_bytes(path, self.quota_bytes)
             """The size of the address range that is reserved for the file."""
-            self.database = Database(path, self.map_bytes)
-        except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.PageNotFoundError) as error:
-            raise StoreCorrupt(f"the backend in {path} is not a valid LMDB database: {error}") from error
+            self.database = Database(path, self.map_bytes, readonly=readonly, lock=not readonly)
         except (lmdb.Error, OSError) as error:
             raise open_error(path, error) from error
-        self._check_version()
         try:
+            self._load_checksums()
+            if VERSION_KEY not in self.checksums.meta:
+                self._initialize(readonly)
+            if not self._is_listed and not defer_scan:
+                with self.all_records() as records:
+                    deque(records, maxlen=0)
             self._measure(0)
-        except lmdb.Error as error:
-            raise read_error(path, error) from error
+        except BaseException as error:
+            self.env.close()
+            if isinstance(error, lmdb.Error):
+                raise read_error(path, error) from error
+            raise
 
     # The parts of the current `database`. Two of them belong together only while no task can replace it: on the backend
     # thread, and before that thread starts.
@@ -305,18 +265,35 @@ class Backend:
     def accounts(self) -> lmdb._Database:
         return self.database.tables[b"accounts"]
 
-    def _check_version(self) -> None:
-        try:
-            with self.env.begin(write=True) as txn:
-                found = txn.get(VERSION_KEY, db=self.meta)
-                if found is None:
-                    if txn.stat(self.revisions)["entries"] or txn.stat(self.meta)["entries"]:
-                        raise StoreCorrupt(f"the backend in {self.path} contains data but has no format version")
-                    txn.put(VERSION_KEY, VERSION.pack(FIRST_VERSION), db=self.meta)
-                else:
-                    self.version = check_version(self.path, found)
-        except lmdb.Error as error:
-            raise read_error(self.path, error) from error
+    def _load_checksums(self) -> None:
+        checksums = self.checksums
+        with Commit(self.database) as commit:
+            self.version, self.has_checksums = commit.version, commit.has_checksums
+            for name in ITEM_TABLES:
+                checksums.update(name, commit.read(name))
+            if self.has_checksums:
+                try:
+                    commit.verify_list(into=checksums.records)
+                except StoreDamaged:  # The records may still match the root. The file needs a repair in any case.
+                    checksums.records = ChecksumList()
+                    deque(commit.list_records(checksums.records), maxlen=0)
+                self._migrated_to = AFTER_LAST_ID
+                self._finish_loading(commit)
+
+    def _finish_loading(self, commit: Commit) -> None:
+        self.database.expect(commit.txn_id, self.checksums.root())
+        self.database.last_txn_id, self._is_listed = commit.txn_id, True
+
+    def _initialize(self, readonly: bool) -> None:
+        """Writes the format version to a new backend."""
+        version = VERSION.pack(FIRST_VERSION)
+        with self.env.begin(write=not readonly) as txn:
+            if any(txn.stat(table)["entries"] for table in self.database.tables.values()):
+                raise self.database.damage.found("it contains data but has no format version", needs_snapshot=True)
+            if readonly:
+                raise StoreUnusable(f"the backend in {self.path} has never been used")
+            txn.put(VERSION_KEY, version, db=self.meta)
+        self.checksums.update(META_TABLE, [(VERSION_KEY, version)])
 
     # Called on the event loop thread.
 
@@ -377,51 +354,104 @@ class Backend:
             self._task = task
         self._wake.set()
 
-    # Reads, safe on any thread.
+    def store_checksums(self) -> None:
+        """Starts to store the checksums, after which release 0.3.0 cannot open the file. See D21 for the conditions."""
+        with self._lock:
+            self._wants_checksums = True
+        self._wake.set()
+
+    def request_digest(self, index: int, purged_revision: int | None) -> Future[Digest | None]:
+        """Ends a commit at `index`, and returns its digest as `Store.request_digest` describes."""
+        request = _DigestRequest(index, purged_revision, Future())
+        self._replace_digest_request(request)
+        self._wake.set()
+        return request.result
+
+    def _replace_digest_request(self, request: _DigestRequest | None) -> None:
+        with self._lock:
+            previous, self._digest_request = self._digest_request, request
+        if previous is not None:
+            previous.result.set_result(None)
+
+    # Damage, safe on any thread.
+
+    @property
+    def damage(self) -> StoreDamaged | None:
+        """The damage that was found in the current file, or None. A defragmentation replaces the file."""
+        return self.database.damage.error
+
+    def report(self, error: StoreDamaged) -> None:
+        """Records damage that another process has found."""
+        self.database.damage.report(error)
+
+    def damaged_ids(self) -> list[bytes]:
+        """Returns the ids of the records that are known to be damaged, and were neither supplied nor purged since."""
+        return [rid for rid in self.database.damage.ids() if rid in self.checksums.records]
+
+    def supply(self, records: Mapping[bytes, bytes]) -> int:
+        """Accepts the copies of damaged records that match this member's checksums (D23), and returns their number.
+
+        Reads use them immediately. A defragmentation makes them durable.
+        """
+        damage, wrong = self.database.damage, self.checksums.records.mismatches
+        return sum(not wrong([rid], [record]) and damage.supply(rid, record) for rid, record in records.items())
+
+    # Reads, safe on any thread. All except `read_intact` raise `StoreDamaged` for a damaged record.
 
     def read(self, rid: bytes) -> bytes | None:
         """Returns a record by id from the commit queue or LMDB, or None if it does not exist."""
-        found = find(self._chunks, rid)
-        if found is not None:
-            return found
-        database = self.database
-        with database.env.begin() as txn:
-            value: bytes | None = txn.get(rid, db=database.revisions)
-            return value
+        return find(self._chunks, rid) or self._read([rid], sys.maxsize, True)[0]
 
     def read_many(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes | None]:
-        """Reads records like `read_some`, but returns None for a missing record."""
-        found: list[bytes | None] = []
-        chunks = self._chunks
-        database = self.database
-        with database.env.begin(db=database.revisions) as txn:
-            for rid in rids:
-                record = find(chunks, rid) or txn.get(rid)
-                found.append(record)
-                limit_bytes -= len(record or b"")
-                if limit_bytes <= 0:
-                    break
-        return found
+        """Reads records like `read_some`, but returns None for a record that does not exist."""
+        return self._read(rids, limit_bytes, True)
+
+    def read_intact(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes | None]:
+        """Reads records like `read_many`, but also returns None for a damaged record."""
+        return self._read(rids, limit_bytes, False)
 
     def read_some(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes]:
         """Reads records in order until their total size reaches `limit_bytes`, but at least one.
 
-        Raises `StoreError` if a record is missing.
+        Raises `StoreError` if a record does not exist.
         """
-        if not rids:
-            return []
+        found = self._read(rids, limit_bytes, True) if rids else []
+        if not all(found):
+            raise StoreError(f"record {rids[found.index(None)].hex()} is in the index but is missing from the backend")
+        return found  # type: ignore[return-value]  # checked above to be bytes
+
+    def _read(
+        self, rids: list[bytes], limit_bytes: int, must_be_intact: bool, is_retry: bool = False
+    ) -> list[bytes | None]:
         chunks = self._chunks
-        found: list[bytes] = []
-        database = self.database
-        with database.env.begin(db=database.revisions) as txn:
-            for rid in rids:
-                record = find(chunks, rid) or txn.get(rid)
-                if record is None:
-                    raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")
-                found.append(record)
-                limit_bytes -= len(record)
-                if limit_bytes <= 0:
-                    break
+        first_queued = record_id(chunks[0].first) if chunks else AFTER_LAST_ID
+        database, listed = self.database, self.checksums.records
+        found: list[bytes | None] = []
+        remaining = rids
+        while remaining:
+            try:
+                with database.env.begin(db=database.revisions) as txn:
+                    get = txn.get
+                    for rid in remaining:
+                        record = get(rid) if rid < first_queued else find(chunks, rid) or get(rid)
+                        found.append(record)
+                        if record and (limit_bytes := limit_bytes - len(record)) <= 0:
+                            break
+                break
+            except DAMAGE_ERRORS:  # The transaction is unusable after the error.
+                found.append(None)
+                remaining = rids[len(found) :]
+        for i in listed.mismatches(rids, found):
+            rid = rids[i]
+            found[i] = find(chunks, rid) or database.damage.supplied.get(rid)
+            if found[i] is not None or rid not in listed:
+                continue
+            if not is_retry:  # The record may have been queued and listed only after this read began.
+                found[i] = self._read([rid], sys.maxsize, must_be_intact, is_retry=True)[0]
+            elif must_be_intact:
+                raise database.damage.found_record(rid)
+            else:
+                database.damage.found_record(rid)
         return found
 
     def scan(self, start: bytes, end: bytes, limit: int, limit_bytes: int = sys.maxsize) -> list[tuple[bytes, bytes]]:
@@ -431,26 +461,23 @@ class Backend:
         """
         chunks = self._chunks[:]
         found: list[tuple[bytes, bytes]] = []
-        database = self.database
-        with database.env.begin(db=database.revisions) as txn:
-            cursor = txn.cursor()
-            if cursor.set_range(start):
-                for item in cursor.iternext():
-                    if item[0] >= end or len(found) >= limit:
-                        break
-                    found.append(item)
-                    limit_bytes -= len(item[1])
+        while ids := self.checksums.records.ids(start, end, min(limit - len(found), SLICE_RECORDS)):
+            records = self.read_many(ids, limit_bytes)
+            for rid, record in zip(ids, records, strict=False):
+                if record is not None:  # Otherwise it was purged meanwhile.
+                    found.append((rid, record))
+                    limit_bytes -= len(record)
                     if limit_bytes <= 0:
                         return found
+            start = ids[len(records) - 1] + b"\0"
         if len(found) < limit:
-            last = found[-1][0] if found else b""
             for chunk in chunks[max(bisect_left(chunks, main_of(start), key=_first) - 1, 0) :]:
                 if record_id(chunk.first) >= end:
                     break
                 if next(reversed(chunk.records), b"") < start:
                     continue
                 for rid, value in chunk.records.items():
-                    if start <= rid < end and rid > last:
+                    if start <= rid < end:
                         found.append((rid, value))
                         limit_bytes -= len(value)
                         if limit_bytes <= 0 or len(found) >= limit:
@@ -481,6 +508,7 @@ class Backend:
         if self._thread is not None:
             self._thread.join()
             self._thread = None
+        self._replace_digest_request(None)
         task, self._task = self._task, None
         if task is not None and not task.finished:
             task.cancel()
@@ -512,12 +540,29 @@ class Backend:
             if self.failure is not None:
                 return
             with self._lock:
-                if not self._chunks and not self._has_task:
+                if not (self._chunks or self._has_task or self._is_migrating or self._is_digest_due):
                     self._wake.clear()
 
     @property
     def _has_task(self) -> bool:
         return self._task is not None and not self._task.finished
+
+    @property
+    def _is_migrating(self) -> bool:
+        return self._wants_checksums and not self.has_checksums and self.damage is None and not self._stopping
+
+    @property
+    def _is_digest_due(self) -> bool:
+        return self._digest_request is not None and self._digest_request.applied_index <= self.committed_index
+
+    def _answer_digest_request(self) -> None:
+        with self._lock:
+            request = self._digest_request
+            if request is None or not self._is_digest_due:
+                return
+            self._digest_request = None
+        is_current = request.applied_index == self.committed_index and self.failure is None
+        request.result.set_result(self.checksums.digest(request.purged_revision) if is_current else None)
 
     def _run_task(self) -> float:
         """Runs steps of the task until the next commit is due, but at least one. Returns the seconds until then."""
@@ -543,6 +588,8 @@ class Backend:
     def use(self, database: Database) -> None:
         """Switches to a file that durably holds exactly the committed state. Only a task may call this."""
         self.database = database
+        if not self.has_checksums:
+            self._migrated_to = FIRST_ID
         self._measure(self._committed_bytes)
 
     def _is_urgent(self) -> bool:
@@ -566,6 +613,9 @@ class Backend:
         # queued, so this order never pairs those chunks with the old index.
         queue = self._chunks[:]
         durable, limit_bytes = self._durable_index, min(limit_bytes, TRANSACTION_BYTES)
+        self._answer_digest_request()
+        if (request := self._digest_request) is not None:
+            durable = min(durable, request.applied_index)
         taken: Chunks = []
         size = 0
         for chunk in queue:
@@ -575,12 +625,18 @@ class Backend:
             size += chunk.record_bytes
         while taken and taken[-1].continued:  # The rest of this entry cannot be committed yet.
             size -= taken.pop().record_bytes
-        if not taken or self.failure is not None:
+        if not (taken or self._is_migrating) or self.failure is not None:
             return False
         started = time.monotonic()
         try:
             paused_seconds = self._write(taken)
             self._measure(self._committed_bytes + size)
+        except StoreDamaged as error:
+            self.failure = error
+            return False
+        except DAMAGE_ERRORS as error:
+            self.failure = self.database.damage.found(error)
+            return False
         except lmdb.MapFullError as error:
             self.failure = StoreError(
                 f"the backend in {self.path} is full: its file has grown to more than twice the quota of "
@@ -594,6 +650,8 @@ class Backend:
             )
             self.failure.__cause__ = error
             return False
+        if not taken:
+            return True
         self.commit_seconds.append(time.monotonic() - started - paused_seconds)
         self.commits_total += 1
         with self._lock:
@@ -603,6 +661,7 @@ class Backend:
         self._committed_deletes += sum(len(chunk.deletes) for chunk in taken)
         self.committed_index = taken[-1].index
         self.chunks_committed += len(taken)
+        self._answer_digest_request()
         if self._task is not None and not self._task.finished:
             self._task.committed(taken)
         if self.on_commit is not None:
@@ -624,33 +683,63 @@ class Backend:
 
     def _write(self, chunks: Chunks) -> float:
         """Writes `chunks` in one synced transaction. Returns the seconds spent pausing between slices."""
+        database, checksums = self.database, self.checksums
         with self.env.begin(write=True) as txn:
+            self._check_last_commit(txn)
             cursor = txn.cursor(self.revisions)
             worked_seconds = paused_seconds = 0.0
             for piece in _slices(chunks):
                 paused_seconds += self.pause(worked_seconds)
                 began = time.monotonic()
-                _, added = cursor.putmulti(piece, append=True)
+                _, added = cursor.putmulti(map(checksums.records.add, piece), append=True)
                 if self.prefix_usage is not None:
                     self.prefix_usage.added(piece)
                 worked_seconds = time.monotonic() - began
                 if added != len(piece):  # `putmulti` silently skips records that are out of order.
-                    raise StoreError(f"LMDB stored only {added} of {len(piece)} records because some were out of order")
+                    raise database.damage.found(f"LMDB stored only {added} of {len(piece)} records, as if out of order")
             for chunk in chunks:
                 for i in range(0, len(chunk.deletes), SLICE_RECORDS):
                     paused_seconds += self.pause(worked_seconds)
                     began = time.monotonic()
                     self._delete(txn, chunk.deletes[i : i + SLICE_RECORDS])
                     worked_seconds = time.monotonic() - began
-            for name, changes in self.table_changes(chunks).items():
-                write_table(txn, changes, self.database.tables[name])
+            for name, changes in self.table_changes(chunks).items() if chunks else ():
+                self._write_items(txn, name, changes)
+            self._write_checksums(txn)
+            txn_id = txn.id()
+        database.last_txn_id, self.has_checksums = txn_id, self.version >= CHECKSUMS_VERSION
         return paused_seconds
 
+    def _check_last_commit(self, txn: lmdb.Transaction) -> None:
+        """Raises `StoreDamaged` if a stale page makes `txn` build on another commit than the last one (D20)."""
+        applied = txn.get(APPLIED_KEY, db=self.meta)
+        if txn.id() <= self.database.last_txn_id or applied != self.checksums.meta.get(APPLIED_KEY):
+            raise self.database.damage.found("it no longer holds the last commit")
+
+    def _write_items(self, txn: lmdb.Transaction, name: bytes, changes: Changes) -> None:
+        self.checksums.update(name, changes.items())
+        write_table(txn, changes, self.database.tables[name])
+
+    def _write_checksums(self, txn: lmdb.Transaction[bytes]) -> None:
+        """Writes the changed blocks, the next step of a migration, and the root."""
+        checksums, table = self.checksums, self.database.tables[CHECKSUMS_TABLE]
+        write_blocks(txn, table, [pair for pair in checksums.records.take_changes() if pair[0] < self._migrated_to])
+        if self._is_migrating:
+            self._migrated_to = checksums.store_blocks(txn, table, self._migrated_to) or AFTER_LAST_ID
+            if self._migrated_to == AFTER_LAST_ID:
+                self.version = CHECKSUMS_VERSION
+        # This also keeps the transaction from being empty, in which case LMDB would use its id again.
+        self._write_items(txn, META_TABLE, {VERSION_KEY: VERSION.pack(self.version)})
+        root = checksums.root()
+        if self.version >= CHECKSUMS_VERSION:
+            txn.put(ROOT_KEY, root, db=table)
+        self.database.expect(txn.id(), root)
+
     def table_changes(self, chunks: Chunks) -> dict[bytes, Changes]:
-        """Returns the changes that a commit of `chunks` makes to each table except `revisions`.
+        """Returns the changes that a commit of `chunks` makes to each table of items.
 
         It raises `version` if the changes require that. A defragmentation repeats them in its copy, so a commit must
-        write nothing else to these tables.
+        write nothing else to these tables, except to `meta`.
         """
         meta: Changes = {}
         members: Changes = {}
@@ -681,17 +770,20 @@ class Backend:
             self.version = max(self.version, SECOND_VERSION)
         if QUOTAS_KEY in meta:
             self.version = max(self.version, QUOTAS_VERSION)
-        meta[VERSION_KEY] = VERSION.pack(self.version)
         meta[APPLIED_KEY] = APPLIED.pack(chunks[-1].index, chunks[-1].term)
         return {b"meta": meta, b"members": members, b"leases": leases, b"accounts": accounts}
 
-    def _delete(self, txn: lmdb.Transaction, rids: Sequence[bytes]) -> None:
-        if self.prefix_usage is None:
-            for rid in rids:
-                txn.delete(rid, db=self.revisions)
-        else:
-            taken = ((rid, txn.pop(rid, db=self.revisions)) for rid in rids)
-            self.prefix_usage.dropped((rid, bytes(data)) for rid, data in taken if data is not None)
+    def _delete(self, txn: lmdb.Transaction[bytes], rids: Sequence[bytes]) -> None:
+        listed, table = self.checksums.records, self.revisions
+        if self.prefix_usage is not None:
+            stored = ((rid, txn.get(rid, db=table)) for rid in rids)
+            self.prefix_usage.dropped(
+                (rid, data) for rid, data in stored if data and not listed.mismatches([rid], [data])
+            )
+        for rid in rids:
+            if not txn.delete(rid, db=table) and rid in listed:
+                self.database.damage.found(f"a record of revision {main_of(rid)} cannot be found to delete it")
+        listed.remove(rids)
 
     def pause(self, worked_seconds: float) -> float:
         """Pauses to leave the CPU to other threads, unless the commit is urgent. Returns the seconds paused."""
@@ -713,32 +805,39 @@ class Backend:
 
     # Recovery.
 
+    def _load(self, name: bytes) -> list[tuple[bytes, bytes]]:
+        with Commit(self.database) as commit:
+            return list(commit.read(name))
+
     def load_meta(self) -> dict[bytes, bytes]:
         """Returns the contents of the `meta` database."""
-        with self.env.begin(db=self.meta) as txn:
-            return dict(txn.cursor())
+        return dict(self._load(META_TABLE))
 
     def load_members(self) -> dict[int, bytes]:
         """Returns the stored member attributes by member id."""
-        with self.env.begin(db=self.members) as txn:
-            return {MEMBER_ID.unpack(key)[0]: value for key, value in txn.cursor()}
+        return {MEMBER_ID.unpack(key)[0]: value for key, value in self._load(b"members")}
 
     def load_leases(self) -> list[tuple[bytes, bytes]]:
         """Returns the stored (key, value) pairs of all leases."""
-        with self.env.begin(db=self.leases) as txn:
-            return list(txn.cursor())
+        return self._load(b"leases")
 
     def load_accounts(self) -> list[tuple[bytes, bytes]]:
         """Returns the stored (key, value) pairs of all auth records, including users and roles."""
-        with self.env.begin(db=self.accounts) as txn:
-            return list(txn.cursor())
+        return self._load(b"accounts")
 
     @contextlib.contextmanager
-    def all_records(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
-        """Provides an iterator over all committed records in revision order."""
-        with self.env.begin(db=self.revisions) as txn:
-            records = iter(txn.cursor())
-            yield records if self.prefix_usage is None else self.prefix_usage.loaded(records)
+    def all_records(self) -> Iterator[Pairs]:
+        """Provides an iterator over all committed records in revision order. They are verified once it has ended."""
+        with Commit(self.database) as commit:
+            records = commit.read(REVISIONS_TABLE) if self._is_listed else commit.list_records(self.checksums.records)
+            try:
+                yield records if self.prefix_usage is None else self.prefix_usage.loaded(records)
+            except Exception:
+                deque(records, maxlen=0)  # Raises `StoreDamaged` instead if damage has caused the error.
+                raise
+            if not self._is_listed:
+                deque(records, maxlen=0)
+                self._finish_loading(commit)
 
 
 def write_table(txn: lmdb.Transaction, changes: Changes, db: lmdb._Database) -> None:

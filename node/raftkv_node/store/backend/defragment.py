@@ -12,6 +12,9 @@ Reads never wait for a step. Applying entries waits only if the buffer of uncomm
 3. **Release.** Readers that began earlier finish on the original, which no longer has a name. After the last of them it
    is truncated piece by piece. Freeing gigabytes at once would stall the file system's journal, and with it the log.
 
+The copy holds exactly the records of the checksum list, and is verified before the switch (D19). A defragmentation
+therefore repairs a damaged file once peers have supplied its damaged records (`Backend.supply`).
+
 An error before the switch abandons the copy, and the member continues. An error during the switch fails the backend,
 because it is then unknown which file a restart finds (D15).
 
@@ -36,19 +39,18 @@ from typing import cast
 import lmdb
 
 from raftkv_node.adr.files import Files, SyncFailed, sync_file
-from raftkv_node.store.backend.database import (
+from raftkv_node.store.backend.database import SLICE_BYTES, SLICE_RECORDS, Backend, Changes, Chunks, write_table
+from raftkv_node.store.backend.environment import Commit, Database
+from raftkv_node.store.backend.schema import (
+    AFTER_LAST_ID,
+    CHECKSUMS_TABLE,
+    DATA_FILE,
+    META_TABLE,
     REVISIONS_TABLE,
-    SLICE_BYTES,
-    SLICE_RECORDS,
-    Backend,
-    Changes,
-    Chunks,
-    Database,
-    write_table,
+    ROOT_KEY,
 )
-from raftkv_node.store.errors import StoreError
+from raftkv_node.store.errors import StoreDamaged, StoreError
 
-DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"
 COPY_FILE = "defrag.mdb"
 COPY_LOCK_FILE = "defrag.mdb-lock"
@@ -114,6 +116,19 @@ def _remove_copy(directory: Path) -> None:
         (directory / name).unlink(missing_ok=True)
 
 
+def rewrite(backend: Backend, directory: Path, files: Files) -> None:
+    """Defragments a backend whose thread is not running. Raises the error for which the copy was abandoned."""
+    task, original = Defragmentation(backend, directory, files), weakref.ref(backend.database)
+    try:
+        while task.error is None and backend.database is original():
+            if not task.step():
+                time.sleep(0.01)
+    finally:
+        task.cancel()
+    if task.error is not None:
+        raise task.error
+
+
 class Defragmentation:
     """One defragmentation, as a task for `Backend.start_task`. Other threads may read its public attributes."""
 
@@ -168,7 +183,7 @@ class Defragmentation:
     def _switch(self, copy: _Copy) -> bool:
         """Replaces the original with the complete copy. Returns False if another process is opening the original."""
         files, directory, backend = self._files, self._directory, self._backend
-        copy.verify()
+        copy.finish()
         sync_file(files, directory / COPY_FILE)
         with contextlib.ExitStack() as stack:
             try:
@@ -195,6 +210,7 @@ class Defragmentation:
     def _abandon(self, error: Exception) -> None:
         # The traceback's frames refer to both databases, and would keep them from being released.
         self.error = error.with_traceback(None)
+        error.__cause__ = error.__context__ = None
         if self._copy is not None:
             with contextlib.suppress(OSError):  # Without a descriptor, the copy is freed at once.
                 self._obsolete = _ObsoleteFile(self._copy.database, self._files, self._directory / COPY_FILE, False)
@@ -231,11 +247,12 @@ class _Copy:
     def __init__(self, backend: Backend, path: Path) -> None:
         self._backend = backend
         # The revisions come last. Their new records are then copied in order, and need not be repeated.
-        self._remaining = sorted(backend.database.tables, key=lambda name: name == REVISIONS_TABLE)
+        names = sorted(backend.database.tables, key=lambda name: name == REVISIONS_TABLE)
+        self._remaining = [name for name in names if name not in (META_TABLE, CHECKSUMS_TABLE)]
         """The tables that are not completely copied. The first one is being copied."""
         self._last_key = b""
         """The last key that was copied from the first remaining table, or empty. LMDB has no empty keys."""
-        self.database = Database(path, backend.map_bytes, self._remaining, subdir=False)
+        self.database = Database(path, backend.map_bytes, names, subdir=False)
         self.commits: list[Chunks] = []
         """The commits since the last step. The backend thread runs a step after every commit."""
 
@@ -274,32 +291,53 @@ class _Copy:
         return later
 
     def _copy_slice(self, source: lmdb.Transaction, target: lmdb.Transaction) -> None:
-        name = self._remaining[0]
-        cursor = source.cursor(self._backend.database.tables[name])
-        found = cursor.set_range(self._last_key) if self._last_key else cursor.first()
-        if found and cursor.key() == self._last_key:
-            found = cursor.next()
+        name, start, damage = self._remaining[0], self._last_key + b"\0", self._backend.database.damage
+        with damage.detecting(needs_snapshot=True):
+            piece, is_last = self._read_records(start) if name == REVISIONS_TABLE else self._read_items(source, start)
+            # Appending fills each page completely.
+            _, added = target.cursor(self.database.tables[name]).putmulti(piece, append=True)
+        if added != len(piece):
+            raise damage.found(f"the keys of the table {name!r} are out of order", needs_snapshot=True)
+        if is_last:
+            self._remaining, self._last_key = self._remaining[1:], b""
+        else:
+            self._last_key = piece[-1][0]
+
+    def _read_records(self, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
+        ids = self._backend.checksums.records.ids(start, AFTER_LAST_ID, SLICE_RECORDS)
+        records = self._backend.read_some(ids, SLICE_BYTES)
+        return list(zip(ids, records, strict=False)), len(records) == len(ids) < SLICE_RECORDS
+
+    def _read_items(self, source: lmdb.Transaction, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
+        cursor = source.cursor(self._backend.database.tables[self._remaining[0]])
         piece: list[tuple[bytes, bytes]] = []
         size = 0
-        for item in cast(Iterator[tuple[bytes, bytes]], cursor.iternext()) if found else ():
+        for item in cast(Iterator[tuple[bytes, bytes]], cursor.iternext()) if cursor.set_range(start) else ():
             piece.append(item)
             size += len(item[1])
             if size >= SLICE_BYTES or len(piece) >= SLICE_RECORDS:
-                self._last_key = item[0]
-                break
-        else:
-            self._remaining, self._last_key = self._remaining[1:], b""
-        # Appending fills each page completely. `verify` notices if LMDB skipped a key.
-        target.cursor(self.database.tables[name]).putmulti(piece, append=True)
+                return piece, False
+        return piece, True
 
-    def verify(self) -> None:
-        """Raises `StoreError` unless each table has as many keys in the copy as in the original."""
-        original = self._backend.database
-        with original.env.begin() as source, self.database.env.begin() as target:
-            for name, table in original.tables.items():
-                expected, found = source.stat(table)["entries"], target.stat(self.database.tables[name])["entries"]
-                if found != expected:
-                    raise StoreError(f"the copy of the table {name.decode()} has {found} keys instead of {expected}")
+    def finish(self) -> None:
+        """Writes the metadata and the checksums from memory. Raises `StoreError` unless the copy matches them."""
+        copy, checksums = self.database, self._backend.checksums
+        with copy.env.begin(write=True) as target:
+            write_table(target, dict(checksums.meta), copy.tables[META_TABLE])
+            if self._backend.has_checksums:
+                target.put(ROOT_KEY, checksums.root(), db=copy.tables[CHECKSUMS_TABLE])
+                checksums.store_list(target, copy.tables[CHECKSUMS_TABLE])
+            copy.expect(target.id(), checksums.root())
+            copy.last_txn_id = target.id()
+            expected, found = len(checksums.records), target.stat(copy.revisions)["entries"]
+        if found != expected:
+            raise StoreError(f"the copy of the table revisions has {found} keys instead of {expected}")
+        try:
+            with Commit(copy) as commit:
+                commit.verify_items()
+        except StoreDamaged as error:
+            self._backend.report(error)
+            raise
 
 
 class _ObsoleteFile:

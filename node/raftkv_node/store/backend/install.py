@@ -28,7 +28,8 @@ import lmdb
 
 from raftkv_node.adr.files import Files
 from raftkv_node.store.backend import defragment
-from raftkv_node.store.backend.database import APPLIED, SNAPSHOT_KEY, open_error
+from raftkv_node.store.backend.environment import open_error, read_commit
+from raftkv_node.store.backend.schema import APPLIED, META_TABLE, SNAPSHOT_KEY
 from raftkv_node.store.errors import StoreCorrupt, StoreUnusable
 
 BACKEND = "backend"
@@ -103,17 +104,11 @@ def recover_interrupted(files: Files, data_dir: Path, marker: tuple[int, int] | 
 def snapshot_of(directory: Path) -> tuple[int, int] | None:
     """Returns the (index, term) of the snapshot that the backend in `directory` was created from, or None."""
     try:
-        env = lmdb.open(str(directory), max_dbs=8, create=False, mode=0o600)
-    except lmdb.Error as error:
+        with read_commit(directory) as commit:
+            found = dict(commit.read(META_TABLE)).get(SNAPSHOT_KEY)
+    except (lmdb.Error, OSError) as error:
         failure = open_error(directory, error)
         if isinstance(failure, StoreUnusable):
             raise failure from error
         raise StoreCorrupt(f"the snapshot in {directory} cannot be opened: {error}") from error
-    try:
-        with env.begin() as txn:
-            found = txn.get(SNAPSHOT_KEY, db=env.open_db(b"meta", txn=txn, create=False))
-    except lmdb.Error as error:
-        raise StoreCorrupt(f"the snapshot in {directory} cannot be read: {error}") from error
-    finally:
-        env.close()
     return None if found is None else APPLIED.unpack(found)

@@ -6,8 +6,8 @@ applied index. The transaction prevents LMDB from reusing the pages that it sees
 indefinitely, and it fails before the growth of the file endangers the backend.
 
 `SnapshotSink` accepts the stream in pieces of any size, verifies it, and writes it to a separate LMDB environment. It
-modifies nothing else. Its memory use is bounded by two batches of `SINK_BYTES` plus one record and one piece.
-`docs/formats/snapshot.md` specifies the format.
+modifies nothing else. Its memory use is bounded by two batches of `SINK_BYTES` plus one record and one piece,
+apart from the checksums. `docs/formats/snapshot.md` specifies the format.
 
 Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
@@ -17,30 +17,39 @@ from __future__ import annotations
 import hashlib
 import shutil
 import struct
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import lmdb
 
-from raftkv_node._engine import crc32c
+from raftkv_node._engine import KeyOrderError, crc32c
 from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew, Snapshot
-from raftkv_node.store.backend.database import (
+from raftkv_node.store.backend.checksums import Checksums
+from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.environment import Commit
+from raftkv_node.store.backend.schema import (
     APPLIED,
     APPLIED_KEY,
+    CHECKSUMS_TABLE,
+    CHECKSUMS_VERSION,
     CONFIGURATION_KEY,
     FIRST_VERSION,
     LMDB_LIB_VERSION,
+    META_TABLE,
     REVISION_KEY,
     REVISIONS,
+    REVISIONS_TABLE,
+    ROOT_KEY,
     SNAPSHOT_KEY,
     VERSION,
     VERSION_KEY,
-    Backend,
 )
-from raftkv_node.store.backend.database import FORMAT_VERSION as BACKEND_VERSION
-from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer
+from raftkv_node.store.backend.schema import FORMAT_VERSION as BACKEND_VERSION
+from raftkv_node.store.errors import StoreCorrupt, StoreDamaged, StoreError, StoreNewer
 
 MAGIC = b"RAFTKVSN"
 FORMAT_VERSION = 1
@@ -101,12 +110,11 @@ class SnapshotSource:
         """The approximate size of the stream."""
         self._backend = backend
         self._max_backend_bytes = max_backend_bytes(backend)
-        self._is_outgrown = False
-        database = backend.database
-        self._txn: lmdb.Transaction | None = database.env.begin()
+        self._failure: Callable[[], StoreError] | None = None
+        self._commit: Commit | None = Commit(backend.database)
         self._buffer = bytearray()
         try:
-            meta = dict(self._txn.cursor(database.tables[b"meta"]))
+            meta = dict(self._commit.read(META_TABLE))
             self.index, self.term = APPLIED.unpack(meta[APPLIED_KEY]) if APPLIED_KEY in meta else (0, 0)
             self.revision: int = REVISIONS.unpack(meta[REVISION_KEY])[0] if REVISION_KEY in meta else 1
             stored = meta.get(CONFIGURATION_KEY, bytes(8) + bootstrap_configuration)
@@ -122,8 +130,7 @@ class SnapshotSource:
             )
             head += stored[8:]
             head += CHECK.pack(crc32c(head))
-            cursors = [(number, self._txn.cursor(database.tables[name])) for number, name in DATABASES]
-            self._pieces: Iterator[bytes] | None = _pieces(head, cursors)
+            self._pieces: Iterator[bytes] | None = _pieces(head, self._commit)
         except BaseException:
             self.close()
             raise
@@ -131,16 +138,23 @@ class SnapshotSource:
     def read(self, max_bytes: int) -> bytes:
         """Returns up to `max_bytes` of the stream, or b"" at its end.
 
-        Raises `lmdb.Error` if reading fails, and `StoreError` if the backend has grown beyond `max_backend_bytes`.
+        Raises `StoreDamaged` for damage, and `StoreError` if the backend has grown beyond `max_backend_bytes`.
         """
-        if self._txn is not None and self._backend.size_bytes > self._max_backend_bytes:
-            self._is_outgrown = True
+        if self._commit is not None and self._backend.size_bytes > self._max_backend_bytes:
+            self._failure = partial(
+                StoreError, "the database grew too much during the transfer; enlarge the member's disk and quota"
+            )
             self.close()  # The caller may keep the source for retries, but the growth must stop now.
-        if self._is_outgrown:
-            raise StoreError("the database grew too much during the transfer; enlarge the member's disk and quota")
+        if self._failure is not None:
+            raise self._failure()
         buffer = self._buffer
         while len(buffer) < max_bytes and self._pieces is not None:
-            piece = next(self._pieces, None)
+            try:
+                piece = next(self._pieces, None)
+            except StoreDamaged as error:
+                self._failure = partial(StoreDamaged, str(error), error.needs_snapshot)
+                self.close()
+                raise
             if piece is None:
                 self._release()
             else:
@@ -152,7 +166,7 @@ class SnapshotSource:
     @property
     def done(self) -> bool:
         """Whether the whole stream has been read."""
-        return self._pieces is None and not self._buffer and not self._is_outgrown
+        return self._pieces is None and not self._buffer and self._failure is None
 
     def close(self) -> None:
         """Releases the source. May be called more than once, but not while another thread is reading."""
@@ -162,18 +176,18 @@ class SnapshotSource:
     def _release(self) -> None:
         """Ends the read transaction, so that LMDB can reuse its pages."""
         self._pieces = None
-        if self._txn is not None:
-            txn, self._txn = self._txn, None
-            txn.abort()
+        if self._commit is not None:
+            commit, self._commit = self._commit, None
+            commit.close()
 
 
-def _pieces(head: bytes, cursors: Sequence[tuple[int, Any]]) -> Iterator[bytes]:
-    """Yields the stream in pieces of about `PIECE_BYTES`."""
+def _pieces(head: bytes, commit: Commit) -> Iterator[bytes]:
+    """Yields the stream in pieces of about `PIECE_BYTES`. The trailer follows only if all tables verify (D19)."""
     digest = hashlib.sha256()
     pack = RECORD.pack
     parts, size, records = [head], len(head), 0
-    for number, cursor in cursors:
-        for key, value in cursor:
+    for number, name in DATABASES:
+        for key, value in commit.read(name):
             parts += (pack(number, len(key), len(value)), key, value)
             size += RECORD.size + len(key) + len(value)
             records += 1
@@ -206,6 +220,8 @@ class SnapshotSink:
         self._buffered: dict[int, list[tuple[bytes, bytes]]] = {number: [] for number, _ in DATABASES}
         self._buffered_bytes = 0
         self._last = (0, b"")
+        self._checksums = Checksums()
+        """Computed from the stream if the sender stores its checksums."""
         self._writer = ThreadPoolExecutor(1, "snapshot-sink")
         self._writing: Future[None] | None = None
         """The transaction of the previous batch. The next batch is received and parsed while it waits for the disk."""
@@ -337,9 +353,21 @@ class SnapshotSink:
         with self._env.begin(write=True) as txn:
             for number, items in batch.items():
                 if items:
+                    self._add_checksums(dict(DATABASES)[number], items)
                     _, added = txn.cursor(self._databases[number]).putmulti(items, append=True)
                     if added != len(items):
                         raise SnapshotInvalid(f"LMDB stored only {added} of {len(items)} snapshot records")
+
+    def _add_checksums(self, name: bytes, items: list[tuple[bytes, bytes]]) -> None:
+        if self._backend_version < CHECKSUMS_VERSION:
+            return
+        if name != REVISIONS_TABLE:
+            self._checksums.update(name, items)
+            return
+        try:
+            deque(map(self._checksums.records.add, items), maxlen=0)
+        except KeyOrderError as error:
+            raise SnapshotInvalid("the snapshot has an invalid record id") from error
 
     def finish(self) -> Snapshot:
         """Checks the received state against the header, adds the snapshot metadata, syncs, and closes the sink.
@@ -354,10 +382,16 @@ class SnapshotSink:
                 raise SnapshotInvalid("the snapshot's data and header have different format versions")
             if txn.get(APPLIED_KEY, db=meta) != APPLIED.pack(snapshot.index, snapshot.term):
                 raise SnapshotInvalid("the snapshot's data and header have different applied indexes or terms")
-            txn.put(
-                CONFIGURATION_KEY, snapshot.configuration_index.to_bytes(8, "big") + self.head.configuration, db=meta
-            )
-            txn.put(SNAPSHOT_KEY, APPLIED.pack(snapshot.index, snapshot.term), db=meta)
+            added = [
+                (CONFIGURATION_KEY, snapshot.configuration_index.to_bytes(8, "big") + self.head.configuration),
+                (SNAPSHOT_KEY, APPLIED.pack(snapshot.index, snapshot.term)),
+            ]
+            txn.cursor(meta).putmulti(added)
+            self._add_checksums(META_TABLE, added)
+            if self._backend_version >= CHECKSUMS_VERSION:
+                table = self._env.open_db(CHECKSUMS_TABLE, txn=txn)
+                txn.put(ROOT_KEY, self._checksums.root(), db=table)
+                self._checksums.store_list(txn, table)
         self._env.sync(True)
         self.close()
         return snapshot

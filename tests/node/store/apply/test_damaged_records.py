@@ -31,7 +31,7 @@ def damaged(make_driver):
 @pytest.mark.parametrize("name", REQUESTS)
 def test_a_request_that_parses_a_damaged_record_stops_the_store(damaged, name):
     index = damaged.index
-    with pytest.raises(StoreCorrupt, match="replace this member"):
+    with pytest.raises(StoreCorrupt, match=r"revision 2 .* fails its checksum"):
         damaged.apply(REQUESTS[name])
     assert isinstance(damaged.store.failed, StoreCorrupt)
     assert damaged.index == index

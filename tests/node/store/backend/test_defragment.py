@@ -22,8 +22,8 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.store import Store
 from raftkv_node.store.backend import defragment, install
-from raftkv_node.store.backend.database import FIRST_VERSION
 from raftkv_node.store.backend.defragment import DATA_FILE, LOCK_FILE, Defragmentation, NotEnoughSpace
+from raftkv_node.store.backend.schema import FIRST_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
 from tests.support.server.processes import wait_until

@@ -12,7 +12,7 @@ CREATE_FILES = """
 import sys
 from pathlib import Path
 from raftkv_node.backup.builder import BackendBuilder
-from raftkv_node.store.backend.database import Database
+from raftkv_node.store.backend.environment import Database
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
 root = Path(sys.argv[1])

@@ -307,7 +307,7 @@ def test_a_source_fails_before_the_growing_backend_fills_the_disk(
         while source.read(1000):
             apply(growing, put(b"key", bytes(100_000)))
             commit(growing)
-    assert source._txn is None and not source.done
+    assert source._commit is None and not source.done
     with pytest.raises(StoreError, match="grew too much"):
         source.read(1000)
     assert free_bytes / 2 < growing.db_size_bytes - before < free_bytes

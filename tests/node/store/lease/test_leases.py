@@ -12,7 +12,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import initial_configuration
 from raftkv_node.store import StoreCorrupt
 from raftkv_node.store import errors as e
-from raftkv_node.store.backend.database import VERSION, VERSION_KEY
+from raftkv_node.store.backend.schema import VERSION, VERSION_KEY
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.encoding import record
 from raftkv_node.store.lease.apply import MAX_TTL_SECONDS
