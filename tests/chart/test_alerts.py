@@ -134,7 +134,7 @@ def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
     cases.append(_case({"raftkv_operator_certificate": "86400+0x120"}, "RaftKVCertificateExpires"))
     cases.append(_case({"raftkv_quota_used_keys": "9+0x60"}, "RaftKVPrefixQuotaNearlyFull"))
     cases.append(_case({"raftkv_memory_limit_bytes": "0+0x60"}, ""))
-    for alert in ("RaftKVQuorumLost", "RaftKVDurabilityTooWeak"):
+    for alert in ("RaftKVNoLeader", "RaftKVQuorumLost", "RaftKVDurabilityTooWeak"):
         cases.append(_case({**_ILL[alert], "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
     unreachable = {f"up{{{_BY_HAND}": "1+0x56 0+0x3", 'etcd_server_has_leader{job="mine"': "1+0x56 stale"}
     cases.append(_case(unreachable, "RaftKVNoLeader"))

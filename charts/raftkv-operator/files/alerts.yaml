@@ -8,6 +8,8 @@ groups:
         expr: >-
           max by (job, namespace, cluster) (
           (etcd_server_has_leader or up{pod=""} == 0) and on (job, instance) last_over_time(raftkv_build_info[1d])) == 0
+          unless on (namespace, cluster)
+          label_replace(raftkv_operator_cluster_quorum_expected == 0, "namespace", "$1", "exported_namespace", "(.+)")
         for: 1m
         labels: {severity: critical}
         annotations:
