@@ -264,7 +264,7 @@ test-upgrade: compiled releases
 test-moves: venv
 	MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/moves
 
-## Trigger each alert under a real Prometheus, and check that it resolves.
+## Trigger each alert under a real Prometheus, and check the dashboards' values under faults.
 ## ONLY=NAME,...
 alerts: venv
 	$(BIN)/python -m tests.alerts.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)

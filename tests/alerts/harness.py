@@ -6,13 +6,14 @@ import re
 import threading
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 import yaml
 
+from tests.alerts.panels import Panels
 from tests.support.machine import free_ports
 from tests.support.prometheus import Prometheus
 
@@ -81,12 +82,22 @@ class Stage:
         self.targets.mkdir(exist_ok=True)
         return [{"job_name": "by-hand", "file_sd_configs": [{"files": [f"{self.targets}/*.yml"]}]}]
 
-    @contextmanager
-    def scraped(self, *addresses: str, **labels: str) -> Iterator[None]:
+    def panels(self, namespace: str, cluster: str) -> Panels:
+        """Returns the dashboards for a cluster and its namespace."""
+        assert self.watching is not None
+        return Panels(self.watching, namespace, cluster)
+
+    def scraped(self, *addresses: str, **labels: str) -> AbstractContextManager[None]:
         """Adds scrape targets for the duration of the block, labelled as in a static configuration."""
-        name = f"{labels['job']}-{labels.get('cluster', '')}-{addresses[0]}".replace(":", "-")
+        return self.scraped_pods(dict.fromkeys(addresses, ""), **labels)
+
+    @contextmanager
+    def scraped_pods(self, pods: Mapping[str, str], **labels: str) -> Iterator[None]:
+        """Like `scraped`, with a `pod` label for each address."""
+        groups = [{"targets": [address], "labels": {"pod": pod, **labels}} for address, pod in pods.items()]
+        name = f"{labels['job']}-{labels.get('cluster', '')}-{min(pods)}".replace(":", "-")
         fresh = self.targets / f"{name}.new"
-        fresh.write_text(yaml.safe_dump([{"targets": list(addresses), "labels": labels}]))
+        fresh.write_text(yaml.safe_dump(groups))
         listed = fresh.rename(self.targets / f"{name}.yml")
         try:
             yield

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from tests.alerts.harness import Stage
 from tests.e2e.kube import Kubectl, processes, switch_off, switch_on
+from tests.e2e.restore_checks import claim_volume, save, wait_for_another
 from tests.e2e.trials import DISK, RING, Trial
 
 HOSTS: Final = {"for-scattered": (1, 2, 3), "for-others": (4, 5)}
@@ -29,9 +30,43 @@ def scattered(stage: Stage, kubectl: Kubectl) -> None:
         switch_off(kubectl, first)
     with stage.provokes("two of three hosts are off", "RaftKVQuorumLost", cluster=trial.name):
         switch_off(kubectl, second)
+    panels = stage.panels(kubectl.namespace, trial.name)
+    panels.expect({"Members with a leader": (0, "red"), "Members without a leader": (3, "red")})
     with stage.ends("RaftKVQuorumLost", *away, cluster=trial.name):
         switch_on(kubectl, first)
         switch_on(kubectl, second)
+    panels.expect({"Members with a leader": (3, "green"), "Members without a leader": (0, "green")})
+
+
+def _check_no_page(stage: Stage, cluster: str) -> None:
+    """Checks that Prometheus saw the cluster without a quorum, and that no critical alert has fired for it."""
+    assert stage.watching is not None
+    stage.wait_for(f'min_over_time(raftkv_operator_cluster_quorum_margin{{cluster="{cluster}"}}[1h]) < 0')
+    critical = f'ALERTS{{alertstate="firing", severity="critical", cluster="{cluster}"}}'
+    pages = stage.watching.series(f"max_over_time({critical}[1h])")
+    assert not pages, pages
+
+
+def never_started(stage: Stage, kubectl: Kubectl) -> None:
+    """A new cluster requires a durability level that no host provides."""
+    trial = Trial(kubectl, "unstarted", "for-others", replicas=1, logBuffer={**RING, "minimumDurability": "power"})
+    with stage.provokes("a new cluster cannot start", "RaftKVStalled", cluster=trial.name):
+        trial.make()
+    stage.panels(kubectl.namespace, trial.name).expect({"Members without a leader": (1, "red")})
+    with stage.ends("RaftKVStalled", cluster=trial.name):
+        trial.remove()
+    _check_no_page(stage, trial.name)
+
+
+def restored(stage: Stage, kubectl: Kubectl) -> None:
+    """A healthy cluster is restored in place."""
+    trial = Trial(kubectl, "restored", "for-others", replicas=1, logBuffer=DISK, **_CALM)
+    claim_volume(kubectl)
+    trial.found()
+    old, (backup, _) = trial.status()["clusterID"], save(kubectl, trial.name)
+    trial.patch({"recovery": {"clusterID": old, "backTo": {"backup": backup}}})
+    wait_for_another(trial, old)
+    _check_no_page(stage, trial.name)
 
 
 def weak(stage: Stage, kubectl: Kubectl) -> None:
@@ -85,7 +120,7 @@ def frozen(stage: Stage, kubectl: Kubectl) -> None:
 
 
 LOOKING: Final = ("get", "list", "watch")
-SIDE_BY_SIDE: Final = (scattered, weak, saved)
+SIDE_BY_SIDE: Final = (scattered, weak, saved, never_started, restored)
 LAST: Final = (disarmed, frozen)
 
 

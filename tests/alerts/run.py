@@ -2,7 +2,7 @@
 
 Faults are injected into standalone members and into clusters on a playground. A real Prometheus evaluates the shipped
 rules with shorter durations. The run prints a table, and exits with 1 if an alert did not fire, did not resolve, or has
-no scenario.
+no scenario, or if a dashboard panel shows a wrong value.
 """
 
 from __future__ import annotations
@@ -11,12 +11,14 @@ import argparse
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from tests.alerts.dashboard_scenarios import CONCURRENT, TIMED
 from tests.alerts.harness import Row, Stage, listen, write_rules
 from tests.alerts.operator_scenarios import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
 from tests.alerts.standalone_scenarios import BY_HAND
@@ -30,10 +32,10 @@ NODE_GRACE_SECONDS = 21
 
 def run(names: list[str]) -> int:
     """Runs the named scenarios, or all of them if `names` is empty. Returns the exit code."""
-    by_hand = [one for one in BY_HAND if not names or one.__name__ in names]
+    by_hand = [one for one in (*BY_HAND, *CONCURRENT, *TIMED) if not names or one.__name__ in names]
     operated = [one for one in (*SIDE_BY_SIDE, *LAST) if not names or one.__name__ in names]
     if not by_hand and not operated:
-        known = ", ".join(one.__name__ for one in (*BY_HAND, *SIDE_BY_SIDE, *LAST))
+        known = ", ".join(one.__name__ for one in (*BY_HAND, *CONCURRENT, *TIMED, *SIDE_BY_SIDE, *LAST))
         print(f"ONLY names none of: {known}", file=sys.stderr)
         return 64
     with ExitStack() as stack:
@@ -43,11 +45,12 @@ def run(names: list[str]) -> int:
         if kubectl is not None:
             jobs += shipped_jobs(kubectl.run, stage.folder)
         stage.watching = stack.enter_context(prometheus(stage.folder, jobs, stage.folder / "rules.yml"))
-        with ThreadPoolExecutor(16) as pool:
-            under_way = {one.__name__: pool.submit(one, stage) for one in by_hand}
+        failures = _failures({one.__name__: _done(partial(one, stage)) for one in by_hand if one in TIMED})
+        with ThreadPoolExecutor(len(by_hand) + len(operated)) as pool:
+            under_way = {one.__name__: pool.submit(one, stage) for one in by_hand if one not in TIMED}
             if kubectl is not None:
                 under_way |= {one.__name__: pool.submit(one, stage, kubectl) for one in operated if one not in LAST}
-            failures = _failures(under_way)
+            failures += _failures(under_way)
         for one in LAST:
             if kubectl is not None and one in operated:
                 failures += _failures({one.__name__: _done(partial(one, stage, kubectl))})
@@ -81,7 +84,11 @@ def _done(work: Callable[[], None]) -> Future[None]:
 
 
 def _failures(under_way: dict[str, Future[None]]) -> list[str]:
-    return [f"{name}: {error!r}" for name, one in under_way.items() if (error := one.exception()) is not None]
+    return [
+        f"{name}: {''.join(traceback.format_exception(error))}"
+        for name, one in under_way.items()
+        if (error := one.exception()) is not None
+    ]
 
 
 def _tell(rows: dict[str, Row], alerts: list[str]) -> None:
