@@ -16,7 +16,7 @@ from tests.support.combined import thresholds
 T = TypeVar("T")
 OPTIONAL_FLAGS = (
     ("--initial-corrupt-check=true",),
-    ("--corrupt-check-time=7s",),
+    ("--corrupt-check-time=7s", "--scrub-interval=3s"),
     ("--compact-hash-check-enabled=true", "--compact-hash-check-time=3s"),
     ("--watch-progress-notify-interval=300ms",),
     ("--metrics-prefixes=k,large/",),

@@ -239,6 +239,14 @@ class Log(ABC):
         or are not yet stored anywhere.
         """
 
+    def verify_segment(self, lsn: int, on_read: Callable[[int], object]) -> int | None:
+        """Reads all synced records of the first segment that ends after `lsn`. Safe on any thread.
+
+        Returns the LSN at which they end, or None if there is no such segment. Calls `on_read` with the size of each
+        chunk. Raises `Refused` if the segment is damaged, and OSError for a problem that an administrator can fix.
+        """
+        return self._segments.verify(lsn, on_read)
+
     # --- background ---
 
     def release(self, below_index: int) -> None:

@@ -25,7 +25,7 @@ import threading
 import time
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
@@ -533,6 +533,28 @@ class Segments:
         except LogCorrupt as error:
             raise LogFailed(f"segment {segment.path} is damaged: {error}") from error
         return [StoredEntry(*item) for item in found]
+
+    def verify(self, lsn: int, on_read: Callable[[int], object]) -> int | None:
+        """Implements `Log.verify_segment`."""
+        with self._lock:
+            segment = next((segment for segment in self._chain if segment.end_lsn > lsn), None)
+        if segment is None:
+            return None
+        end_lsn = segment.end_lsn
+        try:
+            with _reading(segment.path) as file:
+                self._header(segment.path, file.read(SEGMENT_HEADER_BYTES), segment.start_lsn)
+                for _, data in _record_chunks(file, segment, segment.start_lsn, end_lsn):
+                    on_read(len(data))
+                if segment.offset(end_lsn) > CACHED_BYTES:
+                    self._files.uncache(file.fileno(), segment.offset(end_lsn) - CACHED_BYTES)
+        except (Refused, FileNotFoundError):
+            # `release` deletes the oldest file before it removes that segment from the chain.
+            with self._lock:
+                may_be_released = segment not in (self._chain[1:] or self._chain)
+            if segment.path.exists() or not may_be_released:
+                raise
+        return end_lsn
 
     # --- releasing ---
 

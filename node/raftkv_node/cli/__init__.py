@@ -37,6 +37,27 @@ def _node(arguments: Sequence[str]) -> int:
     return run_node(arguments)
 
 
+def add_log_arguments(command: argparse.ArgumentParser) -> None:
+    """Adds the arguments of a command that reads a member's files."""
+    command.add_argument("data_dir", type=Path, help="the member's --data-dir")
+    command.add_argument(
+        "--adr-path", type=Path, help="directory of the log buffer (default: the one recorded in the manifest)"
+    )
+    command.add_argument("--adr-drain-dir", type=Path, help="directory of the log segments, if it is not the default")
+    add_json(command)
+
+
+def verify_parser() -> argparse.ArgumentParser:
+    """Returns the argument parser of ``raftkv verify``."""
+    command = argparse.ArgumentParser(
+        prog="raftkv verify",
+        description="Verifies the log and the database of a stopped member, and changes nothing. "
+        "Exits with 67 if either is damaged.",
+    )
+    add_log_arguments(command)
+    return command
+
+
 def adr_parser() -> argparse.ArgumentParser:
     """Builds the argument parser of ``raftkv adr``."""
     parser = argparse.ArgumentParser(
@@ -56,15 +77,7 @@ def adr_parser() -> argparse.ArgumentParser:
             "copy a stopped member's log buffer to disk and mark it clean, so that the disk can move to another host",
         ),
     ):
-        command = commands.add_parser(name, help=text)
-        command.add_argument("data_dir", type=Path, help="the member's --data-dir")
-        command.add_argument(
-            "--adr-path", type=Path, help="directory of the log buffer (default: the one recorded in the manifest)"
-        )
-        command.add_argument(
-            "--adr-drain-dir", type=Path, help="directory of the log segments, if it is not the default"
-        )
-        add_json(command)
+        add_log_arguments(commands.add_parser(name, help=text))
     return parser
 
 
@@ -118,6 +131,16 @@ def _quota(arguments: Sequence[str]) -> int:
     return run_quota(arguments)
 
 
+def _verify(arguments: Sequence[str]) -> int:
+    from raftkv_node.cli.verify import run
+
+    try:
+        args = verify_parser().parse_args(arguments)
+    except SystemExit as end:
+        return EXIT_USAGE if end.code else 0
+    return run(args)
+
+
 def _completion(arguments: Sequence[str]) -> int:
     from raftkv_node.cli.completion import main as run_completion
 
@@ -139,6 +162,7 @@ OWN_COMMANDS: dict[str, Command] = {
     "quota": _quota,
     "snapshot": _snapshot,
     "follow": _follow,
+    "verify": _verify,
     "version": _version,
 }
 

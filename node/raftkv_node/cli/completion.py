@@ -35,6 +35,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "snapshot save": "raftkv_node.backup.save:save_parser",
     "snapshot status": "raftkv_node.backup.save:status_parser",
     "snapshot verify": "raftkv_node.backup.restore_cli:verify_parser",
+    "verify": "raftkv_node.cli:verify_parser",
     **{name: f"raftkv_operator.kubectl.arguments:{name.replace('-', '_')}" for name in ON_KUBERNETES},
 }
 """The function that builds each command's parser. For commands of other packages, only the name is completed."""

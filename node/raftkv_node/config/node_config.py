@@ -97,6 +97,7 @@ class NodeConfig:
     audit_read_prefixes: tuple[bytes, ...]
     log_retention_entries: int
     log_retention_bytes: int
+    scrub_interval: float
     adr_path: Path | None
     adr_size: int
     adr_medium: str

@@ -540,6 +540,12 @@ SETTINGS: tuple[Flag, ...] = (
         "The leader keeps more while a member catches up from a snapshot.",
     ),
     Flag(
+        "scrub-interval",
+        parse_duration,
+        "24h",
+        "Interval at which the member reads its database and log in the background to find damage. 0s disables it.",
+    ),
+    Flag(
         "adr-path",
         Path,
         None,

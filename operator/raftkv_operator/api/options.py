@@ -63,6 +63,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
         "0.2.0",
     ),
     "pre-vote": (_BOOLEAN, "true or false", "0.1.0"),
+    "scrub-interval": (f"0|{_DURATION}", "a duration such as 24h", "0.4.0"),
     "strict-reconfig-check": (_BOOLEAN, "true or false", "0.1.0"),
     "tls-max-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
     "tls-min-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),

@@ -30,6 +30,7 @@ GOOD = {
     "bcrypt-cost": ["4", "31"],
     "cipher-suites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"],
     "compact-hash-check-enabled": ["true", "F"],
+    "scrub-interval": ["168h", "0"],
     "compact-hash-check-time": ["1m30s"],
     "corrupt-check-time": ["0", "0s", "1.5h"],
     "feature-gates": ["InitialCorruptCheck=true", "CompactHashCheck=T,StopGRPCServiceOnDefrag=false"],

@@ -28,6 +28,7 @@ from raftkv_node.server.datadir import etcd_guard
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.fairness.jobs import CLIENT_THREADS
+from raftkv_node.server.integrity.scrubber import Scrubber
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.member import WAS_REMOVED, Member
@@ -201,6 +202,7 @@ class Node:
         self.cluster = ClusterService(self.config, member)
         self.maintenance = MaintenanceService(self.config, member, self.workers, self.logger)
         self.snapshot_save = SnapshotService(self.config.data_dir, member, self.workers, self.logger)
+        self.scrubber = Scrubber(self.config, member, self.workers, self.logger)
         self.corruption = CorruptionChecks(self.config, member, self.workers, self.logger)
         self.auth_gate = AuthGate(
             member,
@@ -385,6 +387,7 @@ class Node:
             self.maintenance.tick(now)
             self.snapshot_save.tick()
             self.corruption.tick(now)
+            self.scrubber.tick(now)
             if self.member.removed_from_cluster and not self.config.operated:
                 self._exit_after_removal(now)
         elif self.discovery is not None:

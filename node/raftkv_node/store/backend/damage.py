@@ -27,6 +27,7 @@ DAMAGE_ERRORS = (
     lmdb.IncompatibleError,
     lmdb.InvalidError,
     lmdb.KeyExistsError,
+    lmdb.MapResizedError,
     lmdb.NotFoundError,
     lmdb.PageFullError,
     lmdb.PageNotFoundError,

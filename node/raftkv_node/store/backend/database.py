@@ -57,7 +57,15 @@ from raftkv_node._engine import ChecksumList
 from raftkv_node.store.backend.checksums import FIRST_ID, Checksums, Digest, write_blocks
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.damage import DAMAGE_ERRORS
-from raftkv_node.store.backend.environment import Commit, Database, Pairs, file_bytes, open_error, read_error
+from raftkv_node.store.backend.environment import (
+    Commit,
+    Database,
+    Pairs,
+    file_bytes,
+    open_error,
+    read_error,
+    structure_problems,
+)
 from raftkv_node.store.backend.pacing import Pacer
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, PrefixUsage
 from raftkv_node.store.backend.schema import (
@@ -631,24 +639,8 @@ class Backend:
         try:
             paused_seconds = self._write(taken)
             self._measure(self._committed_bytes + size)
-        except StoreDamaged as error:
-            self.failure = error
-            return False
-        except DAMAGE_ERRORS as error:
-            self.failure = self.database.damage.found(error)
-            return False
-        except lmdb.MapFullError as error:
-            self.failure = StoreError(
-                f"the backend in {self.path} is full: its file has grown to more than twice the quota of "
-                f"{self.quota_bytes} bytes; increase --quota-backend-bytes and restart the member"
-            )
-            self.failure.__cause__ = error
-            return False
         except Exception as error:
-            self.failure = StoreError(
-                f"the backend in {self.path} failed to commit a transaction: {error}{self._low_disk_note()}"
-            )
-            self.failure.__cause__ = error
+            self.failure = self._commit_failure(error)
             return False
         if not taken:
             return True
@@ -672,6 +664,26 @@ class Backend:
                 self.failure = error
                 return False
         return True
+
+    def _commit_failure(self, error: Exception) -> StoreError:
+        if isinstance(error, StoreDamaged):
+            return error
+        if isinstance(error, DAMAGE_ERRORS):
+            return self.database.damage.found(error)
+        note = self._low_disk_note()
+        # A damaged page header can look like an I/O error or a full map, and would do so again after each restart.
+        if isinstance(error, lmdb.Error) and not note:
+            with contextlib.suppress(OSError):
+                if problems := structure_problems(self.path / DATA_FILE):
+                    return self.database.damage.found(problems[0])
+        failure = StoreError(
+            f"the backend in {self.path} is full: its file has grown to more than twice the quota of "
+            f"{self.quota_bytes} bytes; increase --quota-backend-bytes and restart the member"
+            if isinstance(error, lmdb.MapFullError)
+            else f"the backend in {self.path} failed to commit a transaction: {error}{note}"
+        )
+        failure.__cause__ = error
+        return failure
 
     def _low_disk_note(self) -> str:
         """Returns a note on low disk space for an error message, or "". LMDB reports a full disk as an I/O error."""

@@ -1,0 +1,144 @@
+"""The scrubber's schedule and saved progress, and `raftkv verify`, on the files of a real member."""
+
+from __future__ import annotations
+
+import io
+import json
+import shutil
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+from raftkv_node import cli
+from raftkv_node.adr import Log, Refused
+from raftkv_node.adr.commands import _options
+from raftkv_node.adr.manifest import read_manifest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft.configuration import initial_configuration
+from raftkv_node.server.integrity import scrubber
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.store import Store
+from raftkv_node.store.backend import scrub
+from raftkv_node.store.encoding import record_id
+
+from tests.support.server.processes import channel, cluster, wait_until
+
+DAY = 86_400
+
+
+@pytest.fixture(scope="module")
+def stopped(tmp_path_factory):
+    with cluster(tmp_path_factory.mktemp("member"), 1, "disk", ("--scrub-interval=1s",)) as members:
+        member = members.leader()
+        with channel(member.endpoint) as opened:
+            for i in range(2, 10):
+                request = rpc_pb2.PutRequest(key=b"k", value=b"revision %d" % i)
+                opened.unary_unary("/etcdserverpb.KV/Put")(request.SerializeToString())
+        wait_until("a scrub", lambda: "finished a scrub" in member.log_text())
+        assert cli.main(["verify", str(member.data_dir)]) not in (0, 67)  # The directory is in use.
+        assert member.stop() == 0
+    with closing(Store.open(member.data_dir / "backend", start_thread=False)) as store:
+        store.backend.store_checksums()
+        store.backend.commit_now()
+    (member.data_dir / "backend" / scrubber.FILE_NAME).unlink()
+    return member.data_dir
+
+
+@pytest.fixture
+def data_dir(stopped, tmp_path):
+    return shutil.copytree(stopped, tmp_path / "data")
+
+
+def spoil(data_dir, pattern):
+    for path in data_dir.rglob(pattern):
+        with path.open("r+b") as file:
+            file.write(path.read_bytes().replace(b"revision 7", b"revision 6"))
+
+
+class Harness:
+    """Runs a scrubber's jobs synchronously, by a manual clock."""
+
+    def __init__(self, data_dir, store, log):
+        self.now, self.done, self.output = 1e9, [], io.StringIO()
+        self.config = SimpleNamespace(data_dir=data_dir, scrub_interval=DAY)
+        self.member = SimpleNamespace(
+            store=store, log=log, configuration=initial_configuration([1, 2, 3]), peers=SimpleNamespace(connected=[2])
+        )
+
+    def restart(self):
+        workers = SimpleNamespace(run_dedicated=lambda job: job(), pause=lambda _: None, done=self.done)
+        self.scrubber = scrubber.Scrubber(self.config, self.member, workers, Logger("info", stream=self.output))
+
+    def run(self, after_seconds=0, ticks=30):
+        """Returns the bytes that were verified."""
+        self.now += after_seconds
+        before = self.scrubber.bytes_total
+        for _ in range(ticks):
+            self.scrubber.tick(self.now)
+            while self.done:
+                self.done.pop()()
+        return self.scrubber.bytes_total - before
+
+
+@pytest.fixture
+def harness(data_dir, monkeypatch):
+    log, _ = Log.open(_options(data_dir, None, None, None, read_manifest(data_dir)))
+    with closing(log), closing(Store.open(data_dir / "backend", start_thread=False)) as store:
+        made = Harness(data_dir, store, log)
+        monkeypatch.setattr(scrubber, "time", SimpleNamespace(time=lambda: made.now, monotonic=lambda: made.now))
+        monkeypatch.setattr(scrubber, "JOB_STEPS", 1)
+        monkeypatch.setattr(scrub, "STEP_RECORDS", 2)
+        made.restart()
+        yield made
+
+
+def test_one_pass_runs_per_interval_and_continues_after_a_restart(harness):
+    assert harness.run() == 0
+    whole = harness.run(scrubber.FIRST_PASS_SECONDS)
+    harness.restart()
+    assert harness.scrubber.completed_at == harness.now and harness.run(DAY - 1) == 0
+    part = harness.run(1, ticks=3)
+    harness.restart()
+    assert 0 < part < whole == part + harness.run()
+    assert harness.run(-2 * DAY) == whole
+
+
+def test_an_interval_of_zero_disables_the_scrubber(harness):
+    harness.config.scrub_interval = 0
+    harness.restart()
+    assert harness.run(9 * DAY) == 0 and not harness.scrubber.is_overdue
+
+
+def test_a_pass_finds_damaged_history(harness, data_dir):
+    spoil(data_dir, "data.mdb")
+    harness.run(DAY)
+    assert harness.member.store.backend.damaged_ids() == [record_id(7)]
+
+
+def test_a_damaged_log_stops_the_member_once_the_others_have_a_quorum(harness, data_dir):
+    spoil(data_dir, "*.seg")
+    harness.run(3 * DAY)
+    assert harness.output.getvalue().count("the log is damaged") == 1 and harness.scrubber.is_overdue
+    harness.member.peers.connected.append(3)
+    with pytest.raises(Refused) as raised:
+        harness.run(scrubber.RETRY_SECONDS)
+    assert raised.value.exit_code == 67
+
+
+def test_verify_names_damaged_revisions_and_changes_nothing(data_dir, capsys):
+    assert cli.main(["verify", str(data_dir)]) == 0
+    assert capsys.readouterr().out == "log: intact\ndatabase: intact\n"
+    spoil(data_dir, "data.mdb")
+    before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
+    assert cli.main(["verify", "--json", str(data_dir)]) == 67
+    assert json.loads(capsys.readouterr().out)["database"]["damaged_revisions"] == [7]
+    assert {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()} == before
+
+
+def test_d24_verify_reports_a_damaged_log_and_survives_a_truncated_database(data_dir, capsys):
+    spoil(data_dir, "*.seg")
+    with (data_dir / "backend" / "data.mdb").open("r+b") as file:
+        file.truncate(8192)
+    assert cli.main(["verify", str(data_dir)]) == 67
+    output = capsys.readouterr().out
+    assert "log: damaged" in output and "database: damaged" in output

@@ -1,0 +1,178 @@
+"""Damaged data never leaves the backend, and a defragmentation repairs it with a peer's records (D19, D23, D24)."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import closing
+
+import lmdb
+import pytest
+from raftkv_node.adr import Files
+from raftkv_node.backup.etcd_file import write_snapshot
+from raftkv_node.store.backend import damage
+from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.defragment import rewrite
+from raftkv_node.store.backend.scrub import find_damage
+from raftkv_node.store.backend.snapshot import SnapshotSource
+from raftkv_node.store.encoding import record_id
+from raftkv_node.store.errors import StoreDamaged
+from raftkv_node.store.recovery import read_last_commit
+
+from tests.support.store.driver import Driver
+
+BALANCE, DELETED, TOMBSTONE = record_id(2), record_id(3), record_id(4, 0, True)
+
+
+@pytest.fixture
+def make_filled(make_driver):
+    def make(name: str = "store") -> Driver:
+        driver = make_driver(name, value_cache_bytes=0)
+        driver.store.backend.store_checksums()
+        driver.put(b"balance", b"1000")
+        driver.put(b"deleted", b"1")
+        driver.delete(b"deleted")
+        driver.grant(1)
+        driver.set_quota(b"p", max_keys=10)
+        driver.commit()
+        return driver
+
+    return make
+
+
+def spoil(driver: Driver, key: bytes, table: bytes = b"revisions", lose: bool = False) -> bytes:
+    """Flips the last bit of a stored value, or deletes it. Returns the original."""
+    database = driver.store.backend.database
+    with database.env.begin(write=True, db=database.tables[table]) as txn:
+        value = txn.pop(key)
+        if not lose:
+            txn.put(key, value[:-1] + bytes([value[-1] ^ 1]))
+    return value
+
+
+@pytest.mark.parametrize(("rid", "lose"), [(BALANCE, False), (TOMBSTONE, True)])
+def test_d19_no_route_returns_a_changed_record_or_skips_a_lost_one(make_filled, tmp_path, rid, lose):
+    driver = make_filled()
+    spoil(driver, rid, lose=lose)
+    backend = driver.store.backend
+    source = SnapshotSource(backend, 1, b"")
+    for route in (
+        lambda: backend.read(rid),
+        lambda: backend.read_some([rid]),
+        lambda: backend.read_many([rid]),
+        driver.hash,
+        *[lambda: source.read(1 << 20)] * 2,
+        lambda: rewrite(backend, driver.path, Files()),
+        driver.reopen,
+        lambda: write_snapshot(driver.path, tmp_path / "backup"),
+    ):
+        with pytest.raises(StoreDamaged) as raised:
+            route()
+        assert not raised.value.needs_snapshot
+    assert backend.damaged_ids() == [rid]
+
+
+@pytest.mark.parametrize("lose", [False, True])
+@pytest.mark.parametrize(
+    ("table", "key"),
+    [
+        (b"meta", b"quotas"),
+        (b"meta", b"version"),
+        (b"meta", b"applied"),
+        (b"leases", (1).to_bytes(8)),
+        (b"checksums", b"\0"),
+    ],
+)
+def test_d19_damage_outside_the_records_needs_a_snapshot(make_filled, table, key, lose):
+    driver = make_filled()
+    spoil(driver, key, table, lose)
+    find_damage(driver.store.backend)
+    assert driver.store.backend.damage is not None
+    with pytest.raises(StoreDamaged) as raised:
+        driver.reopen()
+    assert raised.value.needs_snapshot
+    assert table != b"meta" or read_last_commit(driver.path) is None
+
+
+def test_d19_a_defragmentation_does_not_adopt_a_damaged_lease(make_filled):
+    driver = make_filled()
+    spoil(driver, (1).to_bytes(8), b"leases")
+    with pytest.raises(StoreDamaged, match="leases"):
+        rewrite(driver.store.backend, driver.path, Files())
+    assert driver.store.backend.damage.needs_snapshot
+
+
+def test_d20_nothing_builds_on_a_stale_meta_page(make_filled):
+    driver = make_filled()
+    backend, older = driver.store.backend, (driver.path / "data.mdb").read_bytes()
+    driver.put(b"lost")
+    driver.commit()
+    with (driver.path / "data.mdb").open("r+b") as file:
+        file.write(older[: 2 * backend.env.stat()["psize"]])
+    with pytest.raises(StoreDamaged):
+        SnapshotSource(backend, 1, b"")
+    driver.put(b"next")
+    driver.store.set_durable_index(driver.index)
+    assert not backend.commit_now() and isinstance(backend.failure, StoreDamaged)
+
+
+def test_d24_a_failed_commit_is_damage_only_if_the_file_is_malformed(make_filled):
+    driver = make_filled()
+    backend, error = driver.store.backend, lmdb.Error("mdb_txn_commit: Input/output error")
+    assert not isinstance(backend._commit_failure(error), StoreDamaged)
+    with (driver.path / "data.mdb").open("r+b") as file:
+        file.write(b"\7")  # The first page's number.
+    assert isinstance(backend._commit_failure(error), StoreDamaged)
+
+
+def test_d23_a_damaged_list_is_computed_again(make_filled, make_driver):
+    driver = make_filled()
+    spoil(driver, BALANCE, b"checksums")
+    driver.crash()
+    driver = make_driver()
+    assert "checksum list" in str(driver.store.backend.damage)
+    rewrite(driver.store.backend, driver.path, Files())
+    driver.crash()
+    assert make_driver().store.backend.damage is None
+
+
+def test_d23_a_damaged_peer_supplies_its_intact_records_without_an_index(make_filled, make_driver):
+    first, second = make_filled("first"), make_filled("second")
+    expected = first.hash()
+    for driver, rid in ((first, BALANCE), (second, TOMBSTONE)):
+        spoil(driver, rid)
+        driver.crash()
+    with closing(Backend(first.path)) as backend, closing(Backend(second.path)) as peer:
+        find_damage(backend)
+        balance, tombstone, other, unknown = peer.read_intact([*backend.damaged_ids(), TOMBSTONE, DELETED, b""])
+        assert (tombstone, unknown, backend.supply({BALANCE: other})) == (None, None, 0)
+        assert (backend.supply({BALANCE: balance}), backend.damaged_ids()) == (1, [])
+        rewrite(backend, first.path, Files())
+        assert backend.damage is None
+    assert make_driver("first").hash() == expected
+
+
+@pytest.mark.parametrize("limit", ["MAX_DAMAGED_RECORDS", "MAX_SUPPLIED_BYTES"])
+def test_d23_extensive_damage_needs_a_snapshot(make_filled, monkeypatch, limit):
+    monkeypatch.setattr(damage, limit, 1)
+    driver = make_filled()
+    originals = {rid: spoil(driver, rid) for rid in (BALANCE, DELETED)}
+    find_damage(driver.store.backend)
+    driver.store.backend.supply(originals)
+    assert driver.store.backend.damage.needs_snapshot
+
+
+def test_d24_a_purged_record_is_not_damage(make_filled):
+    driver = make_filled()
+    spoil(driver, DELETED)
+    driver.compact(4)
+    driver.sweep()
+    driver.commit()
+    find_damage(driver.store.backend)
+    assert (driver.store.backend.read(DELETED), driver.store.backend.damage) == (None, None)
+
+
+def test_d19_seeded_page_faults_cause_no_wrong_result():
+    command = [sys.executable, "-m", "tests.support.store.fault_runs", "0", "40"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0 and "repaired" in result.stdout, result.stderr
