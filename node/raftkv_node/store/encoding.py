@@ -126,8 +126,8 @@ def record_key(data: bytes) -> bytes:
     return data[offset : offset + length]
 
 
-def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
-    """Returns (key, create revision, mod revision, version) of a stored record.
+def record_numbers(data: bytes) -> tuple[bytes, int, int, int, int]:
+    """Returns (key, create revision, mod revision, version, offset of the next field) of a stored record.
 
     Raises `ValueError` if the data is a tombstone or is malformed.
     """
@@ -148,7 +148,7 @@ def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
         version, offset = read_varint(data, offset + 1)
     except IndexError:
         raise ValueError("the record is truncated") from None
-    return key, create, mod, version
+    return key, create, mod, version, offset
 
 
 def record_lease(data: bytes) -> int:
@@ -166,15 +166,11 @@ def record_lease(data: bytes) -> int:
     return signed(lease)
 
 
-def record_value_bytes(data: bytes, verify: bool = False) -> int:
-    """Returns the length of the value in a stored record that is not a tombstone.
+def record_value_bytes(data: bytes, offset: int, verify: bool = False) -> int:
+    """Returns the length of the value in a stored record. `offset` is the result of `record_numbers`.
 
     With `verify`, raises `StoreCorrupt` if the value or the fields after it cannot be parsed.
     """
-    length, offset = read_varint(data, 1)
-    offset += length
-    for _ in range(3):
-        _, offset = read_varint(data, offset + 1)
     length = 0
     if offset < len(data) and data[offset] == 0x2A:
         length, offset = read_varint(data, offset + 1)

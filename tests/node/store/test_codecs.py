@@ -41,7 +41,7 @@ def test_record(key: bytes, create: int, mod: int, version: int, value: bytes, l
     kv = KeyValue(key=key, create_revision=create, mod_revision=mod, version=version, value=value, lease=lease)
     data = enc.record(key, create, mod, version, value=value, lease=lease)
     assert data == kv.SerializeToString()
-    assert enc.record_key(data) == key and enc.record_numbers(data) == (key, create, mod, version)
+    assert enc.record_key(data) == key and enc.record_numbers(data)[:4] == (key, create, mod, version)
     kv.value = b""
     assert without_value(data) == kv.SerializeToString()
     assert enc.tombstone_record(key, mod) == KeyValue(key=key, mod_revision=mod).SerializeToString()

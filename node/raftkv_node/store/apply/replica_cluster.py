@@ -324,7 +324,7 @@ def _records(step: admin_pb2.FollowStep) -> Iterator[Record]:
         rid = step.ids[i * RECORD_ID_BYTES : (i + 1) * RECORD_ID_BYTES]
         try:
             key, _, main, version = (
-                (record_key(data), 0, main_of(rid), 1) if is_tombstone(rid) else record_numbers(data)
+                (record_key(data), 0, main_of(rid), 1) if is_tombstone(rid) else record_numbers(data)[:4]
             )
         except (ValueError, IndexError):
             raise MALFORMED_REQUEST.fresh() from None

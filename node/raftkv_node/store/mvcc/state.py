@@ -334,8 +334,8 @@ class Mvcc:
             self.leases.detach(key)
             self.deletes_total += 1
             return 0
-        key, create, _, version = record_numbers(data)
-        value_bytes = record_value_bytes(data)
+        key, create, _, version, offset = record_numbers(data)
+        value_bytes = record_value_bytes(data, offset)
         if self.quotas.active:
             self.quotas.count_put(key, value_bytes)
         entry = self.index.replicate(key, rid, create, version)
@@ -400,11 +400,11 @@ class Mvcc:
             entry = self.index.restore(record_key(data), rid, 0, 0)
             self.cache.forget(entry)
             return entry
-        key, create, mod, version = record_numbers(data)
+        key, create, mod, version, offset = record_numbers(data)
         entry = self.index.restore(key, rid, create, version)
         if mod != entry.main or not version:
             raise ValueError("its mod revision or version does not match its record id")
-        self.index.set_value_bytes(entry, record_value_bytes(data, verify=True))
+        self.index.set_value_bytes(entry, record_value_bytes(data, offset, verify=True))
         self.cache.keep(entry, data)
         self.cache.evict()
         return entry
