@@ -346,6 +346,12 @@ class Engine:
         connection 0. The result for a call that has ended is unspecified.
         """
 
+    def handled_calls(self) -> list[tuple[int, int, int]]:
+        """Returns (method_id, status code, calls) for the calls that have begun and ended. See report_calls."""
+
+    def answers_queued_by_connection(self) -> dict[int, int]:
+        """Returns each connection's part of answers_queued_bytes. Connections with less than 64 KiB are omitted."""
+
     def answers_queued_bytes(self) -> int:
         """Returns the bytes of unary responses that the engine has taken from Python but not yet sent."""
 

@@ -14,7 +14,6 @@ from raftkv_node.api.methods import Method
 from raftkv_node.cli import main
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.services import prefix_quotas
 from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
@@ -155,6 +154,6 @@ def test_l5_a_quota_is_not_proposed_below_feature_level_2() -> None:
         feature_level=1,
         feature_level_error=lambda rpc, level: EtcdError(FAILED_PRECONDITION, f"{rpc} needs {level}"),
     )
-    call = ClientCall(1, Method.SET_QUOTA, answers, Metrics(), "")
+    call = ClientCall(1, Method.SET_QUOTA, answers, "")
     prefix_quotas.set_quota(member, call, admin_pb2.Quota(prefix=b"a", max_keys=1), 0.0)
     assert errors == [EtcdError(FAILED_PRECONDITION, "SetQuota needs 2")]

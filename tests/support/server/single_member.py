@@ -51,6 +51,9 @@ class Engine:
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
         return [(1, len(call_ids))]
 
+    def handled_calls(self) -> list[tuple[int, int, int]]:
+        return []
+
     def stats(self) -> dict[str, int]:
         return {}
 

@@ -5,17 +5,22 @@
 //! connection that reuses its slot. That is harmless, because the result is used only for scheduling.
 
 use super::calls::{slot_of, MAX_SLOTS};
+use super::shared::lock;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 
 /// Number of slots in a page. A page is allocated when its first slot is used.
 const PAGE_SLOTS: usize = 1 << 14;
 /// The connection number of a call that did not come from a client.
 const NO_CONNECTION: u32 = 0;
+/// Unsent responses of a connection below this size are not recorded, so that small responses take no lock.
+const MIN_UNSENT_BYTES: usize = 64 << 10;
 
-/// The connection number of each call slot.
+/// The connection number of each call slot, and the unsent responses of each connection.
 pub struct Callers {
     pages: Vec<OnceLock<Box<[AtomicU32]>>>,
+    pub unsent_bytes: Mutex<HashMap<u32, usize>>,
 }
 
 impl Default for Callers {
@@ -23,6 +28,7 @@ impl Default for Callers {
         let pages = (0..MAX_SLOTS / PAGE_SLOTS).map(|_| OnceLock::new());
         Callers {
             pages: pages.collect(),
+            unsent_bytes: Mutex::default(),
         }
     }
 }
@@ -33,6 +39,17 @@ impl Callers {
         let new_page = || (0..PAGE_SLOTS).map(|_| AtomicU32::default()).collect();
         let page = self.pages[slot / PAGE_SLOTS].get_or_init(new_page);
         page[slot % PAGE_SLOTS].store((token as u32).wrapping_add(1), Relaxed);
+    }
+
+    /// Records a change in the size of the unsent responses of the connection with this token.
+    #[inline]
+    pub fn set_unsent(&self, token: usize, bytes_before: usize, bytes: usize) {
+        let connection = (token as u32).wrapping_add(1);
+        if bytes >= MIN_UNSENT_BYTES {
+            lock(&self.unsent_bytes).insert(connection, bytes);
+        } else if bytes_before >= MIN_UNSENT_BYTES {
+            lock(&self.unsent_bytes).remove(&connection);
+        }
     }
 
     fn connection(&self, call: i64) -> u32 {

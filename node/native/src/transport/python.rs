@@ -13,7 +13,7 @@ use super::gauge::StreamGauge;
 use super::grpc;
 use super::peer::{framed_bytes, MAX_HELLO_BYTES};
 use super::reactor::{Reactor, FIRST_INBOUND, WAKER};
-use super::reports::Reporting;
+use super::reports::{Reporting, MAX_METHOD_ID};
 use super::scope::Scope;
 use super::serve::{headers_are_safe, World};
 use super::shared::{
@@ -34,8 +34,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Exclusive upper bound for method ids.
-const MAX_METHOD_ID: u32 = 4096;
 const LISTEN_BACKLOG: i32 = 1024;
 const MAX_LISTENERS: usize = 64;
 /// A single reply of at least this size is copied without the GIL and outside the outbox lock. The copy would otherwise
@@ -477,6 +475,14 @@ impl Engine {
 
     fn connection_runs(&self, call_ids: Vec<i64>) -> Vec<(u32, usize)> {
         self.shared.callers.runs(&call_ids)
+    }
+
+    fn handled_calls(&self) -> Vec<(u32, u32, u64)> {
+        self.shared.statuses.each()
+    }
+
+    fn answers_queued_by_connection(&self) -> HashMap<u32, usize> {
+        lock(&self.shared.callers.unsent_bytes).clone()
     }
 
     fn answers_queued_bytes(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Reports the end of selected calls to Python, for the slow-request log and the audit log.
+//! Counts the status of every call, and reports the end of selected calls for the slow-request log and the audit log.
 //!
 //! Every call ends in the engine, whether the event loop answers it, a worker answers it or its client cancels it. The
 //! engine can therefore detect a slow call without any work in Python for the calls that are not slow. Such a call
@@ -8,8 +8,8 @@ use super::grpc;
 use super::serve::{ConnectionState, Server};
 use super::shared::{add, Event, Message, Metadata};
 use rustix::time::{clock_gettime, ClockId};
-use std::sync::atomic::Ordering;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The pseudo-header name in `Config::capture` for the client's address and certificate. No real header has this name.
@@ -21,6 +21,42 @@ const RESPONSE_HEAD_BYTES: usize = 64;
 /// Minimum time between two reports of slow calls to the same method on the same connection. All calls to an
 /// overloaded server are slow, and reporting each of them would add to the load.
 const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Method IDs must be below this limit.
+pub const MAX_METHOD_ID: u32 = 4096;
+/// Number of status codes that gRPC defines.
+const STATUS_CODES: u32 = 17;
+/// The status as which gRPC clients treat an undefined code.
+const UNKNOWN: u32 = 2;
+
+/// The number of ended calls, by method and status. Only the reactor writes it.
+pub struct Statuses(Box<[OnceLock<Box<[AtomicU64; STATUS_CODES as usize]>>]>);
+
+impl Default for Statuses {
+    fn default() -> Self {
+        Statuses((0..MAX_METHOD_ID).map(|_| OnceLock::new()).collect())
+    }
+}
+
+impl Statuses {
+    fn count(&self, method: u32, status: u32) {
+        let counts = self.0[method as usize].get_or_init(Box::default);
+        let count = counts.get(status as usize);
+        add(count.unwrap_or(&counts[UNKNOWN as usize]), 1);
+    }
+
+    /// Returns (method, status, calls) for each combination that has occurred.
+    pub fn each(&self) -> Vec<(u32, u32, u64)> {
+        let mut found = Vec::new();
+        for (method, counts) in (0..).zip(self.0.iter()) {
+            let counts = counts.get().into_iter().flat_map(|counts| counts.iter());
+            let counts = (0..).zip(counts.map(|count| count.load(Ordering::Relaxed)));
+            found.extend(counts.map(|(status, calls)| (method, status, calls)));
+        }
+        found.retain(|(_, _, calls)| *calls > 0);
+        found
+    }
+}
 
 /// The reports that Python has requested for the calls to one method.
 #[derive(Clone, Copy, Default)]
@@ -36,7 +72,7 @@ pub struct Reporting {
 /// The data that a call keeps for its report.
 #[derive(Default)]
 pub struct Trace {
-    /// When the call was queued for Python. `None` if its end is not reported, or has been reported.
+    /// When the call was queued for Python. `None` before that, and after the call has ended.
     began: Option<Instant>,
     /// Whether this is a streaming call whose first message is still to be kept.
     pub awaits_request: bool,
@@ -140,9 +176,7 @@ impl Server<'_> {
                 all[at] = Some(client_of(self.c));
             }
         }
-        if reporting.slow_micros > 0 || reporting.every_end {
-            call.trace.began = Some(self.w.now);
-        }
+        call.trace.began = Some(self.w.now);
         if reporting.slow_micros == 0 {
             return;
         }
@@ -161,7 +195,7 @@ impl Server<'_> {
         }
     }
 
-    /// Ends the trace of a call, and reports the call if it is slow or its method asks for every end. Only the first
+    /// Counts the status of a call, and reports it if it is slow or its method asks for every end. Only the first
     /// invocation for a call has an effect. `response` is the whole response of a unary call, or empty.
     #[inline]
     pub(super) fn end_trace(&mut self, slot: usize, status: u32, text: &str, response: &[u8]) {
@@ -169,6 +203,7 @@ impl Server<'_> {
         let (Some(began), Some(method)) = (call.trace.began.take(), call.method) else {
             return;
         };
+        self.w.shared.statuses.count(method.id, status);
         let limit = Duration::from_micros(method.reporting.slow_micros.into());
         let is_slow = !limit.is_zero() && self.w.now.duration_since(began) >= limit;
         if !is_slow && !method.reporting.every_end {

@@ -537,15 +537,21 @@ impl Server<'_> {
         note_sent(&mut self.w.inbox, call, bytes);
     }
 
+    fn set_unsent(&mut self, bytes: usize) {
+        let callers = &self.w.shared.callers;
+        callers.set_unsent(self.c.token, self.c.queued, bytes);
+        self.c.queued = bytes;
+    }
+
     /// Adds `bytes` to the counts of unsent response bytes.
     pub(super) fn add_unsent(&mut self, bytes: u64) {
-        self.c.queued += bytes as usize;
+        self.set_unsent(self.c.queued + bytes as usize);
         add(&self.w.shared.answers_queued, bytes);
     }
 
     /// Subtracts `bytes` from the counts of unsent response bytes, because they were sent or discarded.
     pub(super) fn answered(&mut self, bytes: u64) {
-        self.c.queued -= bytes as usize;
+        self.set_unsent(self.c.queued - bytes as usize);
         sub(&self.w.shared.answers_queued, bytes);
     }
 

@@ -13,7 +13,7 @@ use super::callers::Callers;
 use super::failures::FailureLog;
 use super::gauge::StreamGauge;
 use super::grpc;
-use super::reports::Report;
+use super::reports::{Report, Statuses};
 use super::scope::Scope;
 use super::stream::Listener;
 use super::tls::{ClientTls, ServerTls};
@@ -559,6 +559,7 @@ pub struct Shared {
     pub config: Config,
     pub counters: Counters,
     pub callers: Callers,
+    pub statuses: Statuses,
     pub streams: Mutex<HashMap<u64, Arc<StreamGauge>>>,
     /// Bytes queued on all streaming calls.
     pub streams_queued: Arc<AtomicI64>,
@@ -601,6 +602,7 @@ impl Shared {
             config,
             counters: Counters::default(),
             callers: Callers::default(),
+            statuses: Statuses::default(),
             streams: Mutex::default(),
             streams_queued: Arc::default(),
             answers_queued: AtomicU64::new(0),

@@ -33,26 +33,8 @@ METHOD_OF_KIND: Final = {
     commands.PUT: int(Method.PUT),
     commands.DELETE_RANGE: int(Method.DELETE_RANGE),
     commands.TXN: int(Method.TXN),
-    commands.COMPACT: int(Method.COMPACT),
-    commands.LEASE_GRANT: int(Method.LEASE_GRANT),
-    commands.LEASE_GRANT_WITH_ID: int(Method.LEASE_GRANT),
-    commands.LEASE_REVOKE: int(Method.LEASE_REVOKE),
-    commands.ALARM: int(Method.ALARM),
-    commands.AUTH_ENABLE: int(Method.AUTH_ENABLE),
-    commands.AUTH_DISABLE: int(Method.AUTH_DISABLE),
-    commands.USER_ADD: int(Method.USER_ADD),
-    commands.USER_DELETE: int(Method.USER_DELETE),
-    commands.USER_CHANGE_PASSWORD: int(Method.USER_CHANGE_PASSWORD),
-    commands.USER_GRANT_ROLE: int(Method.USER_GRANT_ROLE),
-    commands.USER_REVOKE_ROLE: int(Method.USER_REVOKE_ROLE),
-    commands.ROLE_ADD: int(Method.ROLE_ADD),
-    commands.ROLE_DELETE: int(Method.ROLE_DELETE),
-    commands.ROLE_GRANT_PERMISSION: int(Method.ROLE_GRANT_PERMISSION),
-    commands.ROLE_REVOKE_PERMISSION: int(Method.ROLE_REVOKE_PERMISSION),
-    commands.QUOTA_SET: int(Method.SET_QUOTA),
-    commands.QUOTA_DELETE: int(Method.DELETE_QUOTA),
 }
-"""The gRPC method for each command kind that corresponds to a client call."""
+"""The gRPC method for each command kind whose response may be deferred."""
 
 
 def removed_members(stored: bytes, configuration: bytes) -> list[int]:
@@ -217,14 +199,6 @@ class Applier:
                 self._answer_one(call_id, kind, result)
                 if not isinstance(result, bytes) and not isinstance(result, EtcdError):
                     answered_later.append(call_id)
-        uncounted = len(proposal.kinds)
-        for kind, method in METHOD_OF_KIND.items():
-            if not uncounted:
-                break
-            number = proposal.kinds.count(kind)
-            if number:
-                self._metrics.handled(method, 0, number)
-                uncounted -= number
         self._latency.record_own(proposal, committed_at, applied_at)
         self._writes.record_commit(committed_at - proposal.proposed)
         for call_id in answered_later:
@@ -232,16 +206,11 @@ class Applier:
 
     def _answer_one(self, call_id: int, kind: int, result: Result) -> None:
         if call_id == NO_CALL:
-            if kind in METHOD_OF_KIND:  # an automatic compaction does not count as a call
-                self._metrics.handled(METHOD_OF_KIND[kind], 0, -1)
             return
         if isinstance(result, bytes):
             self._answers.ok((call_id,), (result,))
         elif isinstance(result, EtcdError):
             self._answers.error(call_id, result)
-            if kind in METHOD_OF_KIND:
-                self._metrics.handled(METHOD_OF_KIND[kind], 0, -1)
-                self._metrics.handled(METHOD_OF_KIND[kind], result.grpc_code)
         elif isinstance(result, PendingCompaction):
             self._compactions.append((result, call_id))
         else:

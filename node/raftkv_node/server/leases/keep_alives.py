@@ -164,7 +164,7 @@ class KeepAlives(ClientStreams[_Stream]):
                 self.end(call_id)
 
     def _ended_by_server(self, call_id: int, stream: _Stream, error: EtcdError | None) -> None:
-        send_status(self._transport, self._metrics, Method.LEASE_KEEP_ALIVE, call_id, error)
+        send_status(self._transport, call_id, error)
 
     # -- rounds -------------------------------------------------------------------------------------------------------
 

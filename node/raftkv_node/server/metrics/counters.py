@@ -67,15 +67,14 @@ class Histogram:
 
 
 class MethodCounters:
-    """The grpc_server_* counters of one method. `handled` is keyed by status code."""
+    """The grpc_server_* counters of one method. The engine counts the statuses, because every call ends there."""
 
-    __slots__ = ("handled", "received", "sent", "started")
+    __slots__ = ("received", "sent", "started")
 
     def __init__(self) -> None:
         self.started = 0
         self.received = 0
         self.sent = 0
-        self.handled: dict[int, int] = {}
 
 
 SNAPSHOT_BUCKETS = tuple(0.1 * 2**power for power in range(10))
@@ -219,11 +218,6 @@ class Metrics:
         if counters is None:
             counters = self.methods[method_id] = MethodCounters()
         return counters
-
-    def handled(self, method_id: int, code: int, number: int = 1) -> None:
-        """Counts `number` calls that completed with the status `code`."""
-        handled = self.method(method_id).handled
-        handled[code] = handled.get(code, 0) + number
 
 
 GRPC_CODES = (

@@ -218,7 +218,6 @@ class EventDispatcher:
             self.dispatch(event, now)
 
     def _reject_stream(self, call_id: int, method: int, error: EtcdError) -> None:
-        self._node.metrics.handled(method, error.grpc_code)
         self._node.engine.stream_close(call_id, error.grpc_code, error.message)
 
     def _buffer_event(self, event: tuple[Any, ...]) -> bool:

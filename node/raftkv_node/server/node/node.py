@@ -218,7 +218,7 @@ class Node:
             **dict.fromkeys(self.cluster.handlers, self.cluster),
             **dict.fromkeys(leases.handlers, leases),
         }
-        keys = partial(KeyAccess, self.kv, member, self.answers, self.metrics)
+        keys = partial(KeyAccess, self.kv, member, self.answers)
         locks = LockService(member.multi_step_calls, keys)
         self.elections = ElectionService(member.multi_step_calls, keys)
         self.calls.services = {

@@ -356,7 +356,7 @@ class UnaryDispatcher:
         user: str,
     ) -> None:
         for position, (call_id, message) in enumerate(zip(call_ids, messages, strict=True)):
-            call = ClientCall(call_id, method, self._node.answers, self._node.metrics, user)
+            call = ClientCall(call_id, method, self._node.answers, user)
             self._node.metrics.stage_times.running(call_id, OTHER_STAGES, [monotonic()])
             values = metadata[position] if metadata is not None else None
             if method == Method.AUTHENTICATE and values is not None:
@@ -372,7 +372,6 @@ class UnaryDispatcher:
 
     def reject(self, method: int, call_ids: Sequence[int], error: EtcdError) -> None:
         """Fails the calls with `error`."""
-        self._node.metrics.handled(method, error.grpc_code, len(call_ids))
         self._node.answers.errors([(call_id, error) for call_id in call_ids])
 
     def _reject_clients(

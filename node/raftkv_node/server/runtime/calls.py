@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from typing import Protocol
 
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store.errors import EtcdError
 
@@ -46,19 +45,16 @@ class ClientCall:
     host = ""
     """The client's IP address. It is set only for logins, which take turns by host."""
 
-    def __init__(self, call_id: int, method: int, answers: Responses, metrics: Metrics, user: str = "") -> None:
+    def __init__(self, call_id: int, method: int, answers: Responses, user: str = "") -> None:
         self.call_id = call_id
         self.method = method
         self.user = user
         self._answers = answers
-        self._metrics = metrics
 
     def ok(self, message: bytes) -> None:
         """Answers with a message."""
-        self._metrics.handled(self.method, 0)
         self._answers.ok((self.call_id,), (message,))
 
     def error(self, error: EtcdError) -> None:
         """Answers with an error."""
-        self._metrics.handled(self.method, error.grpc_code)
         self._answers.error(self.call_id, error)

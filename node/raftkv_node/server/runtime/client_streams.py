@@ -12,7 +12,6 @@ from typing import Generic, Protocol, TypeVar
 
 from mypy_extensions import mypyc_attr
 
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.store.errors import EtcdError
 
 State = TypeVar("State")
@@ -27,12 +26,9 @@ class StreamTransport(Protocol):
     def stream_close(self, call_id: int, code: int, message: str) -> None: ...
 
 
-def send_status(
-    transport: StreamTransport, metrics: Metrics, method: int, call_id: int, error: EtcdError | None
-) -> None:
-    """Closes a stream in the engine with `error` or with status OK, and counts the completed call."""
+def send_status(transport: StreamTransport, call_id: int, error: EtcdError | None) -> None:
+    """Closes a stream in the engine with `error` or with status OK."""
     code, text = (error.grpc_code, error.message) if error is not None else (0, "")
-    metrics.handled(method, code)
     transport.stream_close(call_id, code, text)
 
 

@@ -18,7 +18,6 @@ from google.protobuf.message import Message
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import kv_pb2, rpc_pb2
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.kv import KVService
 from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, Steps, no_cleanup
@@ -63,18 +62,14 @@ class KeyAccess:
     Every operation goes through `_call` or `_listen`, and is subject to the permissions of the call's user.
     """
 
-    def __init__(self, key_space: KVService, member: Member, answers: Responses, metrics: Metrics, user: str) -> None:
+    def __init__(self, key_space: KVService, member: Member, answers: Responses, user: str) -> None:
         self._user = user
         self._key_space = key_space
         self._member = member
         self._answers = answers
-        self._metrics = metrics
 
     def _call(self, method: Method, request: Message, writes: bool, resume: Resume) -> Cancel | None:
-        """Step that issues a key-value call as if a client had sent it. The metrics count it as a client call."""
-        counters = self._metrics.method(method)
-        counters.started += 1
-        counters.received += 1
+        """Step that issues a key-value call as if a client had sent it."""
         call_id = self._answers.expect(resume)
         self._key_space.handle(method, [call_id], [request.SerializeToString()], monotonic(), self._user)
         return None if writes else no_cleanup

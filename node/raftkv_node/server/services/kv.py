@@ -102,23 +102,23 @@ class KVService:
         """
         limit = self._config.max_request_bytes
         if method == Method.PUT:
-            self._write(commands.PUT, method, admit_puts(call_ids, payloads, limit), now, user)
+            self._write(commands.PUT, admit_puts(call_ids, payloads, limit), now, user)
         elif method == Method.RANGE:
             self._ranges(call_ids, payloads, now, user, current_user_of)
         elif method == Method.TXN:
             self._txns(call_ids, payloads, now, user, current_user_of)
         elif method == Method.DELETE_RANGE:
             deletes = admit_deletes(call_ids, payloads, limit)
-            self._write(commands.DELETE_RANGE, method, deletes, now, user, self._costs(deletes, deletion_cost))
+            self._write(commands.DELETE_RANGE, deletes, now, user, self._costs(deletes, deletion_cost))
         elif method == Method.COMPACT:
-            self._write(commands.COMPACT, method, admit_compactions(call_ids, payloads, limit), now, user)
+            self._write(commands.COMPACT, admit_compactions(call_ids, payloads, limit), now, user)
         elif method == Method.LEASE_GRANT:
             generated, chosen = admit_grants(call_ids, payloads, self._config.least_lease_seconds, self._new_lease_id)
-            self._write(commands.LEASE_GRANT, method, generated, now, user)
-            self._write(commands.LEASE_GRANT_WITH_ID, method, chosen, now, user)
+            self._write(commands.LEASE_GRANT, generated, now, user)
+            self._write(commands.LEASE_GRANT_WITH_ID, chosen, now, user)
         else:
             revokes = admit_revocations(call_ids, payloads)
-            self._write(commands.LEASE_REVOKE, method, revokes, now, user, self._costs(revokes, revocation_cost))
+            self._write(commands.LEASE_REVOKE, revokes, now, user, self._costs(revokes, revocation_cost))
 
     def _costs(self, admitted: Admitted, cost_of: Callable[[Store, bytes], int]) -> dict[int, int]:
         store = self._member.store
@@ -127,15 +127,14 @@ class KVService:
     def _write(
         self,
         kind: int,
-        method: int,
         admitted: Admitted,
         now: float,
         user: str,
         extra_costs: dict[int, int] | None = None,
     ) -> None:
-        self._reject(method, admitted.errors)
+        self._answers.errors(admitted.errors)
         if self._member.overloaded:
-            self._reject(method, [(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
+            self._answers.errors([(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
             return
         if admitted.has_copies:
             self._member.writes.expect_copies(now)
@@ -146,24 +145,19 @@ class KVService:
             size_bytes = bytes_of(admitted.payloads)
             if admitted.errors:
                 self._member.quota.refused(largest)
-            self._reject(method, admitted.errors)
+            self._answers.errors(admitted.errors)
         if admitted.call_ids:
             caller = encode_caller(self._member.store.accounts, user) if user else b""
             errors = self._scheduler.writes.accept(
                 kind, admitted.call_ids, admitted.payloads, size_bytes, now, caller, user, extra_costs
             )
-            self._reject(method, errors)
-
-    def _reject(self, method: int, errors: Sequence[tuple[int, EtcdError]]) -> None:
-        for _, error in errors:
-            self._metrics.handled(method, error.grpc_code)
-        self._answers.errors(errors)
+            self._answers.errors(errors)
 
     def _ranges(
         self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
     ) -> None:
         ranges = admit_ranges(call_ids, payloads, self._config.max_request_bytes)
-        self._reject(Method.RANGE, ranges.errors)
+        self._answers.errors(ranges.errors)
         if ranges.serializable:
             self._serve(Method.RANGE, ranges.serializable, user, None, now, None)
         if ranges.linearizable:
@@ -175,7 +169,7 @@ class KVService:
     ) -> None:
         txns = admit_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
         costs = {call_id: txn_cost(self._member.store, request) for call_id, request in txns.parsed_writes}
-        self._write(commands.TXN, Method.TXN, txns.writes, now, user, costs)
+        self._write(commands.TXN, txns.writes, now, user, costs)
         if txns.serializable:
             self._serve(Method.TXN, txns.serializable, user, None, now, None)
         if txns.linearizable:
@@ -192,7 +186,7 @@ class KVService:
     ) -> None:
         """Queues reads that may now be answered from the applied state, or fails all of them if `error` is set."""
         if error is not None:
-            self._reject(method, [(call_id, error) for call_id, _ in reads])
+            self._answers.errors([(call_id, error) for call_id, _ in reads])
         else:
             self._metrics.stage_times.note([read[0] for read in reads], READ_STAGES, [received_at, monotonic()])
             self._to_serve.append((method, reads, user, current_user_of))
@@ -243,7 +237,7 @@ class KVService:
                 waiting = self._waiting_by_client.get(client, 0)
                 if not has_space(self.reads_waiting + length, waiting + length, MAX_DEFERRED_READS):
                     clients.count_rejected(client, FAIR_SHARE, length)
-                    self._reject(method, [(read[0], TOO_MANY_REQUESTS) for read in run])
+                    self._answers.errors([(read[0], TOO_MANY_REQUESTS) for read in run])
                     continue
                 if waiting:
                     clients.count_delayed(client, FAIR_SHARE, length)
@@ -294,7 +288,7 @@ class KVService:
         """Answers reads, or hands them to workers, until the time for ranges is used up. Returns their number."""
         store = self._member.store
         if store.follows and store.following.loading:  # loading began while these reads were waiting
-            self._reject(method, [(call_id, REPLICA_LOADING) for call_id, _ in reads])
+            self._answers.errors([(call_id, REPLICA_LOADING) for call_id, _ in reads])
             return len(reads)
         accounts = store.accounts
         ids: list[int] = []
@@ -316,7 +310,7 @@ class KVService:
                 else:
                     result = store.start_txn(request)
             except EtcdError as failure:
-                self._reject(method, [(call_id, failure)])
+                self._answers.errors([(call_id, failure)])
                 continue
             if isinstance(result, bytes):
                 is_large = len(result) > SMALL_RESPONSE_BYTES
@@ -332,22 +326,16 @@ class KVService:
             else:
                 self.run_cold(method, call_id, result, request, user)
         self._answers.ok(ids, messages)
-        self._metrics.handled(method, 0, len(ids))
         if cold_ids:
             client = self._scheduler.clients.of(cold_ids[0], user)
             divert = partial(self._divert_keys, reads, user)
-            if self._cold_keys.start(client, cold_ids, store.start_keys(cold_entries), divert):
-                self._metrics.handled(method, 0, len(cold_ids))
-            else:
-                self._reject(method, [(call_id, TOO_MANY_REQUESTS) for call_id in cold_ids])
+            if not self._cold_keys.start(client, cold_ids, store.start_keys(cold_entries), divert):
+                self._answers.errors([(call_id, TOO_MANY_REQUESTS) for call_id in cold_ids])
         return started
 
     def _divert(self, method: int, call_id: int, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str) -> bool:
         """Answers a read in parts instead, if unread responses have used up their memory. Returns True if it does."""
-        if not (self.large_reads.is_congested() and self.large_reads.send_in_parts(call_id, request, user)):
-            return False
-        self._metrics.handled(method, 0)
-        return True
+        return self.large_reads.is_congested() and self.large_reads.send_in_parts(call_id, request, user)
 
     def _divert_keys(self, reads: Sequence[Read], user: str, call_ids: list[int]) -> None:
         """Answers those of `reads` in parts that a worker has given back for lack of memory."""
@@ -362,7 +350,6 @@ class KVService:
         self._metrics.stage_times.keep(call_id)
         try:
             self.large_reads.submit(method, call_id, cold, request, user)
-            self._metrics.handled(method, 0)
         except Full:
             cold.close()
-            self._reject(method, [(call_id, TOO_MANY_REQUESTS)])
+            self._answers.errors([(call_id, TOO_MANY_REQUESTS)])

@@ -67,7 +67,7 @@ _DURATIONS = Durations()
 
 def metric_values(node: NodeContext) -> Values:
     """Returns the current values of the node's metrics."""
-    values = _event_loop(node.metrics) | _snapshots(node.metrics.snapshots) | _grpc(node.metrics)
+    values = _event_loop(node.metrics) | _snapshots(node.metrics.snapshots) | _grpc(node)
     stats = node.engine.stats()
     values["etcd_server_quota_backend_bytes"] = 0.0
     values["etcd_server_version"] = {(versions.ETCD_VERSION,): 1.0}
@@ -157,19 +157,15 @@ def _snapshots(snapshots: SnapshotMetrics) -> Values:
     }
 
 
-def _grpc(metrics: Metrics) -> Values:
-    by_method = {}
-    for number, counters in list(metrics.methods.items()):
-        method = BY_NUMBER[number]
-        by_method[method.kind, method.service, method.rpc] = counters
+def _grpc(node: NodeContext) -> Values:
+    names = {number: (method.kind, method.service, method.rpc) for number, method in BY_NUMBER.items()}
+    by_method = {names[number]: counters for number, counters in list(node.metrics.methods.items())}
     return {
         "grpc_server_started_total": {labels: counters.started for labels, counters in by_method.items()},
         "grpc_server_msg_received_total": {labels: counters.received for labels, counters in by_method.items()},
         "grpc_server_msg_sent_total": {labels: counters.sent for labels, counters in by_method.items()},
         "grpc_server_handled_total": {
-            (*labels, GRPC_CODES[code]): calls
-            for labels, counters in by_method.items()
-            for code, calls in list(counters.handled.items())
+            (*names[number], GRPC_CODES[code]): calls for number, code, calls in node.engine.handled_calls()
         },
     }
 

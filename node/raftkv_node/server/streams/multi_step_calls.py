@@ -104,11 +104,11 @@ class ServerStream:
 
     def ok(self, _message: bytes) -> None:
         """Closes the stream with status OK."""
-        send_status(self._transport, self._metrics, self.method, self.call_id, None)
+        send_status(self._transport, self.call_id, None)
 
     def error(self, error: EtcdError) -> None:
         """Closes the stream with `error`."""
-        send_status(self._transport, self._metrics, self.method, self.call_id, error)
+        send_status(self._transport, self.call_id, error)
 
 
 class _RunningCall:

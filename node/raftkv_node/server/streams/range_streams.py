@@ -229,7 +229,7 @@ class RangeStreams(ClientStreams[Stream]):
             self._read_next_chunk(call_id, stream, stream.cursor)
 
     def _ended_by_server(self, call_id: int, stream: Stream, error: EtcdError | None) -> None:
-        send_status(self._transport, self._metrics, Method.RANGE_STREAM, call_id, error)
+        send_status(self._transport, call_id, error)
 
     def _enqueue(self, call_id: int, stream: Stream, request: rpc_pb2.RangeRequest, error: EtcdError | None) -> None:
         """Lets a stream that may read the applied state wait for a slot, or fails it if `error` is set."""

@@ -243,7 +243,7 @@ class Watches(ClientStreams[WatchStream]):
 
     def _ended_by_server(self, call_id: int, stream: WatchStream, error: EtcdError | None) -> None:
         self._release(stream)
-        send_status(self._transport, self._metrics, Method.WATCH, call_id, error)
+        send_status(self._transport, call_id, error)
 
     def _closed_by_client(self, stream: WatchStream) -> None:
         self._release(stream)

@@ -13,7 +13,6 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.auth.password_queue import PasswordQueue
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.responses import Responses
@@ -46,7 +45,7 @@ class Logins:
 
     def log_in(self, host: str, user: str, prepare: Any = None) -> int:
         self._calls += 1
-        call = ClientCall(self._calls, Method.AUTHENTICATE, self._answers, Metrics())
+        call = ClientCall(self._calls, Method.AUTHENTICATE, self._answers)
         call.host = host
 
         def job() -> Callable[[], None]:
