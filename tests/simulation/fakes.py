@@ -115,6 +115,9 @@ class SimEngine:
     def stream_close(self, call_id: int, code: int, message: str) -> None:
         self._node.world.stream_ended(call_id)
 
+    def wake(self) -> None:
+        """The simulation schedules a turn after each flush of the log."""
+
     def flush(self) -> None:
         """Messages are on their way when they are sent here."""
 

@@ -113,7 +113,7 @@ class HardNode(MemberNode):
         """SIGTERM: the log is drained and marked clean (D9), unless the process dies on the way."""
         member = self.member
         self.errors.phase = Phase.STOP
-        member.abandon()
+        self.frontend.abandon()
         if self._disk_mode:
             self.flush_now()
         elif self.world.setup.local_disks:

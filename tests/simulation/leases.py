@@ -42,7 +42,7 @@ class LeaseNode(MemberNode):
 
     def keep_alive(self, call_id: int, lease: int) -> None:
         """A client opens a stream, says this much, and half-closes it."""
-        keep_alives = self.member.keep_alives
+        keep_alives = self.frontend.keep_alives
         keep_alives.open(call_id, False)
         keep_alives.receive(call_id, rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString())
         keep_alives.half_closed(call_id)
@@ -52,7 +52,7 @@ class LeaseNode(MemberNode):
         """Another member believes that this one leads."""
         connection: Any = (sender, life)
         call = PeerCall(connection, request_id, method, self.member.peers, user)
-        self.member.keep_alives.renew_forwarded(call, message, self.now_seconds())
+        self.frontend.keep_alives.renew_forwarded(call, message, self.now_seconds())
         self.turn()
 
     def answered(self, life: int, request_id: int, status: int, message: bytes) -> None:

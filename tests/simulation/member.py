@@ -27,13 +27,15 @@ from raftkv_node.server.consensus.replica import EntriesUnavailable, Replica
 from raftkv_node.server.consensus.writes import WriteLimits
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.node.node import READ_BUDGET_SECONDS
 from raftkv_node.server.peers.hello import Hello
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
-from raftkv_node.server.services.kv import KVService
+from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.store import Store
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
@@ -199,7 +201,7 @@ class MemberNode:
             environment=SimEnvironment(self, SMALL_LIMITS),
         )
         self.answers = answers
-        self.key_space = KVService(self._config, self.member, answers, workers, metrics)
+        self.frontend = Frontend(self.member, engine, Queues(Clients(engine, metrics, {}, ())), answers, workers)
 
     def log_buffer_bytes(self, options: adr.LogOptions) -> int:
         """Returns the size of the log buffer. In disk mode it limits the data that waits for a flush."""
@@ -267,10 +269,10 @@ class MemberNode:
 
     def turn(self) -> None:
         """What the node does between two looks at the engine."""
-        more = self.member.advance(self.now_seconds())
-        more = self.key_space.serve(self.world.clock() + READ_BUDGET_SECONDS) or more
+        self.frontend.scheduler.queues.turn += 1
+        more = self.frontend.advance(self.now_seconds())
         self.answers.flush()
-        self.member.watches.flush()
+        self.frontend.watches.flush()
         self._count_promotions()
         if more or self.member.history_purge.due_at is not None:
             self.world.later(self, 1, 1, self.turn)
@@ -366,19 +368,19 @@ class MemberNode:
     def watch(self, call_id: int, payload: bytes, first: bool) -> None:
         """A client opens a stream, or says something on one."""
         if first:
-            self.member.watches.open(call_id, False, self.now_seconds())
-        self.member.watches.receive(call_id, payload)
+            self.frontend.watches.open(call_id, False, self.now_seconds())
+        self.frontend.watches.receive(call_id, payload)
         self.turn()
 
     def drained(self, call_id: int) -> None:
         """A client reads again."""
-        self.member.watches.drained(call_id)
+        self.frontend.watches.drained(call_id)
         self.turn()
 
     def call(self, calls: Sequence[tuple[int, int, bytes]]) -> None:
         """Calls of clients have come: method, id, request."""
         for method, call_id, payload in calls:
-            self.key_space.handle(method, [call_id], [payload], self.now_seconds())
+            self.frontend.kv.handle(Calls(method, [call_id], [payload], self.now_seconds()))
         self.turn()
 
     def work(self, job: Callable[[], None]) -> None:
@@ -392,7 +394,8 @@ class MemberNode:
 
     def tick(self) -> None:
         """A heartbeat interval has passed; and what the node's threads do beside the turn."""
-        self.member.tick(self.now_seconds())
+        self.frontend.scheduler.queues.tick(self.now_seconds())
+        self.frontend.tick(self.now_seconds())
         log, rng = self.member.log, self.rng
         if isinstance(log, DrainedLog) and rng.random() < max(
             self.world.setup.drain, 0.2 if log.pressure() > 0.5 else 0

@@ -49,7 +49,6 @@ from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
-from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import registrations
 from raftkv_node.config import (
     EXIT_USAGE,
@@ -532,19 +531,17 @@ def _shutdown_step_seconds(config: NodeConfig, minimum_seconds: float) -> float:
 
 def _shut_down(node: Node, logger: Logger) -> int:
     """Shuts down gracefully: transfers leadership, finishes calls, and closes the store and the log cleanly."""
-    member = node.member
-    node.calls.tick()  # rejects the calls that wait for the member's start
+    member, frontend = node.member, node.frontend
+    node.resume_waiting(monotonic())  # rejects the calls that wait for the member's start
     node.answers.flush()
-    if member is not None and node.retiring is None:
+    if member is not None and frontend is not None and node.retiring is None:
         target = member.transfer_target()
         if target and member.raft.transfer_leader(target):
             deadline = monotonic() + _shutdown_step_seconds(node.config, TRANSFER_SECONDS)
             node.run(until=lambda: not member.raft.is_leader or monotonic() >= deadline)
         deadline = monotonic() + _shutdown_step_seconds(node.config, DRAIN_SECONDS)
-        node.run(until=lambda: not member.busy or monotonic() >= deadline)
-        member.abandon()
-        if node.calls.large_txns is not None:
-            node.calls.large_txns.abandon(STOPPED)
+        node.run(until=lambda: not frontend.busy or monotonic() >= deadline)
+        frontend.abandon()
         node.answers.flush()
     stopper = daemon("shutdown", lambda: node.engine.shutdown(DRAIN_SECONDS / 2))
     stopper.start()

@@ -142,8 +142,9 @@ def test_a_download_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: 
     builder.close()
     ended: dict[int, object] = {}
     store = SimpleNamespace(db_size_bytes=2000)
-    member: Any = SimpleNamespace(store=store, multi_step_calls=SimpleNamespace(end=ended.__setitem__))
-    service = snapshot_save.SnapshotService(tmp_path, member, cast(Any, None), Logger(stream=io.StringIO()))
+    member: Any = SimpleNamespace(store=store)
+    calls: Any = SimpleNamespace(end=ended.__setitem__)
+    service = snapshot_save.SnapshotService(tmp_path, member, calls, cast(Any, None), Logger(stream=io.StringIO()))
     service._running[7] = builder
     service.tick()
     assert not ended
@@ -188,7 +189,7 @@ def test_a_learner_and_a_member_without_a_quorum_save_what_they_have(tmp_path: P
 def test_a_stalled_client_is_disconnected(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     now = [0.0]
     monkeypatch.setattr(snapshot_save, "monotonic", lambda: now[0])
-    service: Any = snapshot_save.SnapshotService(tmp_path, *[cast(Any, None)] * 3)
+    service: Any = snapshot_save.SnapshotService(tmp_path, *[cast(Any, None)] * 4)
     answers: list[object] = []
     stream = ServerStream(1, 36, cast(Any, None), cast(Any, None))
     service._wait_for_client(stream, answers.append)

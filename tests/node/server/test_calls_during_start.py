@@ -3,60 +3,28 @@
 from __future__ import annotations
 
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
+from raftkv_node import _engine
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import Method
-from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.releases import FEATURE_LEVEL
-from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.node import unary_calls
-from raftkv_node.server.node.node import INITIAL_CHECK_PENDING, Node
-from raftkv_node.store.errors import EtcdError
+from raftkv_node.server.node.state import INITIAL_CHECK_PENDING, NodeState
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT
+from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.server.force_new_cluster import put
 from tests.support.server.processes import channel, cluster, free_ports
+from tests.support.server.stepped_node import SteppedNode
 
-fake_member = pytest.mark.interpreted("uses a fake member")
+fake_engine = pytest.mark.interpreted("a fake engine")
 
 
-class Starting:
+@pytest.fixture
+def starting(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch) -> SteppedNode:
     """A node whose initial corruption check is running."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.now = 0.0
-        monkeypatch.setattr(unary_calls, "monotonic", lambda: self.now)
-        self.rejected: list[tuple[int, EtcdError]] = []
-        self.served: list[tuple[list[int], float]] = []
-        self.node: Any = object.__new__(Node)
-        store = SimpleNamespace(accounts=SimpleNamespace(enabled=False), follows=False)
-        vars(self.node).update(
-            config=parse_arguments(["--memory-limit=256Mi"], {}),
-            member=SimpleNamespace(
-                is_learner=False,
-                opened=True,
-                awaits_auth=False,
-                removed_from_cluster=False,
-                feature_level=FEATURE_LEVEL,
-                store=store,
-            ),
-            metrics=Metrics(),
-            stopping=False,
-            corruption=SimpleNamespace(may_serve=False),
-            answers=SimpleNamespace(errors=self.rejected.extend),
-            kv=SimpleNamespace(handle=lambda _method, call_ids, _messages, now: self.served.append((call_ids, now))),
-        )
-        self.calls = unary_calls.UnaryDispatcher(self.node)
-
-    def put(self, call_id: int, size_bytes: int = 10) -> None:
-        self.calls.dispatch(Method.PUT, [call_id], [bytes(size_bytes)], None, self.now)
-
-    def tick(self, now: float) -> None:
-        self.now = now
-        self.calls.tick()
+    monkeypatch.setattr(NodeState, "checks_for_corruption", True)
+    return stepped
 
 
 def test_a_put_and_a_stream_during_the_initial_corruption_check_succeed(tmp_path: Path) -> None:
@@ -78,37 +46,49 @@ def test_a_put_and_a_stream_during_the_initial_corruption_check_succeed(tmp_path
         assert response.header.revision == 3
 
 
-@fake_member
-def test_the_wait_is_bounded_and_does_not_use_up_the_request_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    starting = Starting(monkeypatch)
-    starting.put(1)
+@fake_engine
+def test_the_wait_is_bounded_and_does_not_use_up_the_request_timeout(starting: SteppedNode) -> None:
+    starting.call(Method.PUT, 1)
+    starting.event(_engine.EV_STREAM_OPEN, 2, Method.WATCH, None)
     starting.tick(20.0)
-    starting.put(2)
-    assert not starting.rejected
+    starting.call(Method.PUT, 3)
+    assert not starting.errors
     starting.tick(37.0)
-    starting.node.corruption.may_serve = True
+    starting.node.checks_for_corruption = False
     starting.tick(40.0)
-    assert (starting.rejected, starting.served) == ([(1, INITIAL_CHECK_PENDING)], [([2], 40.0)])
+    assert starting.errors == dict.fromkeys((1, 2), INITIAL_CHECK_PENDING.message)
+    assert [(calls.call_ids, calls.received_at) for calls in starting.served] == [([3], 40.0)]
 
 
-@fake_member
-def test_waiting_calls_are_limited_in_bytes_and_fail_at_a_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
-    starting = Starting(monkeypatch)
+@fake_engine
+def test_waiting_calls_and_streams_are_limited_in_bytes_and_fail_at_a_shutdown(starting: SteppedNode) -> None:
     for call_id in (1, 2):
-        starting.put(call_id, 5 << 20)
+        starting.call(Method.PUT, call_id, bytes(5 << 20))
+        starting.event(_engine.EV_STREAM_OPEN, 10 + call_id, Method.WATCH, None)
+        starting.event(_engine.EV_STREAM_MESSAGE, 10 + call_id, bytes(5 << 20))
     starting.tick(1.0)
+    assert starting.errors == {2: INITIAL_CHECK_PENDING.message, 12: TOO_MANY_REQUESTS.message}
     starting.node.stopping = True
     starting.tick(2.0)
-    assert starting.rejected == [(2, INITIAL_CHECK_PENDING), (1, STOPPED)]
+    assert starting.errors[1] == starting.errors[11] == STOPPED.message
 
 
-@fake_member
-def test_a_joining_node_serves_the_calls_that_were_not_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
-    starting = Starting(monkeypatch)
-    member, starting.node.member = starting.node.member, None
-    starting.put(1)
-    starting.put(2)
-    starting.calls.cancel(None, {1})
-    starting.node.member, starting.node.corruption.may_serve = member, True
+@fake_engine
+def test_an_internal_error_after_the_wait_fails_only_its_stream(starting: SteppedNode) -> None:
+    starting.event(_engine.EV_STREAM_OPEN, 1, Method.WATCH, None)
+    starting.event(_engine.EV_STREAM_OPEN, 2, Method.LEASE_KEEP_ALIVE, None)
+    starting.node.frontend.watches.open = lambda *_: 1 / 0
+    starting.node.checks_for_corruption = False
     starting.tick(1.0)
-    assert (starting.rejected, starting.served) == ([], [([2], 1.0)])
+    assert (starting.errors, starting.node.frontend.keep_alives.count) == ({1: INTERNAL_FAULT.message}, 1)
+
+
+@fake_engine
+def test_a_joining_node_serves_the_calls_that_were_not_cancelled(stepped: SteppedNode) -> None:
+    stepped.node.member = None
+    stepped.call(Method.PUT, 1)
+    stepped.call(Method.PUT, 2)
+    stepped.event(_engine.EV_CANCELLED, 1)
+    stepped.node.member = stepped.member
+    stepped.tick(1.0)
+    assert stepped.served_ids == [2] and 2 not in stepped.errors

@@ -85,8 +85,8 @@ class CombinedNode(LeaseNode):
                 environment=environment,
             )
         self.node.request_logs.request_reports(self.engine)
-        assert self.node.member is not None
-        self.member = self.node.member
+        assert self.node.member is not None and self.node.frontend is not None
+        self.member, self.frontend = self.node.member, self.node.frontend
 
     # -- the event loop ------------------------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
 from raftkv_node.server.member.member import WAS_REMOVED
-from raftkv_node.server.node.node import INITIAL_CHECK_PENDING
+from raftkv_node.server.node.state import INITIAL_CHECK_PENDING
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.services.locks import SESSION_EXPIRED

@@ -22,15 +22,15 @@ MAX_LISTED_PAIRS = 20
 PROBES: Mapping[str, str] = {
     "paused entry": "store.budget:Budget.spend?",
     "compressed request": "server.consensus.compression:Compressor._compress?",
-    "deferred response": "server.consensus.applier:Applier._answer_deferred",
+    "deferred response": "server.services.frontend:Frontend.respond_later",
     "prefetch": "server.consensus.prefetch:Prefetcher._fetch",
     "cold range": "server.services.kv:KVService.run_cold",
     "cold key": "server.services.cold_reads:ColdKeyReads.start",
     "response in parts": "server.streams.chunked_ranges:ChunkedRanges._send_chunk",
     "range stream": "server.streams.range_streams:RangeStreams._send_chunk",
     "watch replay": "store.watch.resync_job:ResyncJob.run",
-    "large transaction queued": "server.fairness.large_txns:LargeTxns.add",
-    "write held back": "server.fairness.writes:FairWrites.release",
+    "large transaction queued": "server.fairness.large_txns:LargeTxns.serve",
+    "write held back": "server.fairness.writes:FairWrites.may_release?",
     "history purge": "store.mvcc.purge:Purge.take",
     "defragmentation": "server.services.defragmentation:Defragmenter._finish",
     "lease expiry": "server.leases.lessor:Lessor._expired",
@@ -38,7 +38,7 @@ PROBES: Mapping[str, str] = {
     "snapshot installed": "server.snapshots.receiver:SnapshotReceiver.installed",
     "corruption check": "server.services.corruption:CorruptionChecks.handle_hash_request",
     "database quota": "server.consensus.quota:Quota.refused",
-    "authorized call": "server.services.auth_gate:AuthGate.dispatch",
+    "authorized call": "server.services.auth_gate:AuthGate.identify",
     "audit record": "server.request_logs.audit_log:AuditLog._write",
 }
 """The method of `raftkv_node` whose call proves that a mechanism ran. With "?", its result must also be true."""

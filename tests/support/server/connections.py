@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import groupby
 
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.queues import Queues
+from raftkv_node.server.metrics.counters import Metrics
+
 CALLS_PER_CONNECTION = 1_000_000
 
 
@@ -18,3 +22,8 @@ class Connections:
 
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
         return [(connection, len(list(calls))) for connection, calls in groupby(call_ids, connection_of)]
+
+
+def new_queues() -> Queues:
+    """Returns the queues of a node without weights, whose calls belong to `Connections`."""
+    return Queues(Clients(Connections(), Metrics(), {}, ()))

@@ -15,6 +15,9 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
@@ -22,7 +25,7 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.admin import AdminService
-from raftkv_node.server.services.kv import KVService
+from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.server.services.probes import Probes
 
 from tests.support.adr.faults import FaultyDisk
@@ -45,7 +48,7 @@ class Engine:
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None:
         self.errors.update({call_id: text for call_id, _, text in errors})
 
-    def http_reply(self, _call: int, status: int, _type: str, body: bytes, _headers: Any) -> None:
+    def http_reply(self, _call: int, status: int, _type: str, body: bytes, _headers: Any = ()) -> None:
         self.http.append((status, body))
 
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
@@ -92,30 +95,34 @@ class Lone:
             metrics=self.metrics,
             logger=self.logger,
         )
-        self.keys = KVService(self.config, self.member, self.answers, self.workers, self.metrics)
+        queues = Queues(Clients(self.engine, self.metrics, {}, ()))
+        self.frontend = Frontend(self.member, self.engine, queues, self.answers, self.workers)
+        self.keys = self.frontend.kv
         self.now = monotonic()
         self.calls = 0
         until(lambda: self.turn() or self.member.leader_id)
 
     def turn(self, seconds: float = 0.1) -> None:
         self.now += seconds
-        self.member.tick(self.now)
-        while self.member.advance(self.now):
+        self.frontend.scheduler.queues.tick(self.now)
+        self.frontend.tick(self.now)
+        while self.frontend.advance(self.now):
             pass
-        self.keys.serve(monotonic() + 1.0)
         self.answers.flush()
 
     def put(self, number: int = 1) -> list[int]:
         ids = list(range(self.calls + 1, self.calls + 1 + number))
         self.calls += number
         request = rpc_pb2.PutRequest(key=b"k%d" % self.calls, value=random.randbytes(VALUE_BYTES)).SerializeToString()
-        self.keys.handle(Method.PUT, ids, [request] * number, self.now)
+        self.keys.handle(Calls(Method.PUT, ids, [request] * number, self.now))
         self.turn(0.0)
         return ids
 
     def get(self) -> int:
         self.calls += 1
-        self.keys.handle(Method.RANGE, [self.calls], [rpc_pb2.RangeRequest(key=b"k").SerializeToString()], self.now)
+        self.keys.handle(
+            Calls(Method.RANGE, [self.calls], [rpc_pb2.RangeRequest(key=b"k").SerializeToString()], self.now)
+        )
         self.turn(0.0)
         return self.calls
 

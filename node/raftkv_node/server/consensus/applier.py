@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from itertools import islice
-from queue import Full
 from time import monotonic
 from typing import Final
 
-from raftkv_node.api.errors import TIMEOUT
+from mypy_extensions import mypyc_attr
+
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Configuration, Entry
 from raftkv_node.raft.types import CONFIG
@@ -17,16 +16,13 @@ from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetch
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Proposal, Writes
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.responses import Responses
-from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.apply.state_machine import ApplyResult, Result
 from raftkv_node.store.errors import EtcdError, UnknownCommand
 from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.mvcc.state import RevisionEvents, SkippedRevision
-from raftkv_node.store.reads.cold import ColdRead
 from raftkv_node.store.store import Store
 
 METHOD_OF_KIND: Final = {
@@ -59,6 +55,33 @@ def apply_offline(store: Store, entry: Entry) -> None:
         store.apply_empty(entry.index, entry.term)
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Listener:
+    """Receives the changes of a member's state that concern its clients. This base class has no clients."""
+
+    def has_watchers(self) -> bool:
+        """Whether clients wait for events, so that the member must learn of each commit without delay."""
+        return False
+
+    def entry_applied(self, origin: int, writes: int) -> None:
+        """Reports an entry with `writes` writes that arrived through the member `origin`."""
+
+    def keys_changed(self, events: Sequence[RevisionEvents]) -> None:
+        """Reports the events of applied revisions."""
+
+    def events_skipped(self, skipped: SkippedRevision) -> None:
+        """Reports a revision whose events were not kept in memory."""
+
+    def store_replaced(self, old_revision: int) -> None:
+        """Reports that a snapshot has replaced the store's contents."""
+
+    def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage) -> None:
+        """Hands over the response to an applied write, whose large ranges a worker must read."""
+
+    def close_streams(self, error: EtcdError) -> None:
+        """Reports that the store must not be read, so that clients retry here or on another member."""
+
+
 class Applier:
     """Applies committed entries in order, within the time budget of a turn.
 
@@ -75,9 +98,6 @@ class Applier:
         answers: Responses,
         metrics: Metrics,
         prefetcher: Prefetcher,
-        workers: Workers,
-        notify: Callable[[Sequence[RevisionEvents]], None],
-        notify_skipped: Callable[[SkippedRevision], None],
         count_origin: Callable[[int, int], None],
         on_new_term: Callable[[int], None],
         clock: Callable[[], float] = monotonic,
@@ -90,22 +110,16 @@ class Applier:
         self._metrics = metrics
         self._latency = replica.latency
         self._prefetcher = prefetcher
-        self._workers = workers
         self._clock = clock
-        self._notify = notify
-        self._notify_skipped = notify_skipped
         self._count_origin = count_origin
         self._on_new_term = on_new_term
-        self.submit_response: Callable[[int, int, ColdRead], None] | None = None
-        """Runs a deferred response (method, call ID, read) within its client's share of the workers and of memory. If
-        unset, the response goes straight to a worker."""
         self._compactions: list[tuple[PendingCompaction, int]] = []
         self._first_seq = 0
         """The first sequence number of the entry that is being applied."""
         self._deadline = 0.0
         self._must_pause: Callable[[], bool] = self._is_past_deadline
 
-    def run(self, deadline: float) -> bool:
+    def run(self, deadline: float, listener: Listener) -> bool:
         """Applies entries until none is left, `deadline` passes, or an entry has to wait for a prefetch.
 
         Returns True if entries remain that could be applied immediately.
@@ -124,9 +138,9 @@ class Applier:
                 raise UnknownCommand("an entry of the log", f"type {entry.type}")
             resumes = store.paused
             if resumes:
-                self._handle_result(store.resume(), committed_at)
+                self._handle_result(store.resume(), committed_at, listener)
             elif self._prefetcher.ready(entry):
-                self._apply(entry, committed_at)
+                self._apply(entry, committed_at, listener)
             else:
                 # Prefetch for the following entries during the wait, so that their fetches overlap.
                 self._prefetcher.examine([item for item, _ in islice(committed, 1, MAX_PREFETCH_ENTRIES)], waiting=True)
@@ -150,7 +164,7 @@ class Applier:
     def _is_past_deadline(self) -> bool:
         return self._clock() >= self._deadline
 
-    def _apply(self, entry: Entry, committed_at: float) -> None:
+    def _apply(self, entry: Entry, committed_at: float, listener: Listener) -> None:
         store = self._store
         self._latency.applying(entry.index)
         if entry.type == CONFIG:
@@ -174,20 +188,21 @@ class Applier:
         self._first_seq = first_seq
         applied = store.apply(entry.index, entry.term, batch, decoded, proposal is not None, fetched, self._must_pause)
         self._count_origin(origin, len(batch.kinds))
-        self._handle_result(applied, committed_at)
+        listener.entry_applied(origin, len(batch.kinds))
+        self._handle_result(applied, committed_at, listener)
 
-    def _handle_result(self, applied: ApplyResult, committed_at: float) -> None:
+    def _handle_result(self, applied: ApplyResult, committed_at: float, listener: Listener) -> None:
         """Notifies the watchers, and responds to the entry's clients unless it has paused."""
         if applied.skipped is not None:
-            self._notify_skipped(applied.skipped)
+            listener.events_skipped(applied.skipped)
         if applied.events:
-            self._notify(applied.events)
+            listener.keys_changed(applied.events)
         if applied.results is not None:
             proposal = self._writes.settle(self._first_seq)
             if proposal is not None:  # Otherwise its requests have timed out during a pause.
-                self._answer(proposal, applied.results, committed_at)
+                self._answer(proposal, applied.results, committed_at, listener)
 
-    def _answer(self, proposal: Proposal, results: list[Result], committed_at: float) -> None:
+    def _answer(self, proposal: Proposal, results: list[Result], committed_at: float, listener: Listener) -> None:
         """Responds to the clients of an applied entry. The entry's stage timings are recorded once per request."""
         applied_at = self._clock()
         call_ids = proposal.call_ids
@@ -196,7 +211,7 @@ class Applier:
             self._answers.ok(call_ids, results)  # type: ignore[arg-type]  # checked above to be bytes
         else:
             for call_id, kind, result in zip(call_ids, proposal.kinds, results, strict=True):
-                self._answer_one(call_id, kind, result)
+                self._answer_one(call_id, kind, result, listener)
                 if not isinstance(result, bytes) and not isinstance(result, EtcdError):
                     answered_later.append(call_id)
         self._latency.record_own(proposal, committed_at, applied_at)
@@ -204,7 +219,7 @@ class Applier:
         for call_id in answered_later:
             self._metrics.stage_times.keep(call_id)
 
-    def _answer_one(self, call_id: int, kind: int, result: Result) -> None:
+    def _answer_one(self, call_id: int, kind: int, result: Result, listener: Listener) -> None:
         if call_id == NO_CALL:
             return
         if isinstance(result, bytes):
@@ -214,24 +229,7 @@ class Applier:
         elif isinstance(result, PendingCompaction):
             self._compactions.append((result, call_id))
         else:
-            self._answer_deferred(call_id, METHOD_OF_KIND[kind], result)
-
-    def _answer_deferred(self, call_id: int, method: int, response: DeferredRange | DeferredMessage) -> None:
-        """Submits a worker job that reads the large ranges of a write's response, and sends it."""
-        read, answers = self._store.start_deferred(response), self._answers
-
-        def job() -> None:
-            with fault_guard(method, partial(answers.error_now, call_id)):
-                answers.ok_now(call_id, read.run())
-
-        try:
-            if self.submit_response is None:
-                self._workers.submit(job)
-            else:
-                self.submit_response(method, call_id, read)
-        except Full:
-            read.close()
-            answers.error(call_id, TIMEOUT)  # The write is applied, so the error must not suggest that it was rejected.
+            listener.respond_later(METHOD_OF_KIND[kind], call_id, result)
 
     def finish_compactions(self) -> None:
         """Responds to physical compaction requests whose purge has finished."""

@@ -26,6 +26,8 @@ Resume = Callable[[EtcdError | None], None]
 
 MAX_ATTEMPTS_IN_FLIGHT: Final = 4
 MAX_WAITING_READS: Final = 50_000
+SMALL_REQUEST_BYTES: Final = 16 << 10
+"""Requests up to this size may use twice the memory limit, so that large requests do not cause their rejection."""
 RETRY_SECONDS: Final = 0.5
 SHARED_SECONDS: Final = 0.5
 """Reads that arrive within this interval share one attempt and one deadline."""
@@ -38,6 +40,7 @@ class _Group:
 
     resumes: list[Resume]
     received: float
+    request_bytes: int
     started: float = 0.0
     wait_until: float = 0.0
     context: bytes = field(default=b"")
@@ -47,11 +50,14 @@ class _Group:
 class Reads:
     """The reads that wait for quorum confirmation or for the applied index."""
 
-    def __init__(self, timeout_seconds: float) -> None:
+    def __init__(self, timeout_seconds: float, max_waiting_bytes: int = 128 << 20) -> None:
+        self._max_waiting_bytes = max_waiting_bytes
+        self._waiting_bytes = 0
         self._timeout = timeout_seconds
         self._number = 0
         self._gathering: list[Resume] = []
         self._gathering_since = 0.0
+        self._gathering_bytes = 0
         self._retry: deque[_Group] = deque()
         self._in_flight: dict[bytes, _Group] = {}
         self._overdue: dict[bytes, _Group] = {}
@@ -62,20 +68,27 @@ class Reads:
         self.failures = 0
         self.slow = 0
 
-    def add(self, resume: Resume, now: float) -> None:
-        """Queues a read. Fails it immediately if `MAX_WAITING_READS` reads are already waiting."""
-        if self.waiting >= MAX_WAITING_READS:
+    def add(self, resume: Resume, now: float, request_bytes: int = 0) -> None:
+        """Queues a read that holds requests of `request_bytes`. Fails it immediately if the queue is full."""
+        max_bytes = self._max_waiting_bytes * (2 if request_bytes <= SMALL_REQUEST_BYTES else 1)
+        if self.waiting >= MAX_WAITING_READS or (request_bytes and self._waiting_bytes >= max_bytes):
             resume(TOO_MANY_REQUESTS)
             return
         if self._gathering and self._gathering_since + SHARED_SECONDS <= now:
             # Reads accumulate while there is no leader. Start a new group, so that a new read does not inherit the
             # deadline of a much older one.
-            self._retry.append(_Group(self._gathering, self._gathering_since))
-            self._gathering = []
+            self._retry.append(self._take_gathered())
         if not self._gathering:
             self._gathering_since = now
         self._gathering.append(resume)
         self.waiting += 1
+        self._gathering_bytes += request_bytes
+        self._waiting_bytes += request_bytes
+
+    def _take_gathered(self) -> _Group:
+        group = _Group(self._gathering, self._gathering_since, self._gathering_bytes)
+        self._gathering, self._gathering_bytes = [], 0
+        return group
 
     def next_attempt(self, now: float, has_leader: bool) -> bytes | None:
         """Starts the next ReadIndex attempt and returns its context, or returns None if no attempt should start now."""
@@ -84,8 +97,7 @@ class Reads:
         if self._retry and self._retry[0].wait_until <= now:
             group = self._retry.popleft()
         elif self._gathering:
-            group = _Group(self._gathering, self._gathering_since)
-            self._gathering = []
+            group = self._take_gathered()
         else:
             return None
         self._number += 1
@@ -128,13 +140,15 @@ class Reads:
         while self._confirmed and self._confirmed[0][0] <= applied:
             group = heappop(self._confirmed)[2]
             self.waiting -= len(group.resumes)
+            self._waiting_bytes -= group.request_bytes
             for resume in group.resumes:
                 resume(None)
 
     def serve_ahead(self, last_index: int, is_independent: Callable[[Resume], bool]) -> None:
         """Resumes confirmed reads before their read index is applied.
 
-        `is_independent` must select only reads whose result no unapplied entry up to `last_index` can change.
+        `is_independent` must select only reads whose result no unapplied entry up to `last_index` can change, and
+        that were added without `request_bytes`.
         """
         ready: list[Resume] = []
         for index, _, group in self._confirmed:
@@ -163,8 +177,7 @@ class Reads:
             self._retry.remove(group)
             self._fail(group, TIMEOUT)
         if self._gathering and self._gathering_since + self._timeout <= now:
-            self._fail(_Group(self._gathering, self._gathering_since), TIMEOUT)
-            self._gathering = []
+            self._fail(self._take_gathered(), TIMEOUT)
         late = [item for item in self._confirmed if item[2].received + self._timeout <= now]
         if late:
             self._confirmed = [item for item in self._confirmed if item not in late]
@@ -175,16 +188,16 @@ class Reads:
     def abandon(self, error: EtcdError) -> None:
         """Fails all waiting reads with `error`."""
         groups = [*self._in_flight.values(), *self._retry, *(group for _, _, group in self._confirmed)]
-        groups.append(_Group(self._gathering, 0.0))
+        groups.append(self._take_gathered())
         self._in_flight.clear()
         self._retry.clear()
         self._confirmed.clear()
-        self._gathering = []
         for group in groups:
             self._fail(group, error)
 
     def _fail(self, group: _Group, error: EtcdError) -> None:
         self._forget_overdue(group)
         self.waiting -= len(group.resumes)
+        self._waiting_bytes -= group.request_bytes
         for resume in group.resumes:
             resume(error)

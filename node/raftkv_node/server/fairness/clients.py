@@ -13,6 +13,7 @@ Client = str | int
 FAIR_SHARE: Final = "fair_share"
 RATE_LIMIT: Final = "rate_limit"
 MEMORY: Final = "memory"
+START: Final = "start"
 """The values of the metric label `reason`."""
 _RESERVE_DIVISOR: Final = 100
 

@@ -12,48 +12,65 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from queue import Full
-from threading import Lock
 from typing import Final
 
-from raftkv_node.server.fairness.clients import FAIR_SHARE, Clients
-from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
-from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS, Job
+from raftkv_node.server.consensus.writes import NO_CALL
+from raftkv_node.server.fairness.clients import Client
+from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting
+from raftkv_node.server.runtime.workers import Job
+from raftkv_node.store.errors import EtcdError
 
 CLIENT_THREADS: Final = 3
 """Maximum number of client jobs that run concurrently."""
 THREADS_PER_CLIENT: Final = 2
 """Maximum number of one client's jobs that run concurrently. More would only compete for the GIL."""
+MAX_WAITING_BYTES: Final = 16 << 20
+"""Maximum memory of the calls that wait for a thread."""
+
+
+class _WaitingJob(Waiting):
+    def __init__(self, call_ids: list[int], job: Job, on_error: Callable[[EtcdError], None] | None) -> None:
+        super().__init__(call_ids)
+        self.job = job
+        self.on_error = on_error
+
+    def fail(self, error: EtcdError) -> None:
+        if self.on_error is not None:
+            self.on_error(error)
 
 
 class ClientJobs:
     """The worker jobs of clients that wait for a thread or are running."""
 
-    def __init__(self, submit: Callable[[Job], None], clients: Clients, clock: Callable[[], float]) -> None:
+    def __init__(self, submit: Callable[[Job], None], queues: Queues, clock: Callable[[], float]) -> None:
         """`submit` passes a job to the worker threads."""
-        self.clients = clients
+        self.queues = queues
+        self.clients = queues.clients
         self._submit = submit
         self._clock = clock
-        self._lock = Lock()
-        self._queue: FairQueue[Job] = FairQueue(clients.weights)
+        self._lock = queues.lock
+        self._queue = FairQueue(queues, "workers", MAX_WAITING_BYTES, _WaitingJob.fail)
         self._running: Counter[Client] = Counter()
         self._busy_seconds = 0.0
 
-    @property
-    def waiting(self) -> int:
-        """Number of jobs that wait for a thread."""
-        return self._queue.length
+    def submit(
+        self,
+        client: Client,
+        job: Job,
+        call_ids: list[int] | None = None,
+        request_bytes: int = 0,
+        fail: Callable[[EtcdError], None] | None = None,
+    ) -> None:
+        """Queues a client's job, on the event loop thread.
 
-    def submit(self, client: Client, job: Job) -> None:
-        """Queues a client's job, on the event loop thread. Raises ``queue.Full`` if the client has too many."""
+        If the client has too many jobs, or cancels all of `call_ids`, `fail` runs instead of the job, on any thread.
+        Without `fail`, too many jobs raise ``queue.Full``.
+        """
         with self._lock:
-            queue = self._queue
-            if not has_space(queue.length + 1, queue.length_of(client) + 1, MAX_QUEUED_JOBS):
-                self.clients.count_rejected(client, FAIR_SHARE)
+            if self._queue.push(client, _WaitingJob(call_ids or [NO_CALL], job, fail), request_bytes):
+                self._start_jobs()
+            elif fail is None:
                 raise Full
-            queue.push(client, job)
-            self._start_jobs()
-            if queue.length_of(client):
-                self.clients.count_delayed(client, FAIR_SHARE)
 
     def _start_jobs(self) -> None:
         running = self._running
@@ -61,13 +78,12 @@ class ClientJobs:
             found = self._queue.pop([client for client, jobs in running.items() if jobs >= THREADS_PER_CLIENT])
             if found is None:
                 return
-            client, job = found
             try:
-                self._submit(partial(self._run, client, job))
+                self._submit(partial(self._run, found.client, found.job))
             except Full:  # the member's own jobs fill the workers' queue, so `tick` retries
-                self._queue.push_front(client, job)
+                self._queue.push_front(found)
                 return
-            running[client] += 1
+            running[found.client] += 1
 
     def _run(self, client: Client, job: Job) -> None:
         started = self._clock()
@@ -87,6 +103,5 @@ class ClientJobs:
         """Runs the periodic work. Returns True if a job has run since the last call, or is running."""
         with self._lock:
             self._start_jobs()
-            self._queue.forget_idle()
             was_busy, self._busy_seconds = bool(self._busy_seconds or self._running), 0.0
         return was_busy

@@ -20,12 +20,12 @@ from typing import Any, Final, Generic, TypeVar
 from mypy_extensions import mypyc_attr
 
 from raftkv_node.api.errors import TIMEOUT
-from raftkv_node.server.fairness.clients import FAIR_SHARE, MEMORY, RATE_LIMIT, Client, Clients, Shares
+from raftkv_node.server.fairness.clients import FAIR_SHARE, MEMORY, RATE_LIMIT, START, Client, Clients, Shares
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
 CALL_BYTES: Final = 512
 """Estimated memory of a waiting call, without its request."""
-QUEUE_NAMES: Final = ("start", "writes", "reads", "workers", RATE_LIMIT, MEMORY)
+QUEUE_NAMES: Final = (START, "writes", "reads", "workers", RATE_LIMIT, MEMORY)
 """The values of the metric label `queue`."""
 
 
@@ -97,9 +97,9 @@ class FairQueue(Generic[Item]):
     ) -> None:
         """`fail` responds to an item that is rejected, expired, cancelled or abandoned, and frees its resources."""
         self.name = name
-        self._queues = queues
+        self.queues = queues
         self._clients = queues.clients
-        self._reason = name if name in (RATE_LIMIT, MEMORY) else FAIR_SHARE
+        self._reason = name if name in (START, RATE_LIMIT, MEMORY) else FAIR_SHARE
         self.shares = Shares(queues.clients, max_bytes, self._reason)
         self._fail = fail
         self._timeout_seconds = timeout_seconds
@@ -120,7 +120,7 @@ class FairQueue(Generic[Item]):
     def push(self, client: Client, item: Item, request_bytes: int = 0) -> bool:
         """Adds an item behind the client's other items. If the client has no space, fails it and returns False."""
         calls = len(item.call_ids)
-        item.client, item.queued_in_turn = client, self._queues.turn
+        item.client, item.queued_in_turn = client, self.queues.turn
         item.bytes_per_call = CALL_BYTES + request_bytes // calls
         if not self.shares.admits(client, calls * item.bytes_per_call, calls):
             self._fail(item, TOO_MANY_REQUESTS)
@@ -141,7 +141,7 @@ class FairQueue(Generic[Item]):
             if self.cancelled and not self._drop_cancelled(item):
                 self._fail(item, REQUEST_CANCELED)
                 continue
-            if 0 <= item.queued_in_turn < self._queues.turn:
+            if 0 <= item.queued_in_turn < self.queues.turn:
                 self._clients.count_delayed(item.client, self._reason, len(item.call_ids))
                 item.queued_in_turn = -1  # A remainder is not counted again.
             return item

@@ -7,13 +7,16 @@ output with the same `TokenBucket`.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Mapping
-from typing import Final, Generic, TypeVar
+from collections.abc import Callable
+from typing import Final
 
-from raftkv_node.store.errors import RESOURCE_EXHAUSTED, EtcdError
-
-Request = TypeVar("Request")
+from raftkv_node.api.methods import BY_NUMBER, KEY_SPACE, UNARY
+from raftkv_node.config import NodeConfig
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import RATE_LIMIT
+from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting
+from raftkv_node.server.runtime.responses import Fail
+from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
 
 LimitRate = Callable[[str, int, int, bytes], bool]
 """Applies the rate limit to a stream's request, given its user, method, call ID and message. Returns True if it may be
@@ -26,9 +29,8 @@ BURST_SECONDS: Final = 1.0
 """An idle user may send the requests of this interval at once."""
 MAX_WAIT_SECONDS: Final = 2.0
 """A request that would wait longer is rejected."""
-MAX_WAITING_REQUESTS: Final = 10_000
 MAX_WAITING_BYTES: Final = 8 << 20
-"""Limits for the waiting requests of one user. The last request may exceed the size limit."""
+"""Maximum memory of the requests that wait for one limit of one user."""
 
 
 class TokenBucket:
@@ -57,56 +59,90 @@ class TokenBucket:
         return int(self._tokens)
 
 
-class _Bucket(TokenBucket, Generic[Request]):
-    """The tokens and the waiting requests of one user."""
+class _Held(Waiting):
+    """One call that waits for tokens."""
 
-    def __init__(self, per_second: int) -> None:
+    def __init__(self, call: Calls, cost: int) -> None:
+        super().__init__(call.call_ids)
+        self.call = call
+        self.cost = cost
+
+
+class _Limit(TokenBucket):
+    """One limit of one user, with the calls that wait for it. A call may overdraw the bucket, which delays the next."""
+
+    def __init__(self, per_second: int, cost_of: Callable[[Calls, int], int], queues: Queues, fail: Fail) -> None:
+        """`cost_of` returns the cost of the call at a position, or 0 if the limit does not apply to it."""
         super().__init__(per_second, per_second * BURST_SECONDS)
-        self.waiting: deque[tuple[Request, int]] = deque()
-        """The waiting requests with their sizes."""
-        self.waiting_bytes = 0
+        self._cost_of = cost_of
+        self._fail = fail
+        self._queue = FairQueue(queues, RATE_LIMIT, MAX_WAITING_BYTES, self._drop)
+        self._waiting_cost = 0
+
+    def admit(self, calls: Calls, position: int, now: float) -> bool:
+        """Charges a call and returns True, or queues it and returns False. Raises `RATE_LIMITED` if it cannot wait."""
+        cost, tokens, queue = self._cost_of(calls, position), self._available(now), self._queue
+        if not cost or (tokens > 0 and not queue.length):
+            self._tokens -= cost
+            return True
+        if self._waiting_cost - tokens >= self.per_second * MAX_WAIT_SECONDS:
+            queue.queues.clients.count_rejected(calls.user, RATE_LIMIT)
+            raise RATE_LIMITED.fresh()
+        self._waiting_cost += cost
+        if not queue.push(calls.user, _Held(calls.part([position]), cost), len(calls.messages[position])):
+            raise RATE_LIMITED.fresh()
+        return False
+
+    def release(self, now: float, resume: Callable[[Calls], None]) -> None:
+        """Resumes the waiting calls that the tokens allow. Their request timeout begins now."""
+        while self._available(now) > 0 and (held := self._queue.pop()) is not None:
+            self._waiting_cost -= held.cost
+            self._tokens -= held.cost
+            held.call.received_at = now
+            resume(held.call)
+
+    def _drop(self, held: _Held, error: EtcdError) -> None:
+        self._waiting_cost -= held.cost
+        if error is not TOO_MANY_REQUESTS:  # The caller of `admit` reports a full queue.
+            self._fail(held.call_ids, error)
 
 
-class RateLimits(Generic[Request]):
-    """The token buckets and the waiting requests of the users that have a rate limit."""
+def _request_cost(calls: Calls, _position: int) -> int:
+    return int(calls.method in KEY_SPACE or BY_NUMBER[calls.method].kind != UNARY)
 
-    def __init__(self, per_second: Mapping[str, int]) -> None:
-        self._buckets = {user: _Bucket[Request](rate) for user, rate in per_second.items()}
-        self.waiting = 0
-        """Number of waiting requests of all users."""
 
-    def admit(self, user: str, requests: int, now: float) -> int:
-        """Returns how many of the user's new requests may be served now. The others must be passed to `hold`."""
-        bucket = self._buckets.get(user)
-        if bucket is None:
-            return requests
-        return 0 if bucket.waiting else bucket.take(requests, now)
+class RateLimits:
+    """The limits of all users. Runs on the event loop thread."""
 
-    def hold(self, user: str, request: Request, size_bytes: int) -> bool:
-        """Queues a request that was not admitted. Returns False if it must be rejected instead."""
-        bucket = self._buckets[user]
-        limit = min(bucket.per_second * MAX_WAIT_SECONDS, MAX_WAITING_REQUESTS)
-        if len(bucket.waiting) >= limit or bucket.waiting_bytes >= MAX_WAITING_BYTES:
-            return False
-        bucket.waiting.append((request, size_bytes))
-        bucket.waiting_bytes += size_bytes
-        self.waiting += 1
-        return True
+    def __init__(self, config: NodeConfig, queues: Queues, fail: Fail, clock: Callable[[], float]) -> None:
+        self._fail = fail
+        self._clock = clock
+        self._limits = {
+            user: [_Limit(rate, _request_cost, queues, fail)] for user, rate in config.user_rate_limits.items()
+        }
 
-    def discard(self, matches: Callable[[Request], bool]) -> None:
-        """Removes the waiting requests for which `matches` returns True."""
-        for bucket in self._buckets.values():
-            kept = deque(waiting for waiting in bucket.waiting if not matches(waiting[0]))
-            self.waiting -= len(bucket.waiting) - len(kept)
-            bucket.waiting, bucket.waiting_bytes = kept, sum(size_bytes for _, size_bytes in kept)
+    def admit(self, calls: Calls) -> bool:
+        """Queues or rejects the calls above their user's limits. Returns True if any call remains."""
+        for limit in self._limits.get(calls.user, ())[calls.limits_passed :]:
+            calls.limits_passed += 1
+            now, admitted = self._clock(), []
+            for at, call_id in enumerate(calls.call_ids):
+                try:
+                    if limit.admit(calls, at, now):
+                        admitted.append(at)
+                except EtcdError as error:
+                    self._fail([call_id], error)
+            calls.keep(admitted)
+        return bool(calls.call_ids)
 
-    def take_due(self, now: float) -> list[Request]:
-        """Removes and returns the waiting requests that may be served now, each user's in their order of arrival."""
-        due: list[Request] = []
-        for bucket in self._buckets.values():
-            for _ in range(bucket.take(len(bucket.waiting), now)):
-                request, size_bytes = bucket.waiting.popleft()
-                bucket.waiting_bytes -= size_bytes
-                due.append(request)
-        self.waiting -= len(due)
-        return due
+    def admit_stream_request(self, user: str, method: int, call_id: int, message: bytes) -> bool:
+        """The `LimitRate` of watches and range streams."""
+        now = self._clock()
+        request = Calls(method, [call_id], [message], now, user=user)
+        return all(limit.admit(request, 0, now) for limit in self._limits.get(user, ()))
+
+    def release(self, resume: Callable[[Calls], None]) -> None:
+        """Resumes the waiting calls and stream requests that may be served now, in each user's order of arrival."""
+        for limits in self._limits.values():
+            for limit in limits:
+                limit.release(self._clock(), resume)

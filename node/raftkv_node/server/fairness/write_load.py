@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from raftkv_node.server.fairness.queue import Client
+from raftkv_node.server.fairness.clients import Client
 
 BYTES_PER_COST: Final = 2048
 """Number of request bytes that cost as much as one small put."""

@@ -20,9 +20,8 @@ from google.protobuf.message import DecodeError
 from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.fairness.queue import has_space
+from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.leases.lessor import UNDECIDED, Lessor
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.store.auth.checks import permissions_of, require_lease_write, user_of
@@ -33,7 +32,7 @@ from raftkv_node.store.store import Store
 RESEND_SECONDS: Final = 0.5
 """Time after which an unanswered round is sent again."""
 MAX_WAITING: Final = 500_000
-"""Maximum number of unanswered keep-alives. A further one closes its stream, unless that has few (`has_space`)."""
+"""Maximum number of unanswered keep-alives. A further one closes its stream, unless that has few."""
 MAX_QUEUED_BYTES: Final = 1 << 20
 """Size of unread responses at which a client's stream is closed."""
 UNDECIDED_LEVEL: Final = 2
@@ -94,7 +93,7 @@ class KeepAlives(ClientStreams[_Stream]):
         lessor: Lessor,
         ask_leader: AskLeader,
         transport: StreamTransport,
-        metrics: Metrics,
+        clients: Clients,
         timeout_seconds: float,
     ) -> None:
         super().__init__()
@@ -102,7 +101,8 @@ class KeepAlives(ClientStreams[_Stream]):
         self._lessor = lessor
         self._ask_leader = ask_leader
         self._transport = transport
-        self._metrics = metrics
+        self._clients = clients
+        self._metrics = clients.metrics
         self._timeout_seconds = timeout_seconds
         self._calls: list[int] = []
         self._ids: list[bytes] = []
@@ -133,7 +133,7 @@ class KeepAlives(ClientStreams[_Stream]):
             if refusal is not None:
                 self.end(call_id, refusal)
                 return True
-        if self._waiting >= MAX_WAITING and not has_space(self._waiting + 1, stream.waiting + 1, MAX_WAITING):
+        if self._waiting >= MAX_WAITING and not self._clients.admits("", 1, stream.waiting, self._waiting, MAX_WAITING):
             self.end(call_id, TOO_MANY_REQUESTS)
             return True
         stream.waiting += 1

@@ -8,7 +8,8 @@ The design depends on this order within a turn:
 4. Messages and replies that waited for durability are sent.
 5. Committed entries are applied. A long entry pauses, and continues in the next turn.
 6. Reads whose read index has been applied are served, unless an entry is paused.
-7. Watchers are notified.
+
+Clients are served by `services/frontend.py`, which a member knows only as the `Listener` of a turn.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final, Protocol
 
-from raftkv_node.api.errors import NO_LEADER, STOPPED
+from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import BY_NUMBER
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
@@ -31,7 +32,7 @@ from raftkv_node.raft import (
 )
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.consensus.alarms import ClusterAlarms
-from raftkv_node.server.consensus.applier import Applier
+from raftkv_node.server.consensus.applier import Applier, Listener
 from raftkv_node.server.consensus.compaction import auto_compaction
 from raftkv_node.server.consensus.copy_limits import CopyLimits
 from raftkv_node.server.consensus.history_purge import HistoryPurge
@@ -45,9 +46,6 @@ from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.fairness.clients import Connections
-from raftkv_node.server.fairness.scheduler import Scheduler
-from raftkv_node.server.leases.keep_alives import KeepAlives
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.member.configuration import ConfigurationTracker
 from raftkv_node.server.member.environment import MemberEnvironment
@@ -74,10 +72,6 @@ from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.admin_reads import AdminReads
 from raftkv_node.server.snapshots.receiver import SnapshotReceiver
 from raftkv_node.server.snapshots.sender import SnapshotSender
-from raftkv_node.server.streams.chunked_ranges import ChunkedRanges, ChunkTransport
-from raftkv_node.server.streams.multi_step_calls import MultiStepCalls
-from raftkv_node.server.streams.range_streams import RangeStreams
-from raftkv_node.server.streams.watches import Watches
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.auth.state import ROOT
@@ -94,14 +88,15 @@ sequentially usually writes again within this time, which saves the followers on
 WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed from the cluster")
 
 
-class Engine(Transport, ChunkTransport, Connections, Protocol):
+class Engine(Transport, Protocol):
     """The parts of the engine that a member uses."""
 
     def flush(self) -> None: ...
+    def wake(self) -> None: ...
 
 
 class Member:
-    """A node that has an identity. Owns the Raft core, the log, the store, the peer connections and client streams."""
+    """A node that has an identity. Owns the Raft core, the log, the store and the peer connections."""
 
     def __init__(
         self,
@@ -120,13 +115,12 @@ class Member:
         """Opens the log and the store. Their errors are raised before anything is changed or sent."""
         environment = environment or MemberEnvironment()
         self._environment = environment
-        self._clock = environment.clock
+        self.clock = environment.clock
         self.random = environment.random
         self.config = config
         self.identity = identity
         self._identity_lock = threading.Lock()
         self.metrics = metrics
-        self._answers = answers
         self._workers = workers
         self._transport = transport
         self._logger = logger
@@ -144,9 +138,9 @@ class Member:
         self._commit_sent = 0
         self.send_commit_at: float | None = None
         """Time at which to send the commit index to members that have no waiting clients. None if nothing is due."""
-        self.history_purge = HistoryPurge(self._clock)
+        self.history_purge = HistoryPurge(self.clock)
         self.removed_from_cluster = False
-        self._leader_lost_at: float | None = self._clock()
+        self._leader_lost_at: float | None = self.clock()
         peer_generations = PeerGenerations(
             config.data_dir,
             workers,
@@ -156,18 +150,20 @@ class Member:
         self._level_file = FeatureLevelFile(config.data_dir, workers, logger)
         self.storage = MemberStorage(config, identity, environment, metrics, logger)
         self.log = self.storage.log
+        if self.log.on_durable is None:
+            self.log.on_durable = lambda _lsn: transport.wake()
         self.store = self.storage.store
         self.recovered = self.storage.recovered
         self.quota = Quota(self.store, logger)
         self._build_consensus(initial_configuration, peer_generations, tls)
         self._build_membership()
-        self._build_client_paths()
+        self._build_write_path(answers)
         self._retention.release()
         self._tracker.changed(self.raft.configuration, self.identity)
         self._tracker.update_feature_level(self.raft.committed_configuration[1])
         if not identity.begun:
             self.update_identity(lambda stored: replace(stored, begun=True, began_level=FEATURE_LEVEL))
-        self.admission.check_gate(self._clock())
+        self.admission.check_gate(self.clock())
 
     def _build_consensus(
         self, initial_configuration: Configuration, peer_generations: PeerGenerations, tls: PeerTls | None
@@ -188,7 +184,7 @@ class Member:
             recovered=self.recovered,
             raft=self.raft,
             host=self,
-            clock=self._clock,
+            clock=self.clock,
             workers=self._workers,
             logger=self._logger,
         )
@@ -245,68 +241,43 @@ class Member:
             return self.config.finalize_upgrade_after
         return settings(self.raft.configuration.settings).finalize_after_seconds or None
 
-    def _build_client_paths(self) -> None:
-        """Creates the components that serve clients: the write path, reads, leases and streams."""
-        config, store, transport, metrics = self.config, self.store, self._transport, self.metrics
-        environment = self._environment
-        timeout, limit_bytes = config.request_timeout_seconds, config.max_request_bytes
-        write_limits = environment.write_limits(config)
-        self.writes = Writes(environment.random.randrange(1, 1 << 63), write_limits, timeout)
-        self.scheduler = Scheduler(
-            config, self.identity.member_id, self.writes, write_limits, transport, self._workers, metrics, self._clock
-        )
+    def _build_write_path(self, answers: Responses) -> None:
+        """Creates the components that propose and apply commands, and those that wait for them."""
+        config, store, metrics, environment = self.config, self.store, self.metrics, self._environment
+        timeout = config.request_timeout_seconds
+        self.writes = Writes(environment.random.randrange(1, 1 << 63), environment.write_limits(config), timeout)
         self.memory = MemoryBudget.for_limit(config.memory_limit)
         self.replica.max_backlog_bytes = self.memory.waiting_write_bytes
-        jobs = self.scheduler.jobs
         self.writes.passed_index = store.applied_index
         copy_limits = CopyLimits(config, store, self.quota, self.writes)
         self._proposer = Proposer(
-            self.identity.member_id, self.replica, self.writes, copy_limits, self._answers, metrics, self._clock
+            self.identity.member_id, self.replica, self.writes, copy_limits, answers, metrics, self.clock
         )
         self._auto_compaction = auto_compaction(config)
         self.alarms = ClusterAlarms(self.identity.member_id, store, self.quota, self.writes, self._logger)
         self._timestamps = Timestamps(self.raft, store, environment.unix_milliseconds)
-        self.reads = Reads(timeout)
-        self.watches = Watches(
-            store,
-            transport,
-            self._workers,
-            metrics,
-            limit_bytes,
-            config.watch_progress_notify_interval,
-            jobs,
-            self.memory.watcher_bytes,
-        )
-        self.range_streams = RangeStreams(
-            store, self.reads, transport, self._workers, metrics, limit_bytes, jobs=jobs, memory=self.memory
-        )
-        self.chunked_ranges = ChunkedRanges(store, transport, self._workers, limit_bytes, jobs=jobs, memory=self.memory)
-        self.multi_step_calls = MultiStepCalls(self._workers)
+        self.reads = Reads(timeout, self.memory.inbox_bytes)
         self.lessor = Lessor(
             store,
             self.raft,
             self.reads,
             self.writes,
-            self._answers,
+            answers,
             tick_seconds=config.heartbeat_interval / 1000,
             election_seconds=config.election_timeout / 1000,
         )
-        self.keep_alives = KeepAlives(store, self.lessor, self.ask_leader, transport, metrics, timeout)
-        self.prefetcher = Prefetcher(self.identity.member_id, store, self.writes, self._workers, self._clock)
+        self.prefetcher = Prefetcher(self.identity.member_id, store, self.writes, self._workers, self.clock)
         self.applier = Applier(
             self.identity.member_id,
             store=store,
             replica=self.replica,
             writes=self.writes,
-            answers=self._answers,
+            answers=answers,
             metrics=metrics,
             prefetcher=self.prefetcher,
-            workers=self._workers,
-            notify=self.watches.notify,
-            notify_skipped=self.watches.hub.skip,
-            count_origin=self._count_origin,
+            count_origin=self.transfers.origins.add,
             on_new_term=self._on_new_term,
-            clock=self._clock,
+            clock=self.clock,
         )
 
     # -- state ---------------------------------------------------------------------------------------------------------
@@ -420,7 +391,7 @@ class Member:
     def resume_handshakes(self) -> None:
         """Decides on the peers' hellos that have waited for a write of the identity file."""
         if held := self.peers.resume_handshakes():
-            self.receive(held, self._clock())
+            self.receive(held, self.clock())
 
     def _generations_stored(self) -> None:
         self.admission.broadcast_generations()
@@ -444,22 +415,13 @@ class Member:
         self.replica.receipts.pop(member, None)
 
     def was_removed(self) -> None:
-        """Marks this member as removed from the cluster, and closes all client streams.
+        """Marks this member as removed from the cluster.
 
         Its data can only become staler, so it stops serving and watchers must resume on another member.
         """
         if not self.removed_from_cluster:
             self.removed_from_cluster = True
             self._logger.warn("this member was removed from the cluster")
-            self._abandon_streams(WAS_REMOVED)
-
-    def _abandon_streams(self, error: EtcdError) -> None:
-        """Closes all client streams with `error`, so that clients retry here or on another member."""
-        self.watches.abandon(error)
-        self.range_streams.abandon(error)
-        self.chunked_ranges.abandon(error)
-        self.keep_alives.abandon(error)
-        self.multi_step_calls.abandon(error)
 
     # -- event loop ----------------------------------------------------------------------------------------------------
 
@@ -482,23 +444,16 @@ class Member:
         self._tracker.disconnect_removed()
         self.admission.tick(now)
         self._proposer.leader_rejects = False
-        has_leader = self.leader_id != 0
-        self._proposer.fail(self.writes.expire(now, has_leader))
-        self._proposer.fail(self.scheduler.tick(now, self.store.revision, has_leader))
+        self._proposer.fail(self.writes.expire(now, self.leader_id != 0))
         self.reads.expire(now)
         self.pending_requests.tick(now)
         self.lessor.tick(now)
         if self.replica.committed:
             self.lessor.renew_ahead_of(self.replica.committed)
-        self.keep_alives.tick(now)
         if self.store.accounts.enabled:
             self.store.accounts.sessions.tick(now, self.config.auth_token_ttl)
         self.applier.finish_compactions()
         self._compact(now)
-        self.watches.tick(now)
-        self.range_streams.advance()
-        self.watches.short_replays = self.scheduler.reads_yield
-        self.chunked_ranges.advance()
         self._publish(now)
         self.storage.log_alarm_changes()
         if self.storage.volatile:
@@ -528,24 +483,21 @@ class Member:
         )
         if move is not None:
             self._logger.info("transferring leadership", to=format_id(move.target), cause=str(move.cause))
-        if self._leader_lost_at is not None and now - self._leader_lost_at >= 3 * self.config.election_timeout / 1000:
-            self.watches.cancel_without_leader(NO_LEADER)
-            self.range_streams.cancel_without_leader(NO_LEADER)
-            self.keep_alives.cancel_without_leader(NO_LEADER)
-            self.multi_step_calls.cancel_without_leader(NO_LEADER)
 
-    def advance(self, now: float) -> bool:
+    def has_lost_leader(self, now: float) -> bool:
+        """Whether no leader has been known for so long that streams which require one are closed, as in etcd."""
+        return (
+            self._leader_lost_at is not None and now - self._leader_lost_at >= 3 * self.config.election_timeout / 1000
+        )
+
+    def advance(self, now: float, listener: Listener) -> bool:
         """Proposes writes, persists and sends Raft output, applies committed entries and serves reads.
 
         Returns True if work is left for the next turn.
         """
-        self.keep_alives.advance(now)
         leases_left = self.lessor.advance()
-        fair_writes = self.scheduler.writes
-        if fair_writes.held:
-            self._proposer.fail(fair_writes.release(now))
         self._proposer.propose(now, self._tracker.feature_level)
-        self.raft.eager = bool(self.writes.pending or self.reads.waiting or self.watches.count)
+        self.raft.eager = bool(self.writes.pending or self.reads.waiting or listener.has_watchers())
         if self.send_commit_at is not None and now >= self.send_commit_at:
             self.raft.tell_commit()
             self._commit_sent = self.raft.commit_index
@@ -560,13 +512,15 @@ class Member:
             # entries to apply defers the flush, so that its own clients come first.
             self._transport.flush()
         if self.replica.restored is not None:
-            self._install(now)
+            self._install(now, listener)
         if self.peers.dropped:
             self._report_dropped()
         self.store.set_durable_index(self.raft.durable_index)
-        more = bool(self.replica.committed) and self.applier.run(self._clock() + APPLY_BUDGET_SECONDS)
+        more = bool(self.replica.committed) and self.applier.run(self.clock() + APPLY_BUDGET_SECONDS, listener)
         if self.store.follows and self.store.following.loading:
-            self._abandon_streams(REPLICA_LOADING)
+            listener.close_streams(REPLICA_LOADING)
+        if self.removed_from_cluster:
+            listener.close_streams(WAS_REMOVED)
         if self.raft.has_ready() and not self.replica.blocked:  # A blocked write is retried on a timer.
             for ready in self.replica.advance():
                 self._handle_ready(ready, now)
@@ -582,14 +536,7 @@ class Member:
         self.changes.settle(now)
         self.history_purge.run(self.store)
         self._check()
-        if fair_writes.held and fair_writes.may_release(now):
-            return True
         return more or leases_left or (self.writes.may_propose() and self._proposer.accepting)
-
-    def _count_origin(self, origin: int, writes: int) -> None:
-        self.transfers.origins.add(origin, writes)
-        if self.scheduler.writes.load.saturated:
-            self.scheduler.entry_applied(origin, writes)
 
     def _compact(self, now: float) -> None:
         """Proposes an automatic compaction if one is due, with the same command that a client would use."""
@@ -649,7 +596,7 @@ class Member:
         before it serves clients, or soon after.
         """
         if self.raft.is_leader and self.raft.term == term:
-            self.levels.check(self._clock())
+            self.levels.check(self.clock())
 
     def feature_level_error(self, feature: str, level: int) -> EtcdError:
         """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
@@ -703,7 +650,7 @@ class Member:
     def _open_source(self) -> SnapshotSource:
         return SnapshotSource(self.store.backend, self.identity.cluster_id, self._initial_configuration)
 
-    def _install(self, now: float) -> None:
+    def _install(self, now: float, listener: Listener) -> None:
         """Switches to the snapshot's store after the snapshot has durably replaced the log.
 
         The store is replaced immediately. A worker thread swaps the directories on disk.
@@ -714,7 +661,7 @@ class Member:
         old = self.store.replace(prepared.store)
         self.replica.store_replaced()
         self._proposer.fail(self.writes.skipped_to(self.store.applied_index))
-        self.watches.hub.restored(revision)
+        listener.store_replaced(revision)
 
         def swap() -> None:
             old.retire()
@@ -747,37 +694,11 @@ class Member:
         ]
         return -max(candidates)[2] if candidates else 0
 
-    def stream_closed(self, call_id: int) -> bool:
-        """Handles the end of a client stream. Returns True if `call_id` was one of this member's streams."""
-        return any(
-            streams.closed(call_id)
-            for streams in (
-                self.keep_alives,
-                self.watches,
-                self.range_streams,
-                self.chunked_ranges,
-                self.multi_step_calls,
-            )
-        )
-
-    @property
-    def pending_writes(self) -> int:
-        """Number of writes that were accepted and are not answered yet."""
-        return self.writes.pending + self.writes.waiting + self.scheduler.writes.held
-
-    @property
-    def busy(self) -> bool:
-        """Whether any client is waiting for a response."""
-        active = self.range_streams.active or self.chunked_ranges.active
-        return bool(self.pending_writes or self.reads.waiting or active)
-
     def abandon(self) -> None:
-        """Fails all pending requests and closes all streams with `STOPPED`."""
+        """Fails all pending requests with `STOPPED`."""
         self._proposer.fail(self.writes.abandon(STOPPED))
-        self._proposer.fail(self.scheduler.writes.abandon(STOPPED))
         self.reads.abandon(STOPPED)
         self.changes.abandon(STOPPED)
-        self._abandon_streams(STOPPED)
 
     def close(self, clean: bool = True) -> None:
         """Closes the store and then the log (D9).

@@ -5,27 +5,24 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftkv_node import _engine
-from raftkv_node.api.errors import AWAITS_AUTH, NO_LEADER
-from raftkv_node.api.methods import BY_NUMBER, Method
-from raftkv_node.server.member.member import Member
-from raftkv_node.server.node.unary_calls import learner_refusal
+from raftkv_node.api.errors import NO_LEADER
+from raftkv_node.api.methods import Method
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import Client, Shares
+from raftkv_node.server.fairness.queues import CALL_BYTES
+from raftkv_node.server.node.availability import Availability, requires_leader
+from raftkv_node.server.node.state import NodeState
+from raftkv_node.server.request_logs.observer import RequestLogs
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS
-from raftkv_node.server.services.auth_gate import (
-    HAS_LEADER,
-    Opened,
-)
-from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
+from raftkv_node.server.services.probes import Probes
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import (
     TOO_MANY_REQUESTS,
     EtcdError,
 )
-
-if TYPE_CHECKING:
-    from raftkv_node.server.node.node import Node
 
 _CLIENT_EVENTS: Final = frozenset(
     {
@@ -37,49 +34,32 @@ _CLIENT_EVENTS: Final = frozenset(
         _engine.EV_CALL_ENDED,
     }
 )
-_MAX_BUFFERED_EVENTS: Final = 100
-"""Maximum number of events buffered for a stream that is not open yet. A stream that exceeds it is closed."""
-MAX_STARTING_BYTES: Final = 8 << 20
-"""Maximum memory of the streams that wait for the initial corruption check, and of their requests."""
-_EVENT_OVERHEAD_BYTES: Final = 512
+MAX_BUFFERED_BYTES: Final = 8 << 20
+"""Maximum memory of the requests on streams that are not open yet. A stream that exceeds its share is closed."""
+
+
+class _Opening:
+    """The events of a stream that waits for the member's start or for the auth gate."""
+
+    def __init__(self) -> None:
+        self.events: list[tuple[Any, ...]] = []
+        self.client: Client = 0
+        self.size_bytes = 0
 
 
 class EventDispatcher:
     """Opens or rejects client streams, and passes each event to the component that owns its stream or connection."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeState, probes: Probes, request_logs: RequestLogs) -> None:
         self._node = node
         self._health = node.health
+        self._probes = probes
+        self._request_logs = request_logs
+        self.availability = Availability(node, self._close_streams)
         self.cancelled: set[int] = set()
-        """Unary calls that their clients cancelled in this turn."""
-        self._opening: dict[int, list[tuple[Any, ...]]] = {}
-        """Streams that are not open yet, with the events received on each in the meantime."""
-        self._starting: dict[int, tuple[int, _engine.Metadata, float]] = {}
-        """Streams that wait for the initial corruption check, as (method, metadata, deadline)."""
-        self._starting_bytes = 0
-
-    def tick(self, now: float) -> None:
-        """Opens or rejects the streams that have waited for the initial corruption check."""
-        for call_id, (method, metadata, deadline) in list(self._starting.items()):
-            if now < deadline and self._awaits_check():
-                return
-            del self._starting[call_id]
-            events = self._opening.pop(call_id, None)
-            if events is not None:
-                self._admit_stream(call_id, method, metadata, now)
-                for event in events:
-                    self.dispatch(event, now)
-        self._starting_bytes = 0
-
-    def _awaits_check(self) -> bool:
-        return self._node.checks_for_corruption and self._node.is_about_to_serve()
-
-    def _reserve_while_starting(self, size_bytes: int) -> bool:
-        total_bytes = self._starting_bytes + _EVENT_OVERHEAD_BYTES + size_bytes
-        if total_bytes > MAX_STARTING_BYTES:
-            return False
-        self._starting_bytes = total_bytes
-        return True
+        """The calls and streams that their clients cancelled in this turn."""
+        self._opening: dict[int, _Opening] = {}
+        self._buffered = Shares(node.queues.clients, MAX_BUFFERED_BYTES)
 
     def dispatch(self, event: tuple[Any, ...], now: float) -> None:
         """Handles one event. An internal error in a client's event fails only that stream or HTTP request."""
@@ -89,52 +69,49 @@ class EventDispatcher:
             if event[0] not in _CLIENT_EVENTS:
                 raise
             self._node.log_fault(error, event[0])
-            self._fail_event_source(event)
-
-    def _fail_event_source(self, event: tuple[Any, ...]) -> None:
-        """Fails the stream or HTTP request whose event could not be handled."""
-        if event[0] == _engine.EV_HTTP:
-            self._node.engine.http_reply(event[1], 500, "text/plain", b"internal error\n")
-            return
-        if self._node.member is not None:
-            self._node.member.stream_closed(event[1])
-        self._node.engine.stream_close(event[1], INTERNAL_FAULT.grpc_code, INTERNAL_FAULT.message)
+            if event[0] == _engine.EV_HTTP:
+                self._node.engine.http_reply(event[1], 500, "text/plain", b"internal error\n")
+            else:
+                self._close_streams([event[1]], INTERNAL_FAULT)
 
     def _handle(self, event: tuple[Any, ...], now: float) -> None:
         kind, number = event[0], event[1]
-        member = self._node.member
-        if self._opening and number in self._opening and self._buffer_event(event):
-            return
-        if kind == _engine.EV_HTTP:
-            self._node.probes.handle(number, event[2], event[3], now)
+        frontend = self._node.frontend
+        if (
+            self._opening
+            and number in self._opening
+            and kind in (_engine.EV_STREAM_MESSAGE, _engine.EV_STREAM_HALF_CLOSE)
+        ):
+            self._buffer(number, event)
+        elif kind == _engine.EV_HTTP:
+            self._probes.handle(number, event[2], event[3], now)
         elif kind == _engine.EV_STREAM_OPEN:
             self._stream_opened(number, event[2], event[3], now)
         elif kind == _engine.EV_STREAM_MESSAGE:
             if number in self._health.streams:
                 self._health.receive(number, event[2])
-            elif member is not None and not member.keep_alives.receive(number, event[2]):
-                member.watches.receive(number, event[2])
-                member.range_streams.receive(number, event[2], now)
-                member.multi_step_calls.receive(number, event[2])
+            elif frontend is not None and not frontend.keep_alives.receive(number, event[2]):
+                frontend.watches.receive(number, event[2])
+                frontend.range_streams.receive(number, event[2], now)
+                frontend.multi_step_calls.receive(number, event[2])
         elif kind == _engine.EV_STREAM_HALF_CLOSE:
-            if member is not None:  # a watch stays open: its client has only finished sending requests
-                member.range_streams.half_closed(number)
-                member.multi_step_calls.half_closed(number)
-                member.keep_alives.half_closed(number)
+            if frontend is not None:  # a watch stays open: its client has only finished sending requests
+                frontend.range_streams.half_closed(number)
+                frontend.multi_step_calls.half_closed(number)
+                frontend.keep_alives.half_closed(number)
         elif kind == _engine.EV_STREAM_DRAINED:
-            if member is not None:
-                member.watches.drained(number)
-                member.range_streams.drained(number)
-                member.chunked_ranges.drained(number)
-                member.multi_step_calls.drained(number)
+            if frontend is not None:
+                frontend.watches.drained(number)
+                frontend.range_streams.drained(number)
+                frontend.chunked_ranges.drained(number)
+                frontend.multi_step_calls.drained(number)
         elif kind == _engine.EV_CANCELLED:
-            self._health.streams.pop(number, None)
-            if member is None or not member.stream_closed(number):
-                self.cancelled.add(number)
+            self._forget(number)
+            self.cancelled.add(number)
         elif kind == _engine.EV_CALL_ENDED:
-            self._node.request_logs.call_ended(event)
-        elif member is not None:
-            member.peers.handle(event)
+            self._request_logs.call_ended(event)
+        elif self._node.member is not None:
+            self._node.member.peers.handle(event)
         elif self._node.discovery is not None:
             self._node.discovery.handle(event)
         elif kind == _engine.EV_PEER_INBOUND:
@@ -144,95 +121,107 @@ class EventDispatcher:
         self._node.metrics.method(method).started += 1
         if method == Method.HEALTH_WATCH:
             self._health.open(call_id)
-        elif self._awaits_check() and self._reserve_while_starting(0):
-            deadline = now + STARTUP_WAIT_SECONDS + self._node.config.request_timeout_seconds
-            self._starting[call_id] = (method, metadata, deadline)
-            self._opening[call_id] = []
         else:
-            self._admit_stream(call_id, method, metadata, now)
+            self._opening[call_id] = _Opening()
+            self.admit_stream(Calls(method, [call_id], [b""], now, [metadata]))
 
-    def _admit_stream(self, call_id: int, method: int, metadata: _engine.Metadata, now: float) -> None:
-        refusal = self._node.refusal()
+    def admit_stream(self, stream: Calls) -> None:
+        """Passes a new stream through the first two stages of a unary call, and opens it."""
+        self._guarded(self._admit_stream, stream)
+
+    def resume_request(self, request: Calls) -> None:
+        """Handles a stream's request that has waited for its user's rate limit."""
+        self._guarded(self._resume_request, request)
+
+    def _guarded(self, step: Callable[..., None], stream: Calls, *arguments: object) -> None:
+        """Runs a step that may follow a wait, and so be outside `dispatch`. An internal error fails only the stream."""
+        try:
+            step(stream, *arguments)
+        except REQUEST_FAULTS as error:
+            self._node.log_fault(error, stream.method)
+            self._close_streams(stream.call_ids, INTERNAL_FAULT)
+
+    def _resume_request(self, request: Calls) -> None:
+        assert self._node.frontend is not None
+        if request.method == Method.WATCH:
+            self._node.frontend.watches.resume(request.call_ids[0], request.messages[0])
+        else:
+            self._node.frontend.range_streams.resume(request.call_ids[0], request.messages[0], request.received_at)
+
+    def _admit_stream(self, stream: Calls) -> None:
         member = self._node.member
-        needs_leader = metadata is not None and metadata[HAS_LEADER] == b"true"
-        if refusal is None and member is not None:
-            if member.awaits_auth and not self._node.has_admin_token(metadata):
-                refusal = AWAITS_AUTH
-            elif member.is_learner and method != Method.SNAPSHOT:
-                refusal = learner_refusal(metadata)
-            elif member.feature_level < BY_NUMBER[method].level and not member.level_may_rise:
-                refusal = member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
-            elif needs_leader and not member.leader_id and not self._node.is_starting(now):
-                refusal = NO_LEADER
-        if refusal is not None:
-            self._reject_stream(call_id, method, refusal)
+        if not self.availability.admit(stream) or member is None:
             return
-        assert member is not None  # a node without an identity always has a refusal
-        self._opening[call_id] = []
-        refusal_now = partial(self._node.auth_gate.refusal, method, metadata)
-        opened = partial(self._open_stream, member, call_id, method, needs_leader, now, refusal_now)
-        if method == Method.WATCH and needs_leader and not member.leader_id:
+        if stream.method == Method.WATCH and requires_leader(stream.metadata_at(0)) and not member.leader_id:
             # The read index also brings the store up to date, so that a watch "from now" does not start in the past.
-            member.reads.add(partial(self._open_after_start, metadata, opened), now)
+            member.reads.add(partial(self._guarded, self._identify, stream), stream.received_at)
         else:
-            self._node.auth_gate.open(method, metadata, now, opened)
+            self._identify(stream, None)
 
-    def _open_after_start(self, metadata: _engine.Metadata, opened: Opened, error: EtcdError | None) -> None:
-        if error is None:
-            self._node.auth_gate.open(Method.WATCH, metadata, monotonic(), opened)
+    def _identify(self, stream: Calls, read_error: EtcdError | None) -> None:
+        assert self._node.services is not None
+        if read_error is None:
+            opened = partial(self._guarded, self._open_stream, stream)
+            self._node.services.auth_gate.open(stream.method, stream.metadata_at(0), monotonic(), opened)
         else:
-            opened(b"", NO_LEADER)
+            self._close_streams(stream.call_ids, NO_LEADER)
 
-    def _open_stream(
-        self,
-        member: Member,
-        call_id: int,
-        method: int,
-        needs_leader: bool,
-        now: float,
-        refusal_now: Callable[[], EtcdError | None],
-        token: bytes,
-        refusal: EtcdError | None,
-    ) -> None:
+    def _open_stream(self, stream: Calls, token: bytes, refusal: EtcdError | None) -> None:
         """Opens or rejects a stream once its caller has been identified, and replays the events buffered for it."""
-        events = self._opening.pop(call_id, None)
-        if events is None:
+        node, frontend, services = self._node, self._node.frontend, self._node.services
+        assert node.member is not None and frontend is not None and services is not None
+        call_id, method, metadata = stream.call_ids[0], stream.method, stream.metadata_at(0)
+        needs_leader = requires_leader(metadata)
+        opening = self._take_opening(call_id)
+        if opening is None:
             return  # the client has cancelled the stream
         if refusal is not None:
-            self._reject_stream(call_id, method, refusal)
+            self._close_streams([call_id], refusal)
         elif method == Method.RANGE_STREAM:
-            member.range_streams.open(call_id, needs_leader, token)
+            frontend.range_streams.open(call_id, needs_leader, token)
         elif method == Method.LEASE_KEEP_ALIVE:
-            member.keep_alives.open(call_id, needs_leader, token)
+            frontend.keep_alives.open(call_id, needs_leader, token)
         elif method == Method.OBSERVE:
-            user = member.store.accounts.sessions.user_of(token)
-            stream = ServerStream(call_id, method, self._node.engine, self._node.metrics, user)
-            self._node.elections.observe(stream, needs_leader, user)
+            user = node.member.store.accounts.sessions.user_of(token)
+            services.elections.observe(
+                ServerStream(call_id, method, node.engine, node.metrics, user), needs_leader, user
+            )
         elif method == Method.SNAPSHOT:
-            self._node.snapshot_save.open(
-                ServerStream(call_id, method, self._node.engine, self._node.metrics), needs_leader, refusal_now
+            authorize = partial(services.auth_gate.refusal, method, metadata)
+            services.snapshot_save.open(
+                ServerStream(call_id, method, node.engine, node.metrics), needs_leader, authorize
             )
         else:
-            member.watches.open(call_id, needs_leader, now, token)
-        for event in events:
-            self.dispatch(event, now)
+            frontend.watches.open(call_id, needs_leader, stream.received_at, token)
+        for event in opening.events:
+            self.dispatch(event, stream.received_at)
 
-    def _reject_stream(self, call_id: int, method: int, error: EtcdError) -> None:
-        self._node.engine.stream_close(call_id, error.grpc_code, error.message)
-
-    def _buffer_event(self, event: tuple[Any, ...]) -> bool:
-        """Buffers or handles an event for a stream that is not open yet. Returns True if the event was consumed."""
-        kind, number = event[0], event[1]
-        if kind == _engine.EV_CANCELLED:
-            del self._opening[number]
-        elif kind not in (_engine.EV_STREAM_MESSAGE, _engine.EV_STREAM_HALF_CLOSE):
-            return False
-        elif len(self._opening[number]) < _MAX_BUFFERED_EVENTS and (
-            number not in self._starting
-            or self._reserve_while_starting(len(event[2]) if kind == _engine.EV_STREAM_MESSAGE else 0)
-        ):
-            self._opening[number].append(event)
+    def _buffer(self, call_id: int, event: tuple[Any, ...]) -> None:
+        """Keeps an event of a stream that is not open yet."""
+        opening = self._opening[call_id]
+        size_bytes = CALL_BYTES + (len(event[2]) if event[0] == _engine.EV_STREAM_MESSAGE else 0)
+        if not opening.events:
+            opening.client = self._node.queues.clients.of(call_id, "")
+        if self._buffered.admits(opening.client, size_bytes):
+            self._buffered.add(opening.client, size_bytes)
+            opening.size_bytes += size_bytes
+            opening.events.append(event)
         else:
-            del self._opening[number]
-            self._node.engine.stream_close(number, TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)
-        return True
+            self._close_streams([call_id], TOO_MANY_REQUESTS)
+
+    def _take_opening(self, call_id: int) -> _Opening | None:
+        opening = self._opening.pop(call_id, None)
+        if opening is not None:
+            self._buffered.add(opening.client, -opening.size_bytes)
+        return opening
+
+    def _forget(self, call_id: int) -> None:
+        self._take_opening(call_id)
+        self._health.streams.pop(call_id, None)
+        if self._node.frontend is not None:
+            self._node.frontend.stream_closed(call_id)
+
+    def _close_streams(self, call_ids: list[int], error: EtcdError) -> None:
+        for call_id in call_ids:
+            self._node.engine.stream_close(call_id, error.grpc_code, error.message)
+            self._forget(call_id)

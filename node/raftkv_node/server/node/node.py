@@ -1,16 +1,13 @@
 """The node's event loop, which polls the engine and dispatches requests on a single thread.
 
 One iteration of the loop is called a "turn". A node without an identity serves only the admin service, health checks
-and probes. Once it has an identity, a :class:`Member` serves everything else. Key-value calls are handled in batches,
+and probes. Once it has an identity, a `Frontend` serves everything else. Key-value calls are handled in batches,
 watches as streams, and infrequent calls one at a time.
 """
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Callable
-from functools import partial
-from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,61 +15,42 @@ from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.adr import Newer, os_errors
-from raftkv_node.api.errors import NOT_OPEN, STOPPED
-from raftkv_node.api.methods import ADMIN_METHODS, Method
+from raftkv_node.api.methods import BY_NUMBER, UNARY
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
-from raftkv_node.server.auth.password_queue import PasswordQueue
 from raftkv_node.server.consensus.replica import EntriesUnavailable
 from raftkv_node.server.datadir import etcd_guard
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.jobs import CLIENT_THREADS
-from raftkv_node.server.integrity.scrubber import Scrubber
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
-from raftkv_node.server.member.member import WAS_REMOVED, Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Collector
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.events import EventDispatcher
-from raftkv_node.server.node.health import HealthService
+from raftkv_node.server.node.services import Services
+from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.node.unary_calls import UnaryDispatcher
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.links import PeerTls
 from raftkv_node.server.request_logs.observer import RequestLogs
 from raftkv_node.server.runtime.descriptors import ConnectionLimitLog
-from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
+from raftkv_node.server.runtime.faults import RequestFault
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
 from raftkv_node.server.runtime.memory_limit import MemoryMonitor
 from raftkv_node.server.runtime.output import Output
-from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.admin import AdminService
-from raftkv_node.server.services.auth import AuthService
 from raftkv_node.server.services.auth_gate import (
     API_VERSION_HEADER,
-    AUTHORIZATION,
-    AuthGate,
 )
-from raftkv_node.server.services.cluster import ClusterService
-from raftkv_node.server.services.concurrency import KeyAccess
-from raftkv_node.server.services.corruption import CorruptionChecks
-from raftkv_node.server.services.elections import ElectionService
-from raftkv_node.server.services.kv import KVService
-from raftkv_node.server.services.leases import LeaseService
-from raftkv_node.server.services.locks import LockService
-from raftkv_node.server.services.maintenance import MaintenanceService
+from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.server.services.metric_values import metric_values
 from raftkv_node.server.services.probes import Probes
-from raftkv_node.server.services.snapshot_save import SnapshotService
 from raftkv_node.server.transport.certificates import Certificates
-from raftkv_node.store.errors import (
-    REPLICA_LOADING,
-    UNAVAILABLE,
-    EtcdError,
-)
 
 if TYPE_CHECKING:
     from raftkv_node.server.auth.signed_tokens import SignedTokens
@@ -86,19 +64,11 @@ DEFERRED_SECONDS: Final = 0.002
 lets the leader send more entries to a lagging member."""
 MAX_DEFERRED_FRAMES: Final = 1000
 """Maximum number of acknowledgements that are held back."""
-READ_BUDGET_SECONDS: Final = 0.001
-"""Time budget for reads in one turn. The remaining reads wait for the next turn."""
-INITIAL_CHECK_PENDING: Final = EtcdError(
-    UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
-)
-NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity yet")
-
 EXIT_DELAY_SECONDS: Final = 1.0
 """Delay between a member's removal and the exit of its process, as in etcd."""
-_TXN: Final[int] = int(Method.TXN)
 
 
-class Node:
+class Node(NodeState):
     """Runs the event loop and dispatches requests to the services. ``run`` returns when the node must stop."""
 
     def __init__(
@@ -113,24 +83,17 @@ class Node:
         audit_output: Output | None = None,
         environment: MemberEnvironment | None = None,
     ) -> None:
-        self.config = config
+        super().__init__(config, engine, logger)
         self._environment = environment
         self._token_signer: Any = signer
         self.identity = identity
-        self.member: Member | None = None
         self.started = monotonic()
-        self.logger = logger
-        self.engine = engine
         peer = certificates.peer if certificates is not None else None
         files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
         self._peer_tls = PeerTls(*files, peer, config.peer_tls)
-        self.stopping = False
         self._exit_at = 0.0
         self.retiring: Identity | None = None
-        self.metrics = Metrics()
-        self.answers = Responses(engine)
         self.workers = Workers(WORKER_THREADS, engine.wake)
-        self.passwords = PasswordQueue(self.workers)
         self.admin = AdminService(self)
         self.request_logs: RequestLogs = RequestLogs(self, audit_output)
         self.audit = self.request_logs.audit
@@ -146,10 +109,8 @@ class Node:
         self._gil_switching = GilSwitching()
         self._reports_common_names = False
         self._captures_api_version = True
-        self.health: HealthService = HealthService(engine, self._is_healthy)
-        self.calls: UnaryDispatcher = UnaryDispatcher(self)
-        self.events = EventDispatcher(self)
-        self.discovery: Discovery | None = None
+        self.calls = UnaryDispatcher(self, self.admin, self.audit)
+        self.events = EventDispatcher(self, self.probes, self.request_logs)
         if identity.issued and not identity.retired:
             self._become_member()
         elif not config.operated:
@@ -192,42 +153,11 @@ class Node:
                 "cannot create the file that keeps etcd out of the data directory",
                 reason=os_errors.describe_error(error),
             )
-        if member.log.on_durable is None:
-            member.log.on_durable = self._wake_for_flush
-        self.member, self._member_since = member, monotonic()
-        self.kv = KVService(self.config, member, self.answers, self.workers, self.metrics)
-        member.multi_step_calls.clients = member.scheduler.clients
-        if self.config.user_rate_limits:
-            member.watches.limit_rate = member.range_streams.limit_rate = self.calls.limit_stream_rate
-        self.cluster = ClusterService(self.config, member)
-        self.maintenance = MaintenanceService(self.config, member, self.workers, self.logger)
-        self.snapshot_save = SnapshotService(self.config.data_dir, member, self.workers, self.logger)
-        self.scrubber = Scrubber(self.config, member, self.workers, self.logger)
-        self.corruption = CorruptionChecks(self.config, member, self.workers, self.logger)
-        self.auth_gate = AuthGate(
-            member,
-            self.admin.token,
-            self.calls.serve_calls,
-            self.calls.retry_identified,
-            self.calls.reject,
-            self._token_signer,
+        frontend = Frontend(member, self.engine, self.queues, self.answers, self.workers)
+        self.services = Services(
+            member, frontend, self.answers, self.workers, self.logger, self.admin_token, self._token_signer
         )
-        auth = AuthService(self.config, member, self.answers, self.passwords, self._token_signer)
-        leases = LeaseService(self.config, member, self.workers)
-        self.calls.leader_services = {
-            **dict.fromkeys(self.cluster.handlers, self.cluster),
-            **dict.fromkeys(leases.handlers, leases),
-        }
-        keys = partial(KeyAccess, self.kv, member, self.answers)
-        locks = LockService(member.multi_step_calls, keys)
-        self.elections = ElectionService(member.multi_step_calls, keys)
-        self.calls.services = {
-            **self.calls.leader_services,
-            **dict.fromkeys(self.maintenance.handlers, self.maintenance),
-            **dict.fromkeys(auth.handlers, auth),
-            **dict.fromkeys(locks.handlers, locks),
-            **dict.fromkeys(self.elections.handlers, self.elections),
-        }
+        self.member, self.frontend, self._member_since = member, frontend, monotonic()
         self._update_common_names()
         recovered = member.recovered
         self.logger.info(
@@ -262,9 +192,6 @@ class Node:
             self._captures_api_version = needed
             self.engine.pause_metadata([] if needed else [API_VERSION_HEADER])
 
-    def _wake_for_flush(self, _lsn: int) -> None:
-        self.engine.wake()
-
     def retire(self, identity: Identity) -> None:
         """Requests that the log buffer and the data directory be wiped and the process exit, after the response is
         sent."""
@@ -282,35 +209,30 @@ class Node:
         """Runs one iteration of the event loop. The design depends on the order of its steps."""
         batch = self._poll()
         started = monotonic()
+        self.queues.turn += 1
         if batch:
             if self.audit is not None:
                 self.request_logs.audit_arrivals(batch)
             self._handle_batch(batch, started)
-            cancelled = self.events.cancelled
-            if cancelled:
-                self.calls.cancel(self.member, cancelled)
-                cancelled.clear()
-        if (large_txns := self.calls.large_txns) is not None and large_txns.due_at is not None:
-            large_txns.serve()
         if self.workers.done or self.workers.failures:
             self._workers_done()
         if started >= self._next_tick:
             self._tick(started)
-        member = self.member
-        if member is not None:
+        member, frontend = self.member, self.frontend
+        if member is not None and frontend is not None:
+            if frontend.scheduler.large_txns.queue.length:
+                frontend.scheduler.large_txns.serve(self.calls.dispatch)
             if member.peers.requests:
                 self.calls.dispatch_forwarded(member, started)
             if member.peers.responses:
                 member.pending_requests.deliver_responses()
-            self._work_left = member.advance(started)
-            if self.kv.reads_left:
-                self._work_left = self.kv.serve(monotonic() + READ_BUDGET_SECONDS) or self._work_left
+            self._work_left = frontend.advance(started)
         if self.config.client_cert_auth:
             self._update_common_names()  # must happen before any client learns that auth is enabled
         if self.answers.flush():
             self._work_left = True
-        if member is not None:
-            self._work_left = member.watches.flush() or self._work_left
+        if frontend is not None:
+            self._work_left = frontend.watches.flush() or self._work_left
         if self.audit is not None:
             self.request_logs.flush_audit()
         if batch:
@@ -323,12 +245,14 @@ class Node:
         Acknowledgements that cannot commit anything yet are held back until more of them, or any other input, arrive.
         """
         timeout = 0.0 if self._work_left else max(0.0, self._next_tick - monotonic())
-        member = self.member
-        if member is None:
+        member, frontend = self.member, self.frontend
+        if member is None or frontend is None:
             return self.engine.poll(timeout)
         if member.replica.blocked:
             timeout = min(timeout, FULL_BUFFER_POLL_SECONDS)
-        for due_at in (member.send_commit_at, member.history_purge.due_at, self.calls.large_txns_due_at):
+        large_txns = frontend.scheduler.large_txns
+        txns_due_at = large_txns.resume_at if large_txns.queue.length else None
+        for due_at in (member.send_commit_at, member.history_purge.due_at, txns_due_at):
             if due_at is not None:
                 timeout = min(timeout, max(0.0, due_at - monotonic()))
         awaited = min(member.raft.missing_acknowledgements(), MAX_DEFERRED_FRAMES)
@@ -339,32 +263,32 @@ class Node:
             counters = self.metrics.method(method)
             counters.started += len(call_ids)
             counters.received += len(call_ids)
-            try:
-                if method == _TXN:
-                    self.calls.dispatch_txns(call_ids, messages, metadata, now)
-                else:
-                    self.calls.dispatch(method, call_ids, messages, metadata, now)
-            except REQUEST_FAULTS as error:
-                if method in ADMIN_METHODS:
-                    raise  # admin calls change the node's identity or state, and must not be left half done
-                self.log_fault(error, method)
-                self.calls.reject(method, call_ids, INTERNAL_FAULT)
+            self.calls.dispatch(Calls(method, call_ids, messages, now, metadata))
         for event in batch.events:
             self.events.dispatch(event, now)
+        if self.events.cancelled:
+            self._cancel(self.events.cancelled)
         if batch.peer:
             if self.member is not None:
                 self.member.receive(batch.peer, now)
             elif self.discovery is not None:
                 self._discovered(self.discovery, self.discovery.receive(batch.peer))
 
-    def log_fault(self, error: Exception, number: int) -> None:
-        """Logs an internal error that a request triggered, with its source location.
+    def _cancel(self, call_ids: set[int]) -> None:
+        """Drops the waiting calls that their clients have cancelled in this turn."""
+        self.queues.cancel(call_ids)
+        if self.member is not None and self.frontend is not None and self.services is not None:
+            self.member.writes.cancel(call_ids)
+            self.frontend.kv.cancel(call_ids)
+            self.services.auth_gate.cancel(call_ids)
+            self.services.passwords.cancel(call_ids)
+        call_ids.clear()
 
-        The request's caller receives INTERNAL, and the node continues to serve other clients.
-        """
-        frames = traceback.extract_tb(error.__traceback__)[-4:]
-        where = " ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
-        self.logger.error("internal error while handling a request", error=repr(error), kind=number, where=where)
+    def _resume_rate_limited(self, calls: Calls) -> None:
+        if BY_NUMBER[calls.method].kind == UNARY:
+            self.calls.dispatch(calls)
+        else:
+            self.events.resume_request(calls)
 
     def _discovered(self, discovery: Discovery, identity: Identity | None) -> None:
         if identity is not None:
@@ -377,39 +301,28 @@ class Node:
         if now > self._next_tick + self._tick_seconds and self.member is not None and self.member.raft.is_leader:
             self.metrics.heartbeat_send_failures += 1  # etcd also counts heartbeats that a busy leader sends late
         self._next_tick = max(self._next_tick + self._tick_seconds, now)
-        if self.member is not None:
-            self.member.tick(now)
+        self.queues.tick(now)
+        if self.member is not None and self.frontend is not None and self.services is not None:
+            self.frontend.tick(now)
+            self.frontend.scheduler.rate_limits.release(self._resume_rate_limited)
             self._capture_api_version(self.member.is_learner)
-            self._tick_fairness(self.member)
+            self._gil_switching.set_urgent(self.frontend.scheduler.jobs_yield)
             mvcc = self.member.store.mvcc
             self._memory_monitor.tick(now, self.member.memory, mvcc.cache, len(mvcc.index.entries))
-            self.cluster.tick()
-            self.maintenance.tick(now)
-            self.snapshot_save.tick()
-            self.corruption.tick(now)
-            self.scrubber.tick(now)
+            self.services.tick(now)
             if self.member.removed_from_cluster and not self.config.operated:
                 self._exit_after_removal(now)
         elif self.discovery is not None:
             self.discovery.tick(now)
-        self.calls.tick()
-        self.events.tick(now)
-        self.metrics.password_queue_calls = self.passwords.waiting
+        self.resume_waiting(now)
         if self.health.streams:
             self.health.broadcast()
         self._client_limit.tick(now)
 
-    def _tick_fairness(self, member: Member) -> None:
-        scheduler, large_txns = member.scheduler, self.calls.large_txns
-        self.kv.tick()
-        self._gil_switching.set_urgent(scheduler.jobs_yield)
-        self.metrics.waiting_requests = {
-            "writes": scheduler.writes.held + (large_txns.waiting if large_txns is not None else 0),
-            "reads": self.kv.reads_waiting,
-            "workers": scheduler.jobs.waiting,
-            "rate_limit": self.calls.rate_limits.waiting,
-            "memory": self.kv.large_reads.waiting + member.chunked_ranges.waiting,
-        }
+    def resume_waiting(self, now: float) -> None:
+        """Serves or rejects the calls and streams that no longer wait for the member's start or a feature level."""
+        self.calls.availability.release(now, self.calls.dispatch)
+        self.events.availability.release(now, self.events.admit_stream)
 
     def _exit_after_removal(self, now: float) -> None:
         """Stops a removed standalone member after `EXIT_DELAY_SECONDS`, so that pending responses are sent first.
@@ -435,48 +348,3 @@ class Node:
                 raise Failure(f"a worker thread failed: {failure!r}") from failure
         while self.workers.done:
             self.workers.done.popleft()()
-
-    # -- serving state -------------------------------------------------------------------------------------------------
-
-    def refusal(self) -> EtcdError | None:
-        """Returns the error with which client requests are currently rejected, or None if clients are served."""
-        if self.stopping:
-            return STOPPED
-        if self.member is None:
-            return NOT_STARTED
-        if self.member.removed_from_cluster:
-            return WAS_REMOVED
-        if self.member.store.follows and self.member.store.following.loading:
-            return REPLICA_LOADING
-        if self.checks_for_corruption:
-            return INITIAL_CHECK_PENDING
-        return None if self.member.opened else NOT_OPEN
-
-    def has_admin_token(self, metadata: _engine.Metadata) -> bool:
-        """Returns whether a call carries the admin token."""
-        authorization = metadata[AUTHORIZATION] if metadata is not None else None
-        return authorization is not None and self.admin.token.has(authorization)
-
-    def is_about_to_serve(self) -> bool:
-        """Whether the refusal ends with the member's start, so that unary calls wait instead of failing.
-
-        etcd's client does not retry a rejected write. The operator may keep a cluster closed for any time (M2).
-        """
-        refusal = self.refusal()
-        if refusal is NOT_STARTED or refusal is NOT_OPEN:
-            return not self.config.operated
-        return refusal is INITIAL_CHECK_PENDING
-
-    @property
-    def checks_for_corruption(self) -> bool:
-        """Whether clients are not served because the member's initial corruption check is running."""
-        return self.member is not None and not self.corruption.may_serve
-
-    def is_starting(self, now: float) -> bool:
-        """Whether calls that require a leader wait for the first one. etcd does not serve at all before it has one."""
-        if self.member is None or self.member.had_leader:
-            return False
-        return now < self._member_since + self.config.request_timeout_seconds
-
-    def _is_healthy(self) -> bool:
-        return self.refusal() is None

@@ -13,15 +13,13 @@ from raftkv_node.server.request_logs.audit_policy import AuditPolicy
 from raftkv_node.server.request_logs.slow_requests import TIMED_METHODS, SlowRequestLog
 from raftkv_node.server.runtime.faults import REQUEST_FAULTS
 from raftkv_node.server.runtime.output import Output
-from raftkv_node.server.services.auth_gate import AuthGate
 from raftkv_node.server.services.host import NodeContext
 
 
 class ObservedNode(NodeContext, Protocol):
     """The parts of the node that the request logs use."""
 
-    auth_gate: AuthGate
-    """Exists only while the node has a member."""
+    def user_of(self, metadata: _engine.Metadata) -> str: ...
 
     def log_fault(self, error: Exception, number: int) -> None: ...
 
@@ -103,7 +101,7 @@ class RequestLogs:
 
     def user_of(self, metadata: _engine.Metadata) -> str:
         """Returns the user whose valid credentials a call carries, or an empty string."""
-        return self._node.auth_gate.user_of(metadata) if self._node.member is not None else ""
+        return self._node.user_of(metadata)
 
     def when_identified(self, metadata: _engine.Metadata, done: Callable[[str], None]) -> None:
         """Passes the user to `done`. A lagging member first catches up if it does not know the call's token."""

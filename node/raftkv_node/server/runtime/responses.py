@@ -14,6 +14,8 @@ from raftkv_node.store.errors import EtcdError
 
 Result = bytes | EtcdError
 Done = Callable[[Result], None]
+Fail = Callable[[list[int], EtcdError], None]
+"""Responds to the calls with these IDs with an error."""
 
 
 class ResponseTransport(Protocol):
@@ -49,6 +51,10 @@ class Responses:
     def error(self, call_id: int, error: EtcdError) -> None:
         """Queues an error response for one call."""
         self._errors.append((call_id, error.grpc_code, error.message))
+
+    def fail(self, call_ids: Sequence[int], error: EtcdError) -> None:
+        """Queues the same error response for several calls."""
+        self._errors += [(call_id, error.grpc_code, error.message) for call_id in call_ids]
 
     def errors(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
         """Queues error responses for several calls."""

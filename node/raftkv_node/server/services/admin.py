@@ -317,12 +317,12 @@ class AdminService(UnaryService):
         self._change(call, ConfigurationChange(settings=encoded), request.decided_at_index, now)
 
     def _contents(self, call: Call, request: admin_pb2.ContentsRequest, _now: float) -> None:
-        member = self._host.member
-        if member is None:
+        member, frontend = self._host.member, self._host.frontend
+        if member is None or frontend is None:
             call.error(NO_LEADER)
             return
-        watched = member.watches.watched(MAX_EXAMINED_WATCHES)
-        member.admin_reads.contents(call, request, member.store, watched, member.watches.hub.watchers_total)
+        watched = frontend.watches.watched(MAX_EXAMINED_WATCHES)
+        member.admin_reads.contents(call, request, member.store, watched, frontend.watches.hub.watchers_total)
 
     def _restart_ticket(self, call: Call, request: admin_pb2.RestartTicketRequest, now: float) -> None:
         """Grants permission to restart a member, or responds with the reason for denying it (M11)."""

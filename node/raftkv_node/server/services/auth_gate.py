@@ -17,7 +17,10 @@ from raftkv_node import _engine
 from raftkv_node.api.access import ACCESS, KEY_ACCESS_METHODS, Access, authorize_call
 from raftkv_node.api.methods import ADMIN_METHODS, Method
 from raftkv_node.server.auth.clients import CLIENT_HEADER
+from raftkv_node.server.consensus.writes import bytes_of
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.runtime.responses import Fail
 from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.store.auth.checks import user_for_key_access, user_of
 from raftkv_node.store.auth.sessions import encode_proof, hash_token, revision_of
@@ -61,29 +64,6 @@ ADMIN_TOKEN_METHODS: Final = ADMIN_METHODS | {
 a lost root password. The token's holder can add members, and so has access to all data anyway."""
 
 
-class CallBatch:
-    """A batch of calls to one method."""
-
-    __slots__ = ("call_ids", "messages", "metadata", "method")
-
-    def __init__(self, method: int) -> None:
-        self.method = method
-        self.call_ids: list[int] = []
-        self.messages: list[bytes] = []
-        self.metadata: list[_engine.Metadata] = []
-
-    def add(self, call_id: int, message: bytes, metadata: _engine.Metadata) -> None:
-        """Adds a call to the batch."""
-        self.call_ids.append(call_id)
-        self.messages.append(message)
-        self.metadata.append(metadata)
-
-
-Serve = Callable[[CallBatch, float, str], None]
-"""Callback that serves calls. It receives the calls, their arrival time and their user."""
-Redispatch = Callable[[CallBatch, float], None]
-"""Callback that dispatches calls again, as if they had just arrived."""
-Reject = Callable[[int, list[int], EtcdError], None]
 Opened = Callable[[bytes, EtcdError | None], None]
 """Callback that receives the hash of a stream's token, and the error if the stream is rejected."""
 
@@ -92,57 +72,59 @@ class AuthGate:
     """The auth gate, which authenticates and authorizes calls before they are served."""
 
     def __init__(
-        self,
-        member: Member,
-        admin_token: TokenFile,
-        serve: Serve,
-        redispatch: Redispatch,
-        reject: Reject,
-        signed_tokens: SignedTokens | None = None,
+        self, member: Member, admin_token: TokenFile, fail: Fail, signed_tokens: SignedTokens | None = None
     ) -> None:
         self._member = member
         self._admin_token = admin_token
         self._signed_tokens = signed_tokens
-        self._serve = serve
-        self._redispatch = redispatch
-        self._reject = reject
-        self._is_up_to_date = False
-        """Whether this member has applied everything that was committed when the current calls arrived."""
-        self.waiting = 0
-        """Number of calls that wait for a linearizable read before they are checked again."""
+        self._fail = fail
+        self._waiting: set[int] = set()
+        """The calls that wait for a linearizable read before they are checked again."""
 
-    def dispatch(
-        self,
-        method: int,
-        call_ids: list[int],
-        messages: list[bytes],
-        metadata: list[_engine.Metadata] | None,
-        now: float,
-    ) -> None:
-        """Checks calls to one method, and serves the allowed ones grouped by user.
+    def identify(self, calls: Calls, resume: Callable[[Calls], None]) -> list[Calls]:
+        """Returns the allowed calls, grouped by user.
 
-        The other calls are checked again after a linearizable read, and are rejected only then.
+        The other calls are passed to `resume` after a linearizable read, and are rejected only if they fail again.
         """
-        by_user: dict[str, CallBatch] = {}
-        to_recheck = CallBatch(method)
-        same_for_all = ACCESS.get(method) == Access.PER_RESOURCE  # the result then does not depend on the message
+        by_user: dict[str, list[int]] = {}
+        denied: list[int] = []
+        same_for_all = ACCESS.get(calls.method) == Access.PER_RESOURCE  # the result then does not depend on the message
         seen: dict[_engine.Metadata, str | EtcdError] = {}
-        for position, call_id in enumerate(call_ids):
-            message, values = messages[position], metadata[position] if metadata is not None else None
+        for at, values in enumerate(calls.metadata or [None] * len(calls.call_ids)):
             user = seen.get(values)
             if user is None or not same_for_all:
-                user = seen[values] = self._user(method, message, values)
+                user = seen[values] = self._user(calls.method, calls.messages[at], values, calls.has_caught_up)
             if not isinstance(user, EtcdError):
-                by_user.setdefault(user, CallBatch(method)).add(call_id, message, values)
-            elif self._is_up_to_date:
-                self._reject(method, [call_id], user)
+                by_user.setdefault(user, []).append(at)
+            elif calls.has_caught_up:
+                self._fail([calls.call_ids[at]], user)
             else:
-                to_recheck.add(call_id, message, values)
-        for user, calls in by_user.items():
-            self._serve(calls, now, user)
-        if to_recheck.call_ids:
-            self.waiting += len(to_recheck.call_ids)
-            self._member.reads.add(partial(self._recheck, to_recheck, now), now)
+                denied.append(at)
+        if denied:
+            waiting = calls.part(denied)
+            self._waiting.update(waiting.call_ids)
+            self._member.reads.add(
+                partial(self._caught_up, waiting, resume), calls.received_at, bytes_of(waiting.messages)
+            )
+        allowed = []
+        for user, positions in by_user.items():
+            part = calls if len(positions) == len(calls.call_ids) else calls.part(positions)
+            part.user, part.current_user_of = user, self._current_user_of(part, user)
+            allowed.append(part)
+        return allowed
+
+    def cancel(self, call_ids: set[int]) -> None:
+        """Drops cancelled calls, which could otherwise acquire a lock for a client that is gone."""
+        self._waiting -= call_ids
+
+    def _caught_up(self, calls: Calls, resume: Callable[[Calls], None], error: EtcdError | None) -> None:
+        calls.keep([at for at, call_id in enumerate(calls.call_ids) if call_id in self._waiting])
+        self._waiting.difference_update(calls.call_ids)
+        if error is not None:
+            self._fail(calls.call_ids, error)
+        elif calls.call_ids:
+            calls.has_caught_up = True
+            resume(calls)
 
     def _token(self, metadata: _engine.Metadata) -> bytes:
         """Returns the call's credential: its token's hash, or the proof from a signed token or a client certificate.
@@ -163,19 +145,21 @@ class AuthGate:
         accounts = self._member.store.accounts
         return accounts.sessions.user_of(self._token(metadata)) if accounts.enabled else ""
 
-    def _identify(self, method: int, metadata: _engine.Metadata) -> str:
+    def _identify(self, method: int, metadata: _engine.Metadata, has_caught_up: bool = False) -> str:
         accounts, token = self._member.store.accounts, self._token(metadata)
-        if revision_of(token) > accounts.revision and not self._is_up_to_date:
+        if revision_of(token) > accounts.revision and not has_caught_up:
             raise INVALID_AUTH_TOKEN.fresh()  # the token is newer than this member's users and roles
         return user_for_key_access(accounts, token) if method in KEY_ACCESS_METHODS else user_of(accounts, token)
 
-    def _user(self, method: int, message: bytes, metadata: _engine.Metadata) -> str | EtcdError:
+    def _user(
+        self, method: int, message: bytes, metadata: _engine.Metadata, has_caught_up: bool = False
+    ) -> str | EtcdError:
         """Returns the call's user (empty if anonymous), or the error with which the call is rejected."""
         if method in ADMIN_TOKEN_METHODS and self._uses_admin_token(method, metadata):
             return "" if method in ADMIN_METHODS else ROOT
         accounts = self._member.store.accounts
         try:
-            user = "" if ACCESS.get(method) == Access.PUBLIC else self._identify(method, metadata)
+            user = "" if ACCESS.get(method) == Access.PUBLIC else self._identify(method, metadata, has_caught_up)
             authorize_call(method, message, accounts, user)
         except EtcdError as denied:
             return denied
@@ -191,17 +175,6 @@ class AuthGate:
         if method in ADMIN_METHODS and self._member.config.operated:
             return True
         return metadata is not None and self._admin_token.has(metadata[AUTHORIZATION])
-
-    def _recheck(self, calls: CallBatch, received_at: float, error: EtcdError | None) -> None:
-        self.waiting -= len(calls.call_ids)
-        if error is not None:
-            self._reject(calls.method, calls.call_ids, error)
-            return
-        self._is_up_to_date = True
-        try:
-            self._redispatch(calls, received_at)
-        finally:
-            self._is_up_to_date = False
 
     def admit(
         self, method: int, message: bytes, user: str, now: float, done: Callable[[EtcdError | None], None]
@@ -232,7 +205,7 @@ class AuthGate:
         user = self._user(method, b"", metadata)
         return user if isinstance(user, EtcdError) else None
 
-    def current_user_of(self, calls: CallBatch, user: str) -> Callable[[int], str]:
+    def _current_user_of(self, calls: Calls, user: str) -> Callable[[int], str]:
         """Returns a function that gives a call's user at the time when the call is answered.
 
         If users or roles have changed since the call arrived, the function checks the token again. It raises
@@ -240,11 +213,12 @@ class AuthGate:
         """
         accounts = self._member.store.accounts
         revision = accounts.revision
+        method, call_ids, metadata = calls.method, calls.call_ids, calls.metadata  # `calls` itself would form a cycle
 
         def current_user(call_id: int) -> str:
             if accounts.revision == revision and accounts is self._member.store.accounts:
                 return user
-            return self._identify(calls.method, calls.metadata[calls.call_ids.index(call_id)])
+            return self._identify(method, metadata[call_ids.index(call_id)] if metadata else None)
 
         return current_user
 

@@ -17,9 +17,9 @@ from google.protobuf.message import Message
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import kv_pb2, rpc_pb2
-from raftkv_node.server.member.member import Member
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.runtime.responses import Responses
-from raftkv_node.server.services.kv import KVService
+from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, Steps, no_cleanup
 from raftkv_node.store.errors import (
     CANCELLED,
@@ -62,21 +62,20 @@ class KeyAccess:
     Every operation goes through `_call` or `_listen`, and is subject to the permissions of the call's user.
     """
 
-    def __init__(self, key_space: KVService, member: Member, answers: Responses, user: str) -> None:
+    def __init__(self, frontend: Frontend, answers: Responses, user: str) -> None:
         self._user = user
-        self._key_space = key_space
-        self._member = member
+        self._frontend = frontend
         self._answers = answers
 
     def _call(self, method: Method, request: Message, writes: bool, resume: Resume) -> Cancel | None:
         """Step that issues a key-value call as if a client had sent it."""
         call_id = self._answers.expect(resume)
-        self._key_space.handle(method, [call_id], [request.SerializeToString()], monotonic(), self._user)
+        self._frontend.kv.handle(Calls(method, [call_id], [request.SerializeToString()], monotonic(), user=self._user))
         return None if writes else no_cleanup
 
     def _listen(self, watches: Sequence[_Create], resume: Resume) -> Cancel:
         """Step that waits for the first response from any of `watches`."""
-        return self._member.watches.listen(watches, resume, monotonic(), self._user)
+        return self._frontend.watches.listen(watches, resume, monotonic(), self._user)
 
     def grant(self) -> Steps[int]:
         """Grants a lease for a caller who provided none, and returns its ID."""

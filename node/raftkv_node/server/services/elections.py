@@ -46,7 +46,8 @@ class ElectionService(UnaryService):
         super().__init__((ELECTION,))
 
     def _campaign(self, call: ClientCall, request: election_pb2.CampaignRequest, _now: float) -> None:
-        self._calls.begin(call, with_etcd_errors(_campaign(self._keys(call.user), request)), may_wait=True)
+        steps = with_etcd_errors(_campaign(self._keys(call.user), request))
+        self._calls.begin(call, steps, may_wait=True, request_bytes=request.ByteSize())
 
     def _proclaim(self, call: ClientCall, request: election_pb2.ProclaimRequest, _now: float) -> None:
         self._calls.begin(call, with_etcd_errors(_proclaim(self._keys(call.user), request)), may_wait=False)

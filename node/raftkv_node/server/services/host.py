@@ -13,6 +13,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.server.services.frontend import Frontend
 
 
 class NodeContext(Protocol):
@@ -22,6 +23,7 @@ class NodeContext(Protocol):
     identity: Identity
     member: Member | None
     """The member, or None while the node waits for its identity."""
+    frontend: Frontend | None
     started: float
     engine: _engine.Engine
     logger: Logger

@@ -20,18 +20,20 @@ from raftkv_node.api.kv import (
 )
 from raftkv_node.api.leases import admit_grants, admit_revocations
 from raftkv_node.api.methods import Method
-from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import FAIR_SHARE
 from raftkv_node.server.fairness.queue import Client, FairQueue, has_space
+from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_cost
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.counters import READ_STAGES, Metrics
+from raftkv_node.server.metrics.counters import READ_STAGES
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import SMALL_RESPONSE_BYTES, ColdKeyReads
 from raftkv_node.server.services.large_reads import LargeReads
+from raftkv_node.server.streams.chunked_ranges import ChunkedRanges
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import authorize_read, encode_caller
 from raftkv_node.store.errors import REPLICA_LOADING, TOO_MANY_REQUESTS, EtcdError
@@ -61,21 +63,20 @@ class KVService:
     """Handles Range, Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke."""
 
     def __init__(
-        self, config: NodeConfig, member: Member, answers: Responses, workers: Workers, metrics: Metrics
+        self, member: Member, scheduler: Scheduler, chunked_ranges: ChunkedRanges, answers: Responses, workers: Workers
     ) -> None:
-        self._config = config
+        self._config = member.config
         self._member = member
         self._answers = answers
-        self._metrics = metrics
-        self._scheduler = member.scheduler
-        jobs = member.scheduler.jobs
-        self.large_reads = LargeReads(member.memory, jobs, workers, answers, member.chunked_ranges)
-        member.applier.submit_response = self.large_reads.submit
+        self._metrics = member.metrics
+        self._scheduler = scheduler
+        jobs = scheduler.jobs
+        self.large_reads = LargeReads(member.memory, jobs, workers, answers, chunked_ranges)
         self._cold_keys = ColdKeyReads(jobs.submit, workers, answers, self.large_reads.is_congested)
         self._new_lease_id = partial(member.random.randrange, 1, 1 << 63)
         self._to_serve: deque[_Reads] = deque()
         """The reads of this turn, in their order of arrival. Their clients are not identified unless they must wait."""
-        self._deferred: FairQueue[_Reads] = FairQueue(member.scheduler.clients.weights)
+        self._deferred: FairQueue[_Reads] = FairQueue(scheduler.clients.weights)
         """The reads that did not fit in their turn. Clients are charged with the time that their reads take."""
         self.reads_waiting = 0
         """Number of reads in `_deferred`."""
@@ -87,51 +88,35 @@ class KVService:
         self._out_of_time = False
         """Whether a range has ended after `_range_deadline`. A single range can take as long as a slice of gets."""
 
-    def handle(
-        self,
-        method: int,
-        call_ids: list[int],
-        payloads: list[bytes],
-        now: float,
-        user: str = "",
-        current_user_of: CurrentUser | None = None,
-    ) -> None:
-        """Handles a batch of calls to one method by one user.
-
-        `current_user_of` identifies a call's user again after the call has waited for the quorum.
-        """
+    def handle(self, calls: Calls) -> None:
+        """Validates a batch of calls by one user, and queues them as writes or as reads."""
+        method, call_ids, payloads = calls.method, calls.call_ids, calls.messages
         limit = self._config.max_request_bytes
         if method == Method.PUT:
-            self._write(commands.PUT, admit_puts(call_ids, payloads, limit), now, user)
+            self._write(commands.PUT, admit_puts(call_ids, payloads, limit), calls)
         elif method == Method.RANGE:
-            self._ranges(call_ids, payloads, now, user, current_user_of)
+            self._ranges(calls)
         elif method == Method.TXN:
-            self._txns(call_ids, payloads, now, user, current_user_of)
+            self._txns(calls)
         elif method == Method.DELETE_RANGE:
             deletes = admit_deletes(call_ids, payloads, limit)
-            self._write(commands.DELETE_RANGE, deletes, now, user, self._costs(deletes, deletion_cost))
+            self._write(commands.DELETE_RANGE, deletes, calls, self._costs(deletes, deletion_cost))
         elif method == Method.COMPACT:
-            self._write(commands.COMPACT, admit_compactions(call_ids, payloads, limit), now, user)
+            self._write(commands.COMPACT, admit_compactions(call_ids, payloads, limit), calls)
         elif method == Method.LEASE_GRANT:
             generated, chosen = admit_grants(call_ids, payloads, self._config.least_lease_seconds, self._new_lease_id)
-            self._write(commands.LEASE_GRANT, generated, now, user)
-            self._write(commands.LEASE_GRANT_WITH_ID, chosen, now, user)
+            self._write(commands.LEASE_GRANT, generated, calls)
+            self._write(commands.LEASE_GRANT_WITH_ID, chosen, calls)
         else:
             revokes = admit_revocations(call_ids, payloads)
-            self._write(commands.LEASE_REVOKE, revokes, now, user, self._costs(revokes, revocation_cost))
+            self._write(commands.LEASE_REVOKE, revokes, calls, self._costs(revokes, revocation_cost))
 
     def _costs(self, admitted: Admitted, cost_of: Callable[[Store, bytes], int]) -> dict[int, int]:
         store = self._member.store
         return {call_id: cost_of(store, admitted.payloads[at]) for at, call_id in enumerate(admitted.call_ids)}
 
-    def _write(
-        self,
-        kind: int,
-        admitted: Admitted,
-        now: float,
-        user: str,
-        extra_costs: dict[int, int] | None = None,
-    ) -> None:
+    def _write(self, kind: int, admitted: Admitted, calls: Calls, extra_costs: dict[int, int] | None = None) -> None:
+        now, user = calls.received_at, calls.user
         self._answers.errors(admitted.errors)
         if self._member.overloaded:
             self._answers.errors([(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
@@ -148,32 +133,28 @@ class KVService:
             self._answers.errors(admitted.errors)
         if admitted.call_ids:
             caller = encode_caller(self._member.store.accounts, user) if user else b""
-            errors = self._scheduler.writes.accept(
+            self._scheduler.writes.accept(
                 kind, admitted.call_ids, admitted.payloads, size_bytes, now, caller, user, extra_costs
             )
-            self._answers.errors(errors)
 
-    def _ranges(
-        self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
-    ) -> None:
-        ranges = admit_ranges(call_ids, payloads, self._config.max_request_bytes)
+    def _ranges(self, calls: Calls) -> None:
+        ranges = admit_ranges(calls.call_ids, calls.messages, self._config.max_request_bytes)
         self._answers.errors(ranges.errors)
-        if ranges.serializable:
-            self._serve(Method.RANGE, ranges.serializable, user, None, now, None)
-        if ranges.linearizable:
-            resume = partial(self._serve, Method.RANGE, ranges.linearizable, user, current_user_of, now)
-            self._member.reads.add(resume, now)
+        self._read(calls, ranges.serializable, ranges.linearizable)
 
-    def _txns(
-        self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
-    ) -> None:
-        txns = admit_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
+    def _txns(self, calls: Calls) -> None:
+        txns = admit_txns(calls.call_ids, calls.messages, self._config.max_request_bytes, self._config.max_txn_ops)
         costs = {call_id: txn_cost(self._member.store, request) for call_id, request in txns.parsed_writes}
-        self._write(commands.TXN, txns.writes, now, user, costs)
-        if txns.serializable:
-            self._serve(Method.TXN, txns.serializable, user, None, now, None)
-        if txns.linearizable:
-            self._member.reads.add(partial(self._serve, Method.TXN, txns.linearizable, user, current_user_of, now), now)
+        self._write(commands.TXN, txns.writes, calls, costs)
+        self._read(calls, txns.serializable, txns.linearizable)
+
+    def _read(self, calls: Calls, serializable: Sequence[Read], linearizable: Sequence[Read]) -> None:
+        method, user, now = calls.method, calls.user, calls.received_at
+        if serializable:
+            self._serve(method, serializable, user, None, now, None)
+        if linearizable:
+            resume = partial(self._serve, method, linearizable, user, calls.current_user_of, now)
+            self._member.reads.add(resume, now, bytes_of(calls.messages))
 
     def _serve(
         self,

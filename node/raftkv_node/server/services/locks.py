@@ -30,7 +30,8 @@ class LockService(UnaryService):
         super().__init__((LOCKS,))
 
     def _lock(self, call: ClientCall, request: lock_pb2.LockRequest, _now: float) -> None:
-        self._calls.begin(call, with_etcd_errors(_lock(self._keys(call.user), request)), may_wait=True)
+        steps = with_etcd_errors(_lock(self._keys(call.user), request))
+        self._calls.begin(call, steps, may_wait=True, request_bytes=request.ByteSize())
 
     def _unlock(self, call: ClientCall, request: lock_pb2.UnlockRequest, _now: float) -> None:
         self._calls.begin(call, with_etcd_errors(_unlock(self._keys(call.user), request)), may_wait=False)

@@ -25,6 +25,7 @@ from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.backend.prefix_metrics import PrefixStats
 from raftkv_node.store.mvcc.quotas import Quota
+from raftkv_node.store.watch.hub import WatchHub
 from raftkv_node.util.key_text import key_text
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
@@ -87,12 +88,13 @@ def metric_values(node: NodeContext) -> Values:
     values["etcd_network_client_grpc_sent_bytes_total"] = float(stats.get("http2_bytes_out", 0))
     values["etcd_network_client_grpc_received_bytes_total"] = float(stats.get("http2_bytes_in", 0))
     values.update(dict.fromkeys(_START_AT_ZERO, 0.0))
-    member = node.member
-    if member is not None:
+    member, frontend = node.member, node.frontend
+    if member is not None and frontend is not None:
+        values["etcd_server_proposals_pending"] = float(frontend.scheduler.writes.in_progress)
         _consensus(values, member)
         _roles(values, member)
         _log(values, member)
-        _store(values, member)
+        _store(values, member, frontend.watches.hub)
         _network(values, member, stats)
     return values
 
@@ -181,7 +183,6 @@ def _consensus(values: Values, member: Member) -> None:
             "etcd_server_is_learner": float(member.is_learner),
             "etcd_server_proposals_committed_total": float(raft.commit_index),
             "etcd_server_proposals_applied_total": float(store.applied_index),
-            "etcd_server_proposals_pending": float(member.pending_writes),
             "raftkv_term": float(raft.term),
             "raftkv_reads_waiting": float(member.reads.waiting),
             "raftkv_configuration_index": float(raft.configuration_index),
@@ -261,8 +262,8 @@ def _log(values: Values, member: Member) -> None:
     values["etcd_disk_backend_commit_duration_seconds"] = _DURATIONS.commits
 
 
-def _store(values: Values, member: Member) -> None:
-    store, hub = member.store, member.watches.hub
+def _store(values: Values, member: Member, hub: WatchHub) -> None:
+    store = member.store
     values.update(
         {
             "etcd_server_quota_backend_bytes": float(store.quota_bytes),

@@ -30,7 +30,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Job, Workers
-from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, ServerStream, Steps, no_cleanup
+from raftkv_node.server.streams.multi_step_calls import Cancel, MultiStepCalls, Resume, ServerStream, Steps, no_cleanup
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.damage import Damage
 from raftkv_node.store.backend.database import Backend
@@ -75,9 +75,10 @@ Poll = Callable[[], bytes | EtcdError | None]
 class SnapshotService:
     """Handles Maintenance.Snapshot streams. Runs on the event loop thread."""
 
-    def __init__(self, data_dir: Path, member: Member, workers: Workers, logger: Logger) -> None:
+    def __init__(self, data_dir: Path, member: Member, calls: MultiStepCalls, workers: Workers, logger: Logger) -> None:
         self._backend = data_dir / BACKEND
         self._member = member
+        self._calls = calls
         self._workers = workers
         self._logger = logger
         self._running: dict[int, _Builder] = {}
@@ -92,7 +93,7 @@ class SnapshotService:
         for call_id, builder in list(self._running.items()):
             if self._member.store.db_size_bytes > builder.max_backend_bytes:
                 self._logger.warn("cancelled a snapshot because the database grew too much during the download")
-                self._member.multi_step_calls.end(call_id, OUT_OF_SPACE)
+                self._calls.end(call_id, OUT_OF_SPACE)
         polls, self._polls = self._polls, []
         for poll, resume in polls:
             result = poll()
@@ -106,9 +107,7 @@ class SnapshotService:
 
         The empty request may arrive much later, so `authorize` is called then to check the user again.
         """
-        self._member.multi_step_calls.begin(
-            stream, self._save(stream, authorize), may_wait=True, needs_leader=needs_leader
-        )
+        self._calls.begin(stream, self._save(stream, authorize), may_wait=True, needs_leader=needs_leader)
 
     def _save(self, stream: ServerStream, authorize: Callable[[], EtcdError | None]) -> Steps[bytes]:
         yield stream.request

@@ -10,13 +10,11 @@ that writes is never cancelled, because only its result shows what has to be und
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Final, Protocol, TypeAlias, TypeVar
 
-from raftkv_node.server.fairness.clients import Clients
-from raftkv_node.server.fairness.queue import Client, has_space
+from raftkv_node.server.fairness.clients import Client, Clients, Shares
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
@@ -24,12 +22,13 @@ from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOURCE_EXHAUSTED, EtcdError
 
-MAX_WAITING_CALLS: Final = 10_000
-"""Number of calls in progress at which new calls that may block are rejected, unless their client has few calls
-(`has_space`)."""
+RUNNING_CALL_BYTES: Final = 4 << 10
+REQUEST_COPIES: Final = 8
+"""The estimated memory of a call is a fixed part plus a multiple of its request, whose name becomes several keys."""
+MAX_WAITING_BYTES: Final = 64 << 20
+"""Memory of the calls in progress at which new calls that may block are rejected, unless their client has few."""
 TOO_MANY_WAITING: Final = EtcdError(
-    RESOURCE_EXHAUSTED,
-    f"raftkv: this member already has {MAX_WAITING_CALLS} waiting lock and election calls; retry later",
+    RESOURCE_EXHAUSTED, "raftkv: this member already has too many waiting lock and election calls; retry later"
 )
 
 T = TypeVar("T")
@@ -114,12 +113,13 @@ class ServerStream:
 class _RunningCall:
     """The progress of one multi-step call."""
 
-    __slots__ = ("call", "cancel_step", "client", "disconnected", "step", "steps")
+    __slots__ = ("call", "cancel_step", "client", "disconnected", "size_bytes", "step", "steps")
 
-    def __init__(self, call: Call, client: Client, steps: Steps[bytes]) -> None:
+    def __init__(self, call: Call, client: Client, steps: Steps[bytes], size_bytes: int) -> None:
         self.call = call
         self.client = client
         self.steps = steps
+        self.size_bytes = size_bytes
         self.step = 0
         """Number of the current step. The result of an earlier step is ignored."""
         self.cancel_step: Cancel | None = None
@@ -130,33 +130,33 @@ class _RunningCall:
 class MultiStepCalls(ClientStreams[_RunningCall]):
     """The multi-step calls in progress, by call ID. Runs on the event loop thread."""
 
-    def __init__(self, workers: Workers) -> None:
+    def __init__(self, workers: Workers, clients: Clients, max_bytes: int) -> None:
         super().__init__()
         self._workers = workers
-        self.clients: Clients | None = None
-        """Identifies the connections of calls without a user. If None, all such calls count as one client."""
-        self._calls_by_client: Counter[Client] = Counter()
+        self._clients = clients
+        self._shares = Shares(clients, min(max_bytes, MAX_WAITING_BYTES))
 
-    def begin(self, call: Call, steps: Steps[bytes], *, may_wait: bool, needs_leader: bool = False) -> None:
+    def begin(
+        self, call: Call, steps: Steps[bytes], *, may_wait: bool, needs_leader: bool = False, request_bytes: int = 0
+    ) -> None:
         """Starts a client's call.
 
         The limit applies only if `may_wait` is set, because other calls, such as Unlock, release waiting ones.
         """
-        client = call.user if self.clients is None else self.clients.of(call.call_id, call.user)
-        if may_wait and not has_space(len(self._streams) + 1, self._calls_by_client[client] + 1, MAX_WAITING_CALLS):
+        client = self._clients.of(call.call_id, call.user)
+        size_bytes = RUNNING_CALL_BYTES + REQUEST_COPIES * request_bytes
+        if may_wait and not self._shares.admits(client, size_bytes):
             call.error(TOO_MANY_WAITING)
             return
-        running = _RunningCall(call, client, steps)
+        running = _RunningCall(call, client, steps, size_bytes)
         self._register(call.call_id, running, needs_leader)
-        self._calls_by_client[client] += 1
+        self._shares.add(client, size_bytes)
         self._resume(running, None)
 
     def _unregister(self, call_id: int) -> _RunningCall | None:
         running = super()._unregister(call_id)
         if running is not None:
-            self._calls_by_client[running.client] -= 1
-            if not self._calls_by_client[running.client]:
-                del self._calls_by_client[running.client]
+            self._shares.add(running.client, -running.size_bytes)
         return running
 
     def _resume(self, running: _RunningCall, result: bytes | EtcdError | None) -> None:
@@ -213,7 +213,15 @@ class MultiStepCalls(ClientStreams[_RunningCall]):
 
     def receive(self, call_id: int, message: bytes) -> None:
         """Delivers a client's message to its stream."""
-        self._deliver(call_id, message)
+        if (running := self._streams.get(call_id)) is None:
+            return
+        size_bytes = REQUEST_COPIES * len(message)
+        if self._shares.admits(running.client, size_bytes):
+            self._shares.add(running.client, size_bytes)
+            running.size_bytes += size_bytes
+            self._deliver(call_id, message)
+        else:
+            self.end(call_id, TOO_MANY_WAITING)
 
     def half_closed(self, call_id: int) -> None:
         """Handles a half-close by the client, which is an error if it has not sent a request."""

@@ -100,6 +100,7 @@ class RangeStreams(ClientStreams[Stream]):
         clock: Callable[[], float] = monotonic,
         jobs: ClientJobs | None = None,
         memory: MemoryBudget = DEFAULT_BUDGET,
+        limit_rate: LimitRate | None = None,
     ) -> None:
         """`jobs` shares the workers between clients. Without it, chunks are read in the order of the requests."""
         super().__init__()
@@ -116,8 +117,7 @@ class RangeStreams(ClientStreams[Stream]):
         """The requests of the streams that wait for a slot."""
         self._order: FairQueue[int] = FairQueue(jobs.clients.weights if jobs is not None else {})
         """The calls that wait for a slot, and cancelled calls, which are skipped."""
-        self.limit_rate: LimitRate | None = None
-        """None if no user has a rate limit."""
+        self.limit_rate = limit_rate
         self._served: dict[int, Stream] = {}
         """The streams that hold a slot."""
 

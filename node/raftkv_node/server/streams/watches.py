@@ -16,8 +16,8 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.clients import MEMORY, Client
 from raftkv_node.server.fairness.jobs import ClientJobs
-from raftkv_node.server.fairness.queue import Client, has_space
 from raftkv_node.server.fairness.rate_limits import LimitRate
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
@@ -79,18 +79,16 @@ class Watches(ClientStreams[WatchStream]):
         store: Store,
         transport: StreamTransport,
         workers: Workers,
-        metrics: Metrics,
+        jobs: ClientJobs,
+        limit_rate: LimitRate,
         max_request_bytes: int,
         progress_seconds: float = DEFAULT_PROGRESS_SECONDS,
-        jobs: ClientJobs | None = None,
         max_watcher_bytes: int = DEFAULT_BUDGET.watcher_bytes,
     ) -> None:
-        """`jobs` shares the workers between clients. Without it, history is read in the order of the requests."""
         super().__init__()
         self._jobs = jobs
         self._max_watcher_bytes = max_watcher_bytes
-        self.limit_rate: LimitRate | None = None
-        """None if no user has a rate limit."""
+        self._limit_rate = limit_rate
         self._held: dict[WatchStream, int] = {}
         """The number of each stream's requests that wait for the rate limit. Streams without any are omitted."""
         self.short_replays = False
@@ -102,7 +100,7 @@ class Watches(ClientStreams[WatchStream]):
         self._store = store
         self._transport = transport
         self._workers = workers
-        self._metrics = metrics
+        self._metrics: Metrics = jobs.clients.metrics
         self._calls: dict[WatchStream, int] = {}
         self._listeners: dict[WatchStream, Listener] = {}
         """Internal streams that this member opens for blocking calls, with their callbacks."""
@@ -148,7 +146,7 @@ class Watches(ClientStreams[WatchStream]):
         if stream in self._held:  # responses must keep the order of their requests
             self._must_wait(call_id, stream, message)
         else:
-            self._handle(call_id, stream, message, self.limit_rate is not None)
+            self._handle(call_id, stream, message, True)
 
     def resume(self, call_id: int, message: bytes) -> None:
         """Handles a request that has waited for the rate limit."""
@@ -162,9 +160,8 @@ class Watches(ClientStreams[WatchStream]):
 
     def _must_wait(self, call_id: int, stream: WatchStream, message: bytes) -> bool:
         """Applies the rate limit to a request. Returns True if the request was queued or rejected."""
-        assert self.limit_rate is not None
         try:
-            if self.limit_rate(self._users.get(stream, ""), Method.WATCH, call_id, message):
+            if self._limit_rate(self._users.get(stream, ""), Method.WATCH, call_id, message):
                 return False
             self._held[stream] = self._held.get(stream, 0) + 1
         except EtcdError as error:
@@ -189,8 +186,7 @@ class Watches(ClientStreams[WatchStream]):
             is_replay = 0 < create.start_revision <= self._store.revision
             if applies_rate_limit and is_replay and self._must_wait(call_id, stream, message):
                 return
-        if self._jobs is not None:
-            stream.client = self._jobs.clients.of(call_id, self._users.get(stream, ""))
+        stream.client = self._jobs.clients.of(call_id, self._users.get(stream, ""))
         if request.HasField("create_request") and not self._has_space(stream.client, len(message)):
             self.hub.reject(stream, cancel_reason(TOO_MANY_WATCHES))
             return
@@ -198,8 +194,8 @@ class Watches(ClientStreams[WatchStream]):
 
     def _has_space(self, client: Client, request_bytes: int) -> bool:
         """Returns whether a client may create another watcher. Clients with few watchers have a reserve."""
-        of_client = self.hub.watcher_bytes_by_client.get(client, 0)
-        return has_space(self.hub.watcher_bytes + request_bytes, of_client + request_bytes, self._max_watcher_bytes)
+        own, total = self.hub.watcher_bytes_by_client.get(client, 0), self.hub.watcher_bytes
+        return self._jobs.clients.admits(client, request_bytes, own, total, self._max_watcher_bytes, MEMORY)
 
     def _authorize(self, stream: WatchStream, create: rpc_pb2.WatchCreateRequest) -> EtcdError | None:
         """Returns the error if the stream's user may not watch the requested keys. Otherwise records the user."""
@@ -332,12 +328,6 @@ class Watches(ClientStreams[WatchStream]):
             stream.set_queued(_flow_control_bytes(queued[last]))
         self.hub.output.set_congested(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
 
-    def _submit(self, client: Client, job: Callable[[], None]) -> None:
-        if self._jobs is None:
-            self._workers.submit(job)
-        else:
-            self._jobs.submit(client, job)
-
     def _catch_up(self) -> None:
         job = self.hub.start_resync(self.short_replays)
         if job is None:
@@ -348,7 +338,7 @@ class Watches(ClientStreams[WatchStream]):
             self._workers.done.append(lambda: self.hub.finish_resync(job))
 
         try:
-            self._submit(REPLAYS, work)
+            self._jobs.submit(REPLAYS, work)
         except Full:
             job.run()
             self.hub.finish_resync(job)
@@ -360,7 +350,7 @@ class Watches(ClientStreams[WatchStream]):
                 self._listener_responses.append((stream, b""))
                 continue
             try:
-                self._submit(stream.client, partial(self._send_chunk, stream, self._calls[stream], chunk))
+                self._jobs.submit(stream.client, partial(self._send_chunk, stream, self._calls[stream], chunk))
             except Full:
                 self._send_chunk(stream, self._calls[stream], chunk)
 

@@ -16,7 +16,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import ConfigurationChange, Entry, EntryType, initial_configuration
 from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS, RETRY_SECONDS, ClusterAlarms
-from raftkv_node.server.consensus.applier import Applier
+from raftkv_node.server.consensus.applier import Applier, Listener
 from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.metrics.counters import Metrics
@@ -165,16 +165,13 @@ def applying(store: Store) -> Callable[[EntryType, bytes], None]:
         answers=nobody,
         metrics=Metrics(),
         prefetcher=prefetcher,
-        workers=nobody,
-        notify=lambda events: None,
-        notify_skipped=lambda skipped: None,
         count_origin=lambda origin, number: None,
         on_new_term=lambda term: None,
     )
 
     def apply(kind: EntryType, data: bytes) -> None:
         replica.committed.append((Entry(1, store.applied_index + 1, kind, data), monotonic()))
-        applier.run(monotonic() + 60)
+        applier.run(monotonic() + 60, Listener())
 
     return apply
 

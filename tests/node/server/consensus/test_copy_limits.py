@@ -10,6 +10,7 @@ from raftkv_node.api.checked_txn import checked
 from raftkv_node.api.kv import admit_puts
 from raftkv_node.api.methods import Method
 from raftkv_node.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.store import commands
 from raftkv_node.store.errors import NO_SPACE, TOO_MANY_REQUESTS
 
@@ -34,7 +35,7 @@ def lone(tmp_path):
 def send(lone, method, payloads, user=""):
     ids = list(range(lone.calls + 1, lone.calls + 1 + len(payloads)))
     lone.calls += len(ids)
-    lone.keys.handle(method, list(ids), payloads, lone.now, user)
+    lone.keys.handle(Calls(method, list(ids), payloads, lone.now, user=user))
     return ids
 
 

@@ -115,5 +115,5 @@ def test_the_event_loop_does_not_spin_while_an_entry_waits_for_space(lone: Lone,
     lone.fill(PRESSURE_SHRINK)
     for _ in range(2):  # The second entry stays in the Raft core as pending output.
         member.raft.propose(bytes(3 << 19))
-        assert not member.advance(lone.now)
+        assert not lone.frontend.advance(lone.now)
         assert member.replica.blocked

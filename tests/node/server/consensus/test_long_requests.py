@@ -15,7 +15,7 @@ import pytest
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.fairness import jobs as jobs_module
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member import member as member_module
 from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.store.budget import SLICE_KEYS
@@ -44,7 +44,7 @@ class Server:
         self.lone, self.member, self.answers = lone, lone.member, lone.engine.answers
         self.jobs: list[Callable[[], None]] = []
         monkeypatch.setattr(lone.workers, "submit", self.jobs.append)
-        monkeypatch.setattr(lone.member.scheduler.jobs, "_submit", self.jobs.append)
+        monkeypatch.setattr(lone.frontend.scheduler.jobs, "_submit", self.jobs.append)
         lone.engine.answers_queued_bytes = lambda: 0
         for lease in (LARGE_LEASE, OTHER_LEASE):
             self.wait_for(self.call(Method.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600)))
@@ -53,17 +53,16 @@ class Server:
 
     def call(self, method: int, request: Any) -> int:
         self.lone.calls += 1
-        self.lone.keys.handle(method, [self.lone.calls], [request.SerializeToString()], self.lone.now)
+        self.lone.keys.handle(Calls(method, [self.lone.calls], [request.SerializeToString()], self.lone.now))
         return self.lone.calls
 
     def turn(self) -> None:
-        self.member.advance(self.lone.now)
-        self.lone.keys.serve(0.0)
+        self.lone.frontend.advance(self.lone.now)
         self.lone.answers.flush()
 
     def tick(self, seconds: float = 0.1) -> None:
         self.lone.now += seconds
-        self.member.tick(self.lone.now)
+        self.lone.frontend.tick(self.lone.now)
 
     def work(self) -> None:
         while self.jobs:
@@ -125,7 +124,7 @@ def test_later_writes_do_not_wait_for_the_ranges_of_a_transaction(server: Server
 def test_an_applied_write_without_a_worker_gets_an_error_of_unknown_outcome(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(jobs_module, "MAX_QUEUED_JOBS", 0)
+    monkeypatch.setattr(server.lone.frontend.scheduler.clients, "admits", lambda *_: False)
     txn = server.call(Method.TXN, SORTED_RANGES)
     server.wait_for(server.call(Method.PUT, Put(key=b"later")))
     assert server.lone.engine.errors == {txn: TIMEOUT.message}

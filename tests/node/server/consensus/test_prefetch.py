@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus import prefetch as server_ahead
-from raftkv_node.server.consensus.applier import Applier
+from raftkv_node.server.consensus.applier import Applier, Listener
 from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.consensus.latency import WriteLatency
 from raftkv_node.server.consensus.prefetch import Prefetcher
@@ -77,6 +77,20 @@ class Responses:
         raise AssertionError(error)
 
 
+class Recorder(Listener):
+    """Collects the events, and reads deferred responses on the pool."""
+
+    def __init__(self, rig: Bench) -> None:
+        self._rig = rig
+
+    def keys_changed(self, events: Sequence[RevisionEvents]) -> None:
+        self._rig.events.extend(events)
+
+    def respond_later(self, method: int, call_id: int, response: Any) -> None:
+        read = self._rig.store.start_deferred(response)
+        self._rig.pool.submit(lambda: self._rig.answers.ok_now(call_id, read.run()))
+
+
 class Bench:
     """A store whose values are on disk, with the applier before it."""
 
@@ -104,9 +118,6 @@ class Bench:
             answers=answers,
             metrics=Metrics(),
             prefetcher=self.prefetcher,
-            workers=pool,
-            notify=self.events.extend,
-            notify_skipped=lambda skipped: None,
             count_origin=lambda origin, number: None,
             on_new_term=lambda term: None,
         )
@@ -152,7 +163,7 @@ class Bench:
 
     def apply(self) -> bool:
         """A turn's part: everything that can be applied; whether there is work for the next turn at once."""
-        return self.applier.run(monotonic() + 60)
+        return self.applier.run(monotonic() + 60, Recorder(self))
 
     @property
     def misses(self) -> int:

@@ -7,8 +7,9 @@ from queue import Full
 
 import pytest
 from raftkv_node.server.fairness.clients import Clients
-from raftkv_node.server.fairness.jobs import CLIENT_THREADS, THREADS_PER_CLIENT, ClientJobs
-from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS
+from raftkv_node.server.fairness.jobs import CLIENT_THREADS, MAX_WAITING_BYTES, THREADS_PER_CLIENT, ClientJobs
+from raftkv_node.server.fairness.queues import CALL_BYTES, Queues
+from raftkv_node.store.errors import REQUEST_CANCELED
 
 from tests.support.server.workers import Workers
 
@@ -18,7 +19,7 @@ class Pool:
 
     def __init__(self, clients: Clients) -> None:
         self.workers, self.now = Workers(), 0.0
-        self.jobs = ClientJobs(self.workers.submit, clients, lambda: self.now)
+        self.jobs = ClientJobs(self.workers.submit, Queues(clients), lambda: self.now)
         self.seconds: Counter[str] = Counter()
 
     def submit(self, user: str, number: int, seconds: int = 1) -> None:
@@ -37,7 +38,7 @@ def test_a_flood_leaves_threads_for_other_clients_and_for_the_member(clients: Cl
     pool.submit("other", 5)
     assert len(pool.workers.jobs) == CLIENT_THREADS
     pool.workers.work()
-    assert (pool.seconds, pool.jobs.waiting) == ({"flood": 100, "other": 5}, 0)
+    assert pool.seconds == {"flood": 100, "other": 5}
     assert [pool.jobs.tick(), pool.jobs.tick()] == [True, False]
 
 
@@ -53,7 +54,7 @@ def test_clients_get_equal_time_whatever_the_length_of_their_jobs(clients: Clien
 
 def test_a_full_queue_rejects_only_the_client_that_filled_it(clients: Clients) -> None:
     pool = Pool(clients)
-    pool.submit("flood", MAX_QUEUED_JOBS + THREADS_PER_CLIENT)
+    pool.submit("flood", MAX_WAITING_BYTES // CALL_BYTES + THREADS_PER_CLIENT)
     with pytest.raises(Full):
         pool.submit("flood", 1)
     pool.submit("other", 10)
@@ -73,3 +74,12 @@ def test_a_job_that_fails_frees_its_thread(clients: Clients) -> None:
             pool.workers.jobs.popleft()()
     pool.workers.work()
     assert pool.seconds == {"a": 1}
+
+
+def test_the_job_of_a_cancelled_call_does_not_run(clients: Clients) -> None:
+    pool, outcomes = Pool(clients), list[object]()
+    pool.submit("a", THREADS_PER_CLIENT)
+    pool.jobs.submit("a", lambda: outcomes.append("ran"), [7], fail=outcomes.append)
+    pool.jobs.queues.cancel({7})
+    pool.workers.work()
+    assert outcomes == [REQUEST_CANCELED]

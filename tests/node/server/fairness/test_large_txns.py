@@ -18,20 +18,22 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness import large_txns
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.jobs import ClientJobs
-from raftkv_node.server.fairness.large_txns import LARGE_BATCH_BYTES, TURN_SECONDS, LargeTxn, LargeTxns
+from raftkv_node.server.fairness.large_txns import LARGE_BATCH_BYTES, TURN_SECONDS, LargeTxns
+from raftkv_node.server.fairness.queues import CALL_BYTES, Queues
 from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.store.errors import DUPLICATE_KEY, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.errors import DUPLICATE_KEY, REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
 from tests.support.server.processes import cluster, wait_until
 from tests.support.server.single_member import Engine
 from tests.support.server.users import READWRITE, SECONDS, Client, add_user, enable
 
-REQUEST_BYTES = 1000
+REQUEST_BYTES = LARGE_BATCH_BYTES + 1
 MAX_WAITING = 20
 TIMEOUT_SECONDS = 7.0
 
@@ -39,7 +41,7 @@ TIMEOUT_SECONDS = 7.0
 class Queue:
     """A queue whose clock advances only while a transaction is dispatched."""
 
-    def __init__(self, clients: Clients, limit_bytes: int = MAX_WAITING * REQUEST_BYTES) -> None:
+    def __init__(self, clients: Clients, limit_bytes: int = MAX_WAITING * (REQUEST_BYTES + CALL_BYTES)) -> None:
         self.now = 100.0
         self.seconds_of = {"flood": 0.25, "other": TURN_SECONDS / 100}
         self.dispatched: list[int] = []
@@ -48,23 +50,26 @@ class Queue:
         self.jobs: list[Any] = []
         config = parse_arguments([], {})
         assert config.request_timeout_seconds == TIMEOUT_SECONDS
-        jobs = ClientJobs(self.jobs.append, clients, lambda: self.now)
-        self.txns = LargeTxns(
-            config, jobs, lambda done: done(), self._dispatch, self.errors.__setitem__, limit_bytes, lambda: self.now
-        )
+        self.queues = Queues(clients)
+        jobs = ClientJobs(self.jobs.append, self.queues, lambda: self.now)
+        self.txns = LargeTxns(config, jobs, lambda done: done(), self._fail, limit_bytes, lambda: self.now)
 
     def serve(self) -> float | None:
-        self.txns.serve()
-        return self.txns.due_at
+        self.txns.serve(self._dispatch)
+        return self.txns.resume_at if self.txns.queue.length else None
 
-    def _dispatch(self, txn: LargeTxn) -> None:
-        self.messages.append(txn.message)
-        self.dispatched.append(txn.call_id)
+    def _fail(self, call_ids: list[int], error: EtcdError) -> None:
+        if error is not REQUEST_CANCELED:
+            self.errors.update(dict.fromkeys(call_ids, error))
+
+    def _dispatch(self, txn: Calls) -> None:
+        self.messages += txn.messages
+        self.dispatched += txn.call_ids
         self.now += self.seconds_of[str(txn.client)]
 
     def add(self, client: str, call_ids: range) -> None:
         for call_id in call_ids:
-            self.txns.add(LargeTxn(call_id, bytes(REQUEST_BYTES), None, client, self.now))
+            self.txns.admit(Calls(Method.TXN, [call_id], [bytes(REQUEST_BYTES)], self.now, user=client))
 
 
 @pytest.fixture
@@ -92,7 +97,7 @@ def test_a_suspension_of_the_process_does_not_cause_an_equally_long_pause(queue:
 
 def test_waiting_transactions_fail_at_shutdown(queue: Queue) -> None:
     queue.add("flood", range(2))
-    queue.txns.abandon(STOPPED)
+    queue.queues.abandon(STOPPED)
     assert (queue.errors, queue.serve()) == ({0: STOPPED, 1: STOPPED}, None)
 
 
@@ -112,10 +117,11 @@ def test_a_full_queue_rejects_only_the_client_that_filled_it(queue: Queue) -> No
 
 def test_cancelled_and_expired_transactions_are_not_dispatched_and_free_their_space(queue: Queue) -> None:
     queue.add("flood", range(MAX_WAITING))
-    queue.txns.cancel(range(1, MAX_WAITING))
+    queue.queues.cancel(set(range(1, MAX_WAITING)))
+    queue.queues.tick(queue.now)
     queue.now += TIMEOUT_SECONDS
     queue.add("flood", range(100, 100 + MAX_WAITING - 1))
-    queue.txns.tick()
+    queue.queues.tick(queue.now)
     queue.serve()
     assert (queue.errors, queue.dispatched) == ({0: TIMEOUT}, [100])
 
@@ -133,41 +139,35 @@ def nested_txn(*keys: bytes) -> rpc_pb2.TxnRequest:
 
 def test_a_worker_validates_a_large_nested_transaction(clients: Clients) -> None:
     queue, message = Queue(clients, 1 << 20), nested_txn(b"a", b"a").SerializeToString()
-    queue.txns.add(LargeTxn(1, message, None, "other", queue.now))
-    queue.txns.add(LargeTxn(2, large_txn(b"a", b"b").SerializeToString(), None, "other", queue.now))
-    assert (queue.serve(), queue.dispatched, queue.txns.waiting) == (None, [2], 1)
+    queue.txns.admit(Calls(Method.TXN, [1], [message], queue.now, user="other"))
+    queue.txns.admit(Calls(Method.TXN, [2], [large_txn(b"a", b"b").SerializeToString()], queue.now, user="other"))
+    assert (queue.serve(), queue.dispatched) == (None, [2])
     queue.jobs.pop()()
-    assert queue.txns.due_at is not None
+    assert queue.txns.queue.length == 1
     assert (queue.serve(), queue.dispatched, queue.messages[1]) == (None, [2, 1], message)
     # A limit of 0 operations would give a different error if the request were validated again.
     assert kv.admit_txns([1], queue.messages[1:], 1 << 20, 0).writes.errors == [(1, DUPLICATE_KEY)]
 
 
-def test_a_transaction_without_credentials_gets_no_worker(clients: Clients) -> None:
-    queue, message = Queue(clients, 1 << 20), nested_txn(b"a", b"b").SerializeToString()
-    queue.txns.add(LargeTxn(1, message, None, "other", queue.now, lacks_credentials=True))
-    assert (queue.serve(), queue.dispatched, queue.jobs) == (None, [1], [])
-
-
 def test_a_fault_in_the_validation_fails_only_its_call(clients: Clients, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_txns, "checked", lambda *_: 1 / 0)
     queue = Queue(clients, 1 << 20)
-    queue.txns.add(LargeTxn(1, nested_txn(b"a", b"b").SerializeToString(), None, "other", queue.now))
+    queue.txns.admit(Calls(Method.TXN, [1], [nested_txn(b"a", b"b").SerializeToString()], queue.now, user="other"))
     queue.serve()
     with pytest.raises(RequestFault):
         queue.jobs.pop()()
-    assert (queue.errors, queue.txns.waiting) == ({1: INTERNAL_FAULT}, 0)
+    assert (queue.errors, queue.txns.queue.shares.total_bytes) == ({1: INTERNAL_FAULT}, 0)
 
 
 def test_a_transaction_counts_as_waiting_and_expires_during_its_validation(clients: Clients) -> None:
     message = nested_txn(b"a", b"b").SerializeToString()
     queue = Queue(clients, len(message))
-    queue.txns.add(LargeTxn(1, message, None, "flood", queue.now))
+    queue.txns.admit(Calls(Method.TXN, [1], [message], queue.now, user="flood"))
     queue.serve()
-    queue.txns.add(LargeTxn(2, message, None, "flood", queue.now))
+    queue.txns.admit(Calls(Method.TXN, [2], [message], queue.now, user="flood"))
     queue.now += TIMEOUT_SECONDS
-    queue.txns.tick()
     queue.jobs.pop()()
+    queue.queues.tick(queue.now)
     assert (queue.serve(), queue.dispatched, queue.errors) == (None, [], {1: TIMEOUT, 2: TOO_MANY_REQUESTS})
 
 

@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from raftkv_node.api.methods import Method
 from raftkv_node.config import ConfigError, parse_arguments
-from raftkv_node.server.fairness.rate_limits import MAX_WAITING_BYTES, RateLimits, TokenBucket
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.rate_limits import MAX_WAITING_BYTES, RATE_LIMITED, RateLimits, TokenBucket
+from raftkv_node.store.errors import EtcdError
+
+from tests.support.server.connections import new_queues
 
 
 def test_an_item_that_exceeds_the_tokens_takes_none_of_them() -> None:
@@ -14,29 +19,54 @@ def test_an_item_that_exceeds_the_tokens_takes_none_of_them() -> None:
     assert not bucket.take_all(11, 5000.0)
 
 
+class Limited:
+    """Rate limits on a fake clock. Calls are numbered from 0."""
+
+    def __init__(self, *flags: str) -> None:
+        self.now, self._sent, self.queues = 100.0, 0, new_queues()
+        self.rejected: list[int] = []
+        self.limits = RateLimits(parse_arguments(flags, {}), self.queues, self._fail, lambda: self.now)
+
+    def _fail(self, call_ids: list[int], error: EtcdError) -> None:
+        self.rejected += call_ids if error == RATE_LIMITED else []
+
+    def send(self, count: int, message: bytes = b"", user: str = "alice", method: int = Method.PUT) -> int:
+        """Returns the number of calls that are served at once."""
+        calls = Calls(method, list(range(self._sent, self._sent + count)), [message] * count, self.now, user=user)
+        self._sent += count
+        self.limits.admit(calls)
+        return len(calls.call_ids)
+
+    def due(self, now: float) -> list[int]:
+        self.now, served = now, list[int]()
+        self.limits.release(lambda calls: served.extend(calls.call_ids if self.limits.admit(calls) else ()))
+        return served
+
+
 def test_requests_above_the_burst_wait_in_order_at_the_configured_rate() -> None:
-    limits: RateLimits[int] = RateLimits({"alice": 8})
-    assert limits.admit("alice", 30, 100.0) == 8
-    assert [limits.hold("alice", number, 1) for number in range(18)] == [True] * 16 + [False] * 2
-    assert limits.take_due(100.0) == []
-    assert limits.admit("alice", 1, 100.5) == 0, "a new request does not overtake the waiting ones"
-    assert limits.take_due(100.5) == [0, 1, 2, 3]
-    limits.discard(lambda number: number == 4)
-    assert (limits.take_due(100.75), limits.waiting) == ([5, 6], 9)
+    limited = Limited("--user-rate-limits=alice=8")
+    assert (limited.send(26), limited.rejected, limited.due(100.0)) == (8, [24, 25], [])
+    limited.now = 100.5
+    assert limited.send(1) == 0, "a new request does not overtake the waiting ones"
+    assert limited.due(100.5) == [8, 9, 10, 11]
+    limited.queues.cancel({12})
+    assert limited.due(100.75) == [13, 14]
 
 
 def test_an_idle_user_saves_up_only_one_burst() -> None:
-    limits: RateLimits[int] = RateLimits({"alice": 8})
-    assert [limits.admit("alice", 100, now) for now in (100.0, 5000.0)] == [8, 8]
+    limited = Limited("--user-rate-limits=alice=8")
+    assert limited.send(8) == 8
+    limited.now = 5000.0
+    assert limited.send(100) == 8
 
 
 def test_other_users_are_not_limited() -> None:
-    assert RateLimits[int]({"alice": 1}).admit("bob", 10_000, 1.0) == 10_000
+    assert Limited("--user-rate-limits=alice=1").send(10_000, user="bob") == 10_000
 
 
 def test_the_waiting_requests_of_a_user_are_limited_in_size() -> None:
-    limits: RateLimits[int] = RateLimits({"alice": 100})
-    assert [limits.hold("alice", 0, MAX_WAITING_BYTES // 2) for _ in range(3)] == [True, True, False]
+    limited = Limited("--user-rate-limits=alice=100")
+    assert (limited.send(103, bytes(MAX_WAITING_BYTES // 3)), limited.rejected) == (100, [102])
 
 
 def test_the_flags_map_users_to_numbers() -> None:

@@ -14,6 +14,9 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
@@ -92,11 +95,12 @@ class Server:
         workers: Any = Workers()
         self.engine, self.workers, self.answers, self.metrics = engine, workers, Responses(engine), Metrics()
         config, limits = parse_arguments([], {}), WriteLimits()
-        scheduler = Scheduler(config, 2, Writes(1, limits, 1), limits, engine, workers, self.metrics, monotonic)
+        queues = Queues(Clients(engine, self.metrics, {}, ()))
+        scheduler = Scheduler(config, Writes(1, limits, 1), queues, MEMORY, self.answers.fail, workers, monotonic)
         chunked = ChunkedRanges(self.store, engine, workers, 100_000, jobs=scheduler.jobs, memory=MEMORY)
-        member: Any = SimpleNamespace(store=self.store, scheduler=scheduler, memory=MEMORY, chunked_ranges=chunked)
+        member: Any = SimpleNamespace(store=self.store, memory=MEMORY, config=config, metrics=self.metrics)
         member.overloaded, member.applier, member.random = False, SimpleNamespace(), random.Random(0)
-        self.kv = KVService(config, member, self.answers, workers, self.metrics)
+        self.kv = KVService(member, scheduler, chunked, self.answers, workers)
         self.kv.large_reads = LargeReads(
             MEMORY, scheduler.jobs, workers, self.answers, chunked, used_bytes=lambda: 0, clock=lambda: self.now
         )
@@ -108,7 +112,9 @@ class Server:
 
     def send(self, first_id: int, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, calls: int = 1) -> None:
         method = Method.RANGE if isinstance(request, rpc_pb2.RangeRequest) else Method.TXN
-        self.kv.handle(method, list(range(first_id, first_id + calls)), [request.SerializeToString()] * calls, 0.0)
+        self.kv.handle(
+            Calls(method, list(range(first_id, first_id + calls)), [request.SerializeToString()] * calls, 0.0)
+        )
 
     def short_turn(self) -> None:
         """Runs a turn whose time for reads is already used up."""

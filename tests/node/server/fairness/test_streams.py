@@ -11,6 +11,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.jobs import ClientJobs
+from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.streams import range_streams
 from raftkv_node.server.streams.range_streams import MAX_OPEN_STREAMS, MAX_RANGE_STREAMS, RangeStreams
@@ -35,7 +36,7 @@ class Server:
         workers: Any = Workers()
         transport: Any = self
         self._workers = workers
-        jobs = ClientJobs(workers.submit, clients, lambda: 0.0)
+        jobs = ClientJobs(workers.submit, Queues(clients), lambda: 0.0)
         self.streams = RangeStreams(store, Reads(1), transport, workers, Metrics(), 100, lambda: 0.0, jobs)
 
     def stream_send(self, messages: Sequence[tuple[int, bytes]]) -> list[int]:

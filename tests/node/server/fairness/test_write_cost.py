@@ -13,6 +13,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.fairness.write_cost import MAX_COST, MAX_COUNTED_RANGES, txn_cost
 from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
@@ -22,7 +23,7 @@ from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.kv import KVService
 from raftkv_node.store import Store, commands
 
-from tests.support.server.connections import Connections
+from tests.support.server.connections import Connections, new_queues
 from tests.support.server.workers import Workers
 
 pytestmark = pytest.mark.interpreted("passes a fake member to compiled code")
@@ -55,11 +56,11 @@ def writes_in_first_entry(store: Store, method: int, request: Any) -> int:
     workers: Any = Workers()
     config, limits, metrics = parse_arguments([], {}), WriteLimits(), Metrics()
     writes = Writes(1, limits, 1)
-    scheduler = Scheduler(config, 2, writes, limits, engine, workers, metrics, lambda: 0.0)
-    member: Any = SimpleNamespace(store=store, scheduler=scheduler, memory=DEFAULT_BUDGET, chunked_ranges=None)
+    scheduler = Scheduler(config, writes, new_queues(), DEFAULT_BUDGET, lambda *_: None, workers, lambda: 0.0)
+    member: Any = SimpleNamespace(store=store, memory=DEFAULT_BUDGET, config=config, metrics=metrics)
     member.overloaded, member.applier, member.random = False, SimpleNamespace(), random.Random(0)
-    kv = KVService(config, member, Responses(engine), workers, metrics)
-    kv.handle(method, list(range(1, 2001)), [request.SerializeToString()] * 2000, 1.0)
+    kv = KVService(member, scheduler, engine, Responses(engine), workers)
+    kv.handle(Calls(method, list(range(1, 2001)), [request.SerializeToString()] * 2000, 1.0))
     scheduler.writes.release(1.0)
     return len(writes.take(1.0).call_ids)
 

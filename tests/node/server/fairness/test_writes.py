@@ -9,6 +9,7 @@ import pytest
 from raftkv_node.api.errors import STOPPED, TIMEOUT
 from raftkv_node.server.consensus.writes import Errors, Proposal, WriteLimits, Writes, bytes_of
 from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.queues import CALL_BYTES, Queues
 from raftkv_node.server.fairness.write_load import (
     BYTES_PER_COST,
     FULL_ENTRY_COST,
@@ -19,7 +20,7 @@ from raftkv_node.server.fairness.write_load import (
 from raftkv_node.server.fairness.writes import FairWrites
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.store import commands
-from raftkv_node.store.errors import TOO_MANY_REQUESTS
+from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 from tests.support.server.connections import CALLS_PER_CONNECTION, connection_of
 
@@ -35,23 +36,27 @@ class Pipeline:
     def __init__(self, clients: Clients, limits: WriteLimits | None = None) -> None:
         limits = limits or WriteLimits()
         self.writes = Writes(1, limits, TIMEOUT_SECONDS)
-        self.fair = FairWrites(self.writes, clients, limits, TIMEOUT_SECONDS)
+        self.queues = Queues(clients)
+        self.fair = FairWrites(self.writes, self.queues, self._fail, TIMEOUT_SECONDS)
         self.in_flight: deque[Proposal] = deque()
         self.errors: Errors = []
         self.now = 1.0
         self._numbers = count(1)
 
+    def _fail(self, call_ids: list[int], error: EtcdError) -> None:
+        self.errors += [(call_id, error) for call_id in call_ids]
+
     def send(self, connection: int, calls: int, size: int = 1, user: str = "", operations: int = 0) -> list[int]:
         ids = [connection * CALLS_PER_CONNECTION + next(self._numbers) for _ in range(calls)]
         payloads = [bytes(size)] * calls
         extra = dict.fromkeys(ids, operations) if operations else None
-        self.errors += self.fair.accept(commands.PUT, ids, payloads, bytes_of(payloads), self.now, b"", user, extra)
+        self.fair.accept(commands.PUT, ids, payloads, bytes_of(payloads), self.now, b"", user, extra)
         return ids
 
     def propose(self) -> None:
         """Proposes as many entries as the member would."""
         while True:
-            self.errors += self.fair.release(self.now)
+            self.fair.release(self.now)
             if not self.writes.may_propose():
                 return
             self.in_flight.append(self.writes.take(self.now))
@@ -60,7 +65,8 @@ class Pipeline:
         """Proposes, applies the oldest entry, and returns its calls."""
         self.propose()
         self.now += TURN_SECONDS
-        self.errors += self.fair.tick(self.now, has_leader=True)
+        self.queues.turn += 1
+        self.fair.load.tick(self.now, self.fair.in_progress)
         if not self.in_flight:
             return []
         proposal = self.in_flight.popleft()
@@ -94,7 +100,7 @@ def pipeline(clients: Clients) -> Pipeline:
 def test_an_unsaturated_member_holds_nothing_back(pipeline: Pipeline, metrics: Metrics) -> None:
     for _ in range(10):
         sent = [call_id for connection in range(1, 11) for call_id in pipeline.send(connection, 3)]
-        assert (pipeline.fair.held, pipeline.fair.load.saturated) == (0, False)
+        assert (pipeline.fair.queue.length, pipeline.fair.load.saturated) == (0, False)
         assert pipeline.turn() == sent
     assert not metrics.delayed_requests
 
@@ -177,24 +183,27 @@ def test_a_user_has_one_weighted_share_on_any_number_of_connections(pipeline: Pi
     assert {user for user, _ in metrics.delayed_requests} == {"heavy", ""}, "only configured users are named"
 
 
-@pytest.mark.parametrize("limits", [WriteLimits(max_waiting_requests=2000), WriteLimits(max_waiting_bytes=200_000)])
-def test_a_full_queue_rejects_only_the_client_that_filled_it(clients: Clients, limits: WriteLimits) -> None:
-    pipeline = Pipeline(clients, limits)
-    flood = pipeline.send(FLOOD, 3000, size=100)
-    assert sorted(pipeline.errors) == [(call_id, TOO_MANY_REQUESTS) for call_id in flood[2000:]]
+def test_a_full_queue_rejects_only_the_client_that_filled_it(clients: Clients) -> None:
+    pipeline = Pipeline(clients, WriteLimits(max_waiting_bytes=2000 * (100 + CALL_BYTES)))
+    pipeline.send(FLOOD, 2000, size=100)
+    excess = pipeline.send(FLOOD, 1000, size=100)
+    assert pipeline.errors == [(call_id, TOO_MANY_REQUESTS) for call_id in excess]
     pipeline.send(OTHER, 900, size=100)
     assert {connection_of(call_id) for call_id, _ in pipeline.errors} == {FLOOD}
-    assert pipeline.applied(100) == {FLOOD: 1100, OTHER: 900}
+    assert pipeline.applied(100) == {FLOOD: 2000, OTHER: 900}
 
 
 def test_held_writes_are_cancelled_expired_and_abandoned(pipeline: Pipeline) -> None:
     old = pipeline.send(FLOOD, 2000)
     pipeline.now += TIMEOUT_SECONDS
     new = pipeline.send(FLOOD, 2000)
-    pipeline.fair.cancel({old[0], new[5]})
-    assert pipeline.fair.tick(pipeline.now, has_leader=True) == [(call_id, TIMEOUT) for call_id in old[1:]]
-    assert pipeline.fair.abandon(STOPPED) == [(call_id, STOPPED) for call_id in new if call_id != new[5]]
-    assert (pipeline.fair.held, pipeline.turn()) == (0, [])
+    pipeline.queues.cancel({old[0], new[5]})
+    pipeline.queues.tick(pipeline.now)
+    assert pipeline.errors == [(call_id, TIMEOUT) for call_id in old[1:]]
+    pipeline.errors.clear()
+    pipeline.queues.abandon(STOPPED)
+    assert pipeline.errors == [(call_id, STOPPED) for call_id in new if call_id != new[5]]
+    assert (pipeline.fair.queue.length, pipeline.turn()) == (0, [])
 
 
 def test_nothing_more_is_released_while_no_entry_can_be_proposed(pipeline: Pipeline) -> None:

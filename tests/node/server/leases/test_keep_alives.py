@@ -13,9 +13,10 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases import keep_alives as module
 from raftkv_node.server.leases.keep_alives import KeepAlives, pack_numbers, unpack_numbers
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.store import Batch, Store, commands
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
+
+from tests.support.server.connections import new_queues
 
 pytestmark = pytest.mark.interpreted("stands in for the lessor")
 
@@ -39,7 +40,7 @@ class Follower:
         self.queued_bytes = 0
         lessor: Any = self.lessor
         transport: Any = self
-        self.streams = KeepAlives(self.store, lessor, self._ask, transport, Metrics(), TIMEOUT_SECONDS)
+        self.streams = KeepAlives(self.store, lessor, self._ask, transport, new_queues().clients, TIMEOUT_SECONDS)
 
     def _renew(self, leases: Sequence[int], _now: float, answer: Callable[[Any], None]) -> None:
         self.asked.append((list(leases), answer))

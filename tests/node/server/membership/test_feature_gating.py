@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any, cast
-
 import pytest
+from raftkv_node import _engine
 from raftkv_node.api import methods
 from raftkv_node.api.methods import ALWAYS_SERVED, BY_NUMBER, Method
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.member.proposer import check_level
-from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.node import unary_calls
-from raftkv_node.server.node.node import Node
 from raftkv_node.store import commands
 from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
+
+from tests.support.server.stepped_node import SteppedNode
 
 REFUSAL = EtcdError(FAILED_PRECONDITION, "member 2 runs release 0.1.0")
 GATED_ADMIN_METHODS = (Method.FOLLOW, Method.READ_LOG, Method.SET_QUOTA, Method.DELETE_QUOTA)
@@ -41,93 +39,54 @@ def test_l5_a_member_that_would_propose_too_early_ends() -> None:
         check_level(bytes((commands.PUT, commands.LEASE_GRANT)), 0)
 
 
-class Early:
-    """A node whose cluster is at level 0, and MemberList a call of level 1."""
-
-    def __init__(self) -> None:
-        self.refused: list[tuple[int, EtcdError]] = []
-        self.served: list[bytes] = []
-        self.member = SimpleNamespace(
-            is_learner=False,
-            opened=True,
-            awaits_auth=False,
-            removed_from_cluster=False,
-            feature_level=0,
-            level_may_rise=True,
-            feature_level_error=lambda _rpc, _level: REFUSAL,
-            store=SimpleNamespace(accounts=SimpleNamespace(enabled=False), follows=False),
-        )
-        self.node = cast(Any, object.__new__(Node))
-        self.node.metrics, self.node.member, self.node.stopping = Metrics(), self.member, False
-        self.node.config = SimpleNamespace(request_timeout_seconds=7.0, user_rate_limits={}, memory_limit=0)
-        self.calls = unary_calls.UnaryDispatcher(self.node)
-        self.node.auth_gate = SimpleNamespace(waiting=0)
-        self.node.corruption = SimpleNamespace(may_serve=True)
-        self.node.passwords = SimpleNamespace(cancel=lambda _call_ids: None)
-        self.node.answers = SimpleNamespace(errors=self.refused.extend)
-        cluster: Any = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
-        self.calls.services = {Method.MEMBER_LIST: cluster}
-        self.node.admin = SimpleNamespace(handle=lambda _call, message, _token, _now: self.served.append(message))
-
-    def call(self, call_id: int, came: float, method: Method = Method.MEMBER_LIST) -> None:
-        self.calls.dispatch(int(method), [call_id], [b"request"], None, came)
-
-
 @pytest.fixture
-def early(monkeypatch: pytest.MonkeyPatch) -> Early:
-    monkeypatch.setattr(Method.MEMBER_LIST, "level", 1)
-    monkeypatch.setattr(unary_calls, "monotonic", lambda: 100.0)
-    return Early()
+def early(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch) -> SteppedNode:
+    """A node whose cluster is at level 0, which may rise at any moment."""
+    monkeypatch.setattr(Member, "feature_level", 0)
+    monkeypatch.setattr(Member, "level_may_rise", True)
+    stepped.member.feature_level_error = lambda _rpc, _level: REFUSAL
+    return stepped
 
 
-@pytest.mark.interpreted("a stand-in for the member")
-def test_l5_a_call_of_a_later_level_waits_only_where_the_level_may_rise_at_any_moment(early: Early) -> None:
-    early.call(1, 99.0)
-    early.calls.tick()
-    assert (early.refused, early.served) == ([], [])
+@pytest.mark.interpreted("a fake engine")
+def test_l5_a_call_of_a_later_level_waits_only_where_the_level_may_rise_at_any_moment(early: SteppedNode) -> None:
+    early.call(Method.LOCK, 1)
+    early.tick(1.0)
+    assert (early.errors, early.served) == ({}, [])
     early.member.level_may_rise = False
-    early.calls.tick()
-    assert (early.refused, early.served) == ([(1, REFUSAL)], [])
+    early.tick(2.0)
+    assert (early.errors, early.served) == ({1: REFUSAL.message}, [])
 
 
-@pytest.mark.interpreted("a stand-in for the member")
-def test_l5_a_call_that_waited_is_served_once_the_level_is_there_and_not_for_ever(early: Early) -> None:
-    early.call(1, 99.0)
-    early.call(2, 92.0)
-    assert early.refused == [(2, REFUSAL)], "it has waited for as long as a request may"
-    early.member.feature_level = 1
-    early.calls.tick()
-    assert early.served == [b"request"]
-    early.calls.tick()
-    assert early.served == [b"request"]
+@pytest.mark.interpreted("a fake engine")
+def test_l5_a_waiting_call_is_served_at_its_level_unless_it_expired_or_was_cancelled(early: SteppedNode) -> None:
+    early.call(Method.LOCK, 1)
+    early.tick(7.0)
+    assert early.errors == {1: REFUSAL.message}
+    for call_id, method in enumerate((Method.LOCK, Method.LOCK, Method.SET_QUOTA), 2):
+        early.call(method, call_id)
+    early.event(_engine.EV_CANCELLED, 2)
+    for level, served in ((1, [3]), (1, [3]), (2, [3, 4])):
+        early.member.feature_level = level
+        early.tick(8.0)
+        assert early.served_ids == served
 
 
-@pytest.mark.interpreted("a stand-in for the member")
-@pytest.mark.parametrize("method", GATED_ADMIN_METHODS)
+@pytest.mark.interpreted("a fake engine")
 @pytest.mark.parametrize("change", [{"feature_level": FEATURE_LEVEL}, {"level_may_rise": False}], ids=["risen", "held"])
-def test_l5_an_admin_call_waits_for_an_imminent_level(early: Early, method: Method, change: dict[str, int]) -> None:
+def test_l5_an_admin_call_waits_for_an_imminent_level(early: SteppedNode, change: dict[str, int]) -> None:
     """If the level is held, the admin service rejects the call, because it first has to authorize the caller."""
-    early.call(1, 99.0, method)
-    early.calls.tick()
-    assert (early.refused, early.served) == ([], [])
+    for method in GATED_ADMIN_METHODS:
+        early.call(method, method)
+    early.tick(1.0)
+    assert (early.errors, early.served) == ({}, [])
     vars(early.member).update(change)
-    early.calls.tick()
-    assert (early.refused, early.served) == ([], [b"request"])
+    early.tick(2.0)
+    assert (early.errors, early.served_ids) == ({}, list(GATED_ADMIN_METHODS))
 
 
-@pytest.mark.interpreted("a stand-in for the member")
-def test_l5_so_many_wait_and_no_more(early: Early) -> None:
-    for call_id in range(1, unary_calls._MAX_WAITING_BATCHES + 2):
-        early.call(call_id, 99.0)
-    assert early.refused == [(unary_calls._MAX_WAITING_BATCHES + 1, REFUSAL)]
-
-
-@pytest.mark.interpreted("a stand-in for the member")
-def test_a_call_whose_client_gave_up_meanwhile_is_not_served(early: Early) -> None:
-    """A lock would be held for nobody."""
+@pytest.mark.interpreted("a fake engine")
+def test_l5_waiting_calls_are_limited_in_bytes(early: SteppedNode) -> None:
     for call_id in (1, 2):
-        early.call(call_id, 99.0)
-    early.calls._cancelled_while_waiting = {1}
-    early.member.feature_level = 1
-    early.calls.tick()
-    assert early.served == [b"request"] and not early.refused
+        early.call(Method.LOCK, call_id, bytes(5 << 20))
+    assert early.errors == {2: REFUSAL.message}

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from raftkv_node.server.fairness.clients import Clients
-from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import multi_step_calls
 from raftkv_node.server.streams.multi_step_calls import Cancel, MultiStepCalls, Resume, Steps
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
-from tests.support.server.connections import CALLS_PER_CONNECTION, Connections
+from tests.support.server.connections import CALLS_PER_CONNECTION, new_queues
 
 
 class Client:
@@ -67,7 +65,11 @@ def world() -> World:
 
 @pytest.fixture
 def calls() -> MultiStepCalls:
-    return MultiStepCalls(Workers(0, lambda: None))
+    return with_space_for(1000)
+
+
+def with_space_for(calls: int) -> MultiStepCalls:
+    return MultiStepCalls(Workers(0, lambda: None), new_queues().clients, calls * multi_step_calls.RUNNING_CALL_BYTES)
 
 
 def test_a_call_goes_from_step_to_step(world: World, calls: MultiStepCalls) -> None:
@@ -126,10 +128,8 @@ def test_the_end_of_a_member_ends_what_waits_and_takes_nothing_back(world: World
     assert len(client.answers) == 1
 
 
-def test_when_too_many_wait_those_that_end_waits_are_still_taken(
-    world: World, calls: MultiStepCalls, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(multi_step_calls, "MAX_WAITING_CALLS", 2)
+def test_when_too_many_wait_those_that_end_waits_are_still_taken(world: World) -> None:
+    calls = with_space_for(2)
     clients = [Client(number) for number in range(4)]
     for client in clients[:3]:
         calls.begin(client, world.work(), may_wait=True)
@@ -148,10 +148,9 @@ def test_when_too_many_wait_those_that_end_waits_are_still_taken(
     ids=["users", "connections"],
 )
 def test_a_client_with_too_many_waiting_calls_causes_no_rejection_of_another(
-    world: World, calls: MultiStepCalls, monkeypatch: pytest.MonkeyPatch, flooder: str, other: Client
+    world: World, flooder: str, other: Client
 ) -> None:
-    monkeypatch.setattr(multi_step_calls, "MAX_WAITING_CALLS", 100)
-    calls.clients = Clients(Connections(), Metrics(), {}, ())
+    calls = with_space_for(100)
     flood = [Client(call_id, flooder) for call_id in range(101)]
     for client in (*flood, other):
         calls.begin(client, world.work(), may_wait=True)
@@ -159,3 +158,10 @@ def test_a_client_with_too_many_waiting_calls_causes_no_rejection_of_another(
     calls.end(other.call_id)
     calls.begin(other, world.work(), may_wait=True)
     assert calls.count == 101, "a finished call no longer counts for its client"
+
+
+def test_waiting_calls_are_limited_by_the_size_of_their_requests(world: World) -> None:
+    calls, clients = with_space_for(500), [Client(call_id) for call_id in range(3)]
+    for client in clients:
+        calls.begin(client, world.work(), may_wait=True, request_bytes=100_000)
+    assert [client.answers for client in clients] == [[], [], [multi_step_calls.TOO_MANY_WAITING]]

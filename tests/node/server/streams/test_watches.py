@@ -12,6 +12,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.jobs import ClientJobs
+from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.workers import Workers
@@ -20,6 +21,8 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, Watches
 from raftkv_node.store import Store, commands
 from raftkv_node.store.errors import HISTORY_COMPACTED
 from raftkv_node.store.watch.large_revision import PieceJob
+
+from tests.support.server.connections import new_queues
 
 VALUE = bytes(1_000_000)
 COUNT = 20
@@ -68,7 +71,8 @@ class Server:
         self.store.set_term(3)
         self.transport = Transport()
         self.workers = Workers(0, lambda: None)
-        self.watches = Watches(self.store, self.transport, self.workers, Metrics(), 1_500_000)
+        jobs = ClientJobs(self.workers.submit, new_queues(), lambda: 0.0)
+        self.watches = Watches(self.store, self.transport, self.workers, jobs, lambda *_: True, 1_500_000)
 
     def apply(self, kind: int, request: rpc_pb2.PutRequest | rpc_pb2.TxnRequest | rpc_pb2.CompactionRequest) -> None:
         batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((kind,)), [request.SerializeToString()]))
@@ -116,8 +120,8 @@ def events(server: Server, call_id: int) -> int:
 
 def test_a_client_with_too_many_watches_is_refused_and_others_are_not(server: Server) -> None:
     one_connection_per_call: Any = SimpleNamespace(connection_runs=lambda call_ids: [(call_ids[0], 1)])
-    jobs = ClientJobs(server.workers.submit, Clients(one_connection_per_call, Metrics(), {}, ()), lambda: 0.0)
-    limited = Watches(server.store, server.transport, server.workers, Metrics(), 1_500_000, 600.0, jobs, 1 << 20)
+    jobs = ClientJobs(server.workers.submit, Queues(Clients(one_connection_per_call, Metrics(), {}, ())), lambda: 0.0)
+    limited = Watches(server.store, server.transport, server.workers, jobs, lambda *_: True, 1_500_000, 600.0, 1 << 20)
 
     def send(call_id: int, **request: Any) -> rpc_pb2.WatchResponse:
         limited.receive(call_id, rpc_pb2.WatchRequest(**request).SerializeToString())
@@ -169,10 +173,10 @@ def test_a_client_that_is_faster_than_the_turn_is_not_waited_for_in_vain(server:
 
 
 def test_workers_that_have_too_much_to_do_leave_it_to_the_turn(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(_: object) -> None:
+    def full(*_: object) -> None:
         raise Full
 
-    monkeypatch.setattr(server.workers, "submit", full)
+    monkeypatch.setattr(ClientJobs, "submit", full)
     server.watch(7)
     server.put_many()
     for _ in range(2 * COUNT):
@@ -278,12 +282,12 @@ def test_an_internal_error_in_a_large_revision_closes_only_its_stream(
     def broken(_: object) -> None:
         raise IndexError("injected")
 
-    def full(_: object) -> None:
+    def full(*_: object) -> None:
         raise Full
 
     monkeypatch.setattr(PieceJob, "run", broken)
     if workers_busy:
-        monkeypatch.setattr(server.workers, "submit", full)
+        monkeypatch.setattr(ClientJobs, "submit", full)
     server.watch(7)
     server.put_many()
     for _ in range(3):

@@ -1,0 +1,161 @@
+"""The first stage of every call and stream: checks that the node's state allows serving it.
+
+Calls wait instead of failing while the member is about to start, and while the feature level is about to rise (L5).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from google.protobuf.message import DecodeError
+
+from raftkv_node import _engine
+from raftkv_node.api.errors import AWAITS_AUTH, NO_LEADER, NOT_OPEN, learner_error
+from raftkv_node.api.methods import (
+    ADMIN_METHODS,
+    ALWAYS_SERVED,
+    AUTH,
+    BY_NUMBER,
+    HIGHEST_LEVEL,
+    UNARY,
+    Method,
+)
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.consensus.writes import bytes_of
+from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import START
+from raftkv_node.server.fairness.queues import FairQueue
+from raftkv_node.server.member.member import Member
+from raftkv_node.server.node.state import NodeState
+from raftkv_node.server.runtime.memory_limit import MemoryBudget
+from raftkv_node.server.runtime.responses import Fail
+from raftkv_node.server.services.auth_gate import (
+    API_VERSION,
+    HAS_LEADER,
+)
+from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
+from raftkv_node.store.errors import (
+    REPLICA_LOADING,
+    EtcdError,
+)
+
+
+class Availability:
+    """Rejects or queues the calls that the node cannot serve now."""
+
+    def __init__(self, node: NodeState, fail: Fail) -> None:
+        self._node = node
+        self._fail = fail
+        max_bytes = MemoryBudget.for_limit(node.config.memory_limit).inbox_bytes
+        timeout = node.config.request_timeout_seconds
+        self._for_start = FairQueue(node.queues, START, max_bytes, self._drop, timeout + STARTUP_WAIT_SECONDS)
+        self._for_level = FairQueue(node.queues, START, max_bytes, self._drop, timeout)
+        self._level = 0
+        """The feature level at the last `release`."""
+
+    def admit(self, calls: Calls) -> bool:
+        """Removes the calls that must wait or are rejected. Returns True if any call remains."""
+        member, method = self._node.member, calls.method
+        if method not in ALWAYS_SERVED and not self._admit_clients(calls):
+            return False
+        if member is None or member.feature_level >= HIGHEST_LEVEL or member.feature_level >= BY_NUMBER[method].level:
+            return True
+        if not member.level_may_rise:
+            # The admin service rejects a call after it has authorized the caller.
+            return method in ADMIN_METHODS or self._reject(calls, _level_error(member, method))
+        return BY_NUMBER[method].kind != UNARY or self._wait(self._for_level, calls)
+
+    def _admit_clients(self, calls: Calls) -> bool:
+        node, member, method = self._node, self._node.member, calls.method
+        refusal = node.refusal()
+        if refusal is not None:
+            if refusal is NOT_OPEN and node.config.operated and BY_NUMBER[method].service == AUTH:
+                # The operator enables authentication before it opens the cluster (M2).
+                self._reject_each(calls, partial(self._unless_operator, NOT_OPEN))
+            elif node.is_about_to_serve():
+                return self._wait(self._for_start, calls)
+            elif refusal is not REPLICA_LOADING or method != Method.AUTHENTICATE:
+                return self._reject(calls, refusal)
+        assert member is not None  # a node without an identity always has a refusal
+        if member.awaits_auth and method != Method.AUTHENTICATE:  # a login only reports that auth is disabled
+            self._reject_each(calls, partial(self._unless_operator, AWAITS_AUTH))
+        if not member.leader_id and not node.is_starting(calls.received_at):
+            self._reject_each(calls, _error_without_leader)
+        if member.is_learner and method not in (Method.STATUS, Method.SNAPSHOT):
+            self._reject_each(calls, _error_of_learner)
+        return bool(calls.call_ids)
+
+    def release(self, now: float, resume: Callable[[Calls], None]) -> None:
+        """Resumes the calls whose wait is over."""
+        while not self._node.is_about_to_serve() and (calls := self._for_start.pop()) is not None:
+            calls.received_at = now  # The start may take longer than the request timeout.
+            resume(calls)
+        member = self._node.member
+        if (
+            member is not None
+            and self._for_level.length
+            and (member.feature_level > self._level or not member.level_may_rise)
+        ):
+            self._level = member.feature_level
+            for waiting in list(iter(self._for_level.pop, None)):  # Some may be queued again.
+                resume(waiting)
+
+    def _wait(self, queue: FairQueue[Calls], calls: Calls) -> bool:
+        first = 0
+        for client, length in self._node.queues.clients.runs(calls.call_ids, ""):
+            part = calls.part(list(range(first, first + length)))
+            queue.push(client, part, bytes_of(part.messages))
+            first += length
+        return False
+
+    def _drop(self, calls: Calls, error: EtcdError) -> None:
+        """Fails calls that cannot wait any longer with the reason for their wait."""
+        member, method = self._node.member, calls.method
+        if member is not None and member.feature_level < BY_NUMBER[method].level and method not in ADMIN_METHODS:
+            error = _level_error(member, method)
+        self._reject(calls, self._node.refusal() or error)
+
+    def _reject(self, calls: Calls, error: EtcdError) -> bool:
+        self._fail(calls.call_ids, error)
+        return False
+
+    def _reject_each(self, calls: Calls, error_of: Callable[[Calls, int], EtcdError | None]) -> None:
+        kept: list[int] = []
+        for at, call_id in enumerate(calls.call_ids):
+            if (error := error_of(calls, at)) is None:
+                kept.append(at)
+            else:
+                self._fail([call_id], error)
+        calls.keep(kept)
+
+    def _unless_operator(self, error: EtcdError, calls: Calls, at: int) -> EtcdError | None:
+        return None if self._node.has_admin_token(calls.metadata_at(at)) else error
+
+
+def requires_leader(metadata: _engine.Metadata) -> bool:
+    """Whether a call must fail while the member knows no leader."""
+    return metadata is not None and metadata[HAS_LEADER] == b"true"
+
+
+def _level_error(member: Member, method: int) -> EtcdError:
+    return member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
+
+
+def _error_without_leader(calls: Calls, at: int) -> EtcdError | None:
+    return NO_LEADER if requires_leader(calls.metadata_at(at)) else None
+
+
+def _error_of_learner(calls: Calls, at: int) -> EtcdError | None:
+    """As in etcd, a learner serves serializable ranges, and its error depends on the client's API version."""
+    if calls.method == Method.RANGE and _is_serializable(calls.messages[at]):
+        return None
+    metadata = calls.metadata_at(at)
+    return learner_error(metadata[API_VERSION] if metadata is not None else None)
+
+
+def _is_serializable(message: bytes) -> bool:
+    try:
+        return bool(rpc_pb2.RangeRequest.FromString(message).serializable)
+    except DecodeError:
+        return False

@@ -1,0 +1,109 @@
+"""The state of a node that its event loop shares with the dispatchers of calls and events."""
+
+from __future__ import annotations
+
+import traceback
+from pathlib import Path
+from typing import Final
+
+from raftkv_node import _engine
+from raftkv_node.api.errors import NOT_OPEN, STOPPED
+from raftkv_node.config import NodeConfig
+from raftkv_node.server.fairness.clients import Clients
+from raftkv_node.server.fairness.queues import Queues
+from raftkv_node.server.member.member import WAS_REMOVED, Member
+from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.node.health import HealthService
+from raftkv_node.server.node.services import Services
+from raftkv_node.server.peers.discovery import Discovery
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.services.admin import TokenFile
+from raftkv_node.server.services.auth_gate import (
+    AUTHORIZATION,
+)
+from raftkv_node.server.services.frontend import Frontend
+from raftkv_node.store.errors import (
+    REPLICA_LOADING,
+    UNAVAILABLE,
+    EtcdError,
+)
+
+INITIAL_CHECK_PENDING: Final = EtcdError(
+    UNAVAILABLE, "raftkv: this member is still running its initial corruption check"
+)
+NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity yet")
+
+
+class NodeState:
+    """A node's components, and whether it currently serves clients."""
+
+    def __init__(self, config: NodeConfig, engine: _engine.Engine, logger: Logger) -> None:
+        self.config = config
+        self.engine = engine
+        self.logger = logger
+        self.metrics = Metrics()
+        self.answers = Responses(engine)
+        self.queues = Queues(Clients(engine, self.metrics, config.user_weights, config.user_rate_limits))
+        self.health = HealthService(engine, lambda: self.refusal() is None)
+        self.admin_token = TokenFile(config.admin_token_file)
+        self.stopping = False
+        self.discovery: Discovery | None = None
+        self.member: Member | None = None
+        self.frontend: Frontend | None = None
+        self.services: Services | None = None
+        """These three are None until the node has an identity."""
+        self._member_since = 0.0
+
+    def refusal(self) -> EtcdError | None:
+        """Returns the error with which client requests are currently rejected, or None if clients are served."""
+        if self.stopping:
+            return STOPPED
+        if self.member is None:
+            return NOT_STARTED
+        if self.member.removed_from_cluster:
+            return WAS_REMOVED
+        if self.member.store.follows and self.member.store.following.loading:
+            return REPLICA_LOADING
+        if self.checks_for_corruption:
+            return INITIAL_CHECK_PENDING
+        return None if self.member.opened else NOT_OPEN
+
+    def has_admin_token(self, metadata: _engine.Metadata) -> bool:
+        """Returns whether a call carries the admin token."""
+        authorization = metadata[AUTHORIZATION] if metadata is not None else None
+        return authorization is not None and self.admin_token.has(authorization)
+
+    def is_about_to_serve(self) -> bool:
+        """Whether the refusal ends with the member's start, so that calls wait instead of failing.
+
+        etcd's client does not retry a rejected write. The operator may keep a cluster closed for any time (M2).
+        """
+        refusal = self.refusal()
+        if refusal is NOT_STARTED or refusal is NOT_OPEN:
+            return not self.config.operated
+        return refusal is INITIAL_CHECK_PENDING
+
+    @property
+    def checks_for_corruption(self) -> bool:
+        """Whether clients are not served because the member's initial corruption check is running."""
+        return self.services is not None and not self.services.corruption.may_serve
+
+    def is_starting(self, now: float) -> bool:
+        """Whether calls that require a leader wait for the first one. etcd does not serve at all before it has one."""
+        if self.member is None or self.member.had_leader:
+            return False
+        return now < self._member_since + self.config.request_timeout_seconds
+
+    def user_of(self, metadata: _engine.Metadata) -> str:
+        """Returns the user whose valid credentials a call carries, or an empty string."""
+        return self.services.auth_gate.user_of(metadata) if self.services is not None else ""
+
+    def log_fault(self, error: Exception, number: int) -> None:
+        """Logs an internal error that a request triggered, with its source location.
+
+        The request's caller receives INTERNAL, and the node continues to serve other clients.
+        """
+        frames = traceback.extract_tb(error.__traceback__)[-4:]
+        where = " ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
+        self.logger.error("internal error while handling a request", error=repr(error), kind=number, where=where)

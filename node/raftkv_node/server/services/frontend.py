@@ -1,0 +1,142 @@
+"""The side of a member that faces its clients: the key-value calls, the streams, and the queues that they share."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from queue import Full
+from typing import Any, Final
+
+from raftkv_node.api.errors import NO_LEADER, STOPPED, TIMEOUT, TIMEOUT_LEADER_FAILURE
+from raftkv_node.server.consensus.applier import Listener
+from raftkv_node.server.consensus.timestamps import NO_MEMBER
+from raftkv_node.server.fairness.queues import Queues
+from raftkv_node.server.fairness.scheduler import Scheduler
+from raftkv_node.server.leases.keep_alives import KeepAlives
+from raftkv_node.server.member.member import Member
+from raftkv_node.server.runtime.client_streams import ClientStreams
+from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.server.services.kv import KVService
+from raftkv_node.server.streams.chunked_ranges import ChunkedRanges, ChunkTransport
+from raftkv_node.server.streams.multi_step_calls import MultiStepCalls
+from raftkv_node.server.streams.range_streams import RangeStreams
+from raftkv_node.server.streams.watches import Watches
+from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
+from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.mvcc.state import RevisionEvents, SkippedRevision
+
+READ_BUDGET_SECONDS: Final = 0.001
+"""Time budget for reads in one turn. The remaining reads wait for the next turn."""
+
+
+class Frontend(Listener):
+    """Serves clients from a `Member`. Runs on the event loop thread."""
+
+    def __init__(
+        self, member: Member, engine: ChunkTransport, queues: Queues, answers: Responses, workers: Workers
+    ) -> None:
+        config, store, metrics, memory = member.config, member.store, member.metrics, member.memory
+        self._member = member
+        self._answers = answers
+        self.scheduler = Scheduler(config, member.writes, queues, memory, self._fail, workers, member.clock)
+        jobs, limit_rate = self.scheduler.jobs, self.scheduler.rate_limits.admit_stream_request
+        limit_bytes, progress_seconds = config.max_request_bytes, config.watch_progress_notify_interval
+        self.watches = Watches(
+            store, engine, workers, jobs, limit_rate, limit_bytes, progress_seconds, memory.watcher_bytes
+        )
+        self.range_streams = RangeStreams(
+            store, member.reads, engine, workers, metrics, limit_bytes, jobs=jobs, memory=memory, limit_rate=limit_rate
+        )
+        self.chunked_ranges = ChunkedRanges(store, engine, workers, limit_bytes, jobs=jobs, memory=memory)
+        self.multi_step_calls = MultiStepCalls(workers, queues.clients, memory.watcher_bytes)
+        self.keep_alives = KeepAlives(
+            store, member.lessor, member.ask_leader, engine, queues.clients, config.request_timeout_seconds
+        )
+        self.kv = KVService(member, self.scheduler, self.chunked_ranges, answers, workers)
+        self._streams: list[ClientStreams[Any]] = [
+            self.keep_alives,
+            self.watches,
+            self.range_streams,
+            self.chunked_ranges,
+            self.multi_step_calls,
+        ]
+
+    def advance(self, now: float) -> bool:
+        """Passes held writes to the member, runs its turn, and answers reads. Returns True if work is left."""
+        writes = self.scheduler.writes
+        self.keep_alives.advance(now)
+        writes.release(now)
+        work_left = self._member.advance(now, self)
+        if self.kv.reads_left and self.kv.serve(self._member.clock() + READ_BUDGET_SECONDS):
+            return True
+        return work_left or writes.may_release(now)
+
+    def tick(self, now: float) -> None:
+        """Runs the periodic work of the member and of its clients' streams."""
+        member = self._member
+        member.tick(now)
+        self.scheduler.tick(now, member.store.revision)
+        self.kv.tick()
+        self.keep_alives.tick(now)
+        self.watches.tick(now)
+        self.watches.short_replays = self.scheduler.reads_yield
+        self.range_streams.advance()
+        self.chunked_ranges.advance()
+        if member.has_lost_leader(now):
+            for streams in self._streams:
+                streams.cancel_without_leader(NO_LEADER)
+
+    def stream_closed(self, call_id: int) -> None:
+        """Handles the end of a call, if it is one of this member's streams."""
+        for streams in self._streams:
+            streams.closed(call_id)
+
+    @property
+    def busy(self) -> bool:
+        """Whether any client is waiting for a response."""
+        active = self.range_streams.active or self.chunked_ranges.active
+        return bool(self.scheduler.writes.in_progress or self._member.reads.waiting or active)
+
+    def abandon(self) -> None:
+        """Fails all pending requests and closes all streams with `STOPPED`."""
+        self._member.abandon()
+        self.close_streams(STOPPED)
+        self.scheduler.queues.abandon(STOPPED)
+
+    def _fail(self, call_ids: list[int], error: EtcdError) -> None:
+        """Responds to calls that leave the scheduler without being served."""
+        if error is TIMEOUT:
+            self._member.metrics.proposals_failed += len(call_ids)
+            error = TIMEOUT if self._member.leader_id else TIMEOUT_LEADER_FAILURE
+        self._answers.fail(call_ids, error)
+
+    # -- the `Listener` interface --------------------------------------------------------------------------------------
+
+    def has_watchers(self) -> bool:
+        return self.watches.count > 0
+
+    def entry_applied(self, origin: int, writes: int) -> None:
+        load = self.scheduler.writes.load
+        if load.saturated and origin not in (self._member.identity.member_id, NO_MEMBER):
+            load.record_member(origin, writes, self._member.clock())
+
+    def keys_changed(self, events: Sequence[RevisionEvents]) -> None:
+        self.watches.notify(events)
+
+    def events_skipped(self, skipped: SkippedRevision) -> None:
+        self.watches.hub.skip(skipped)
+
+    def store_replaced(self, old_revision: int) -> None:
+        self.watches.hub.restored(old_revision)
+
+    def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage) -> None:
+        read = self._member.store.start_deferred(response)
+        try:
+            self.kv.large_reads.submit(method, call_id, read)
+        except Full:
+            read.close()
+            self._answers.error(call_id, TIMEOUT)  # The write is applied, so the error must not suggest a rejection.
+
+    def close_streams(self, error: EtcdError) -> None:
+        for streams in self._streams:
+            streams.abandon(error)
