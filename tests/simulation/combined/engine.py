@@ -178,6 +178,12 @@ class LoopEngine:
     def answers_queued_bytes(self) -> int:
         return sum(outbox.queued_bytes for outbox in self._outboxes.values() if outbox.call.method.kind == UNARY)
 
+    def answers_queued_by_connection(self) -> dict[int, int]:
+        unread: Counter[int] = Counter()
+        for outbox in self._outboxes.values():
+            unread[outbox.call.client + 1] += outbox.queued_bytes if outbox.call.method.kind == UNARY else 0
+        return unread
+
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
         """Each client has one connection."""
         outboxes = map(self._outboxes.get, call_ids)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import groupby
 
 from raftkv_node.server.fairness.clients import Clients
@@ -19,6 +19,14 @@ def connection_of(call_id: int) -> int:
 
 class Connections:
     """Derives each call's connection from its ID."""
+
+    unread_by_connection: Mapping[int, int] = {}
+
+    def answers_queued_bytes(self) -> int:
+        return sum(self.unread_by_connection.values())
+
+    def answers_queued_by_connection(self) -> dict[int, int]:
+        return dict(self.unread_by_connection)
 
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
         return [(connection, len(list(calls))) for connection, calls in groupby(call_ids, connection_of)]

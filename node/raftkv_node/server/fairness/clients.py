@@ -15,13 +15,15 @@ RATE_LIMIT: Final = "rate_limit"
 MEMORY: Final = "memory"
 START: Final = "start"
 """The values of the metric label `reason`."""
-_RESERVE_DIVISOR: Final = 100
+RESERVE_DIVISOR: Final = 100
 
 
 class Connections(Protocol):
-    """The part of the engine that knows the connection of each call."""
+    """The part of the engine that knows the connection of each call, and its unsent responses."""
 
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]: ...
+    def answers_queued_bytes(self) -> int: ...
+    def answers_queued_by_connection(self) -> dict[int, int]: ...
 
 
 class Clients:
@@ -30,7 +32,7 @@ class Clients:
     def __init__(
         self, connections: Connections, metrics: Metrics, weights: Mapping[str, int], limited_users: Collection[str]
     ) -> None:
-        self._connections = connections
+        self.connections = connections
         self.metrics = metrics
         self.weights = weights
         self._labelled_users = frozenset((*weights, *limited_users))
@@ -38,13 +40,13 @@ class Clients:
 
     def of(self, call_id: int, user: str) -> Client:
         """Returns the client of one call."""
-        return user if user else self._connections.connection_runs([call_id])[0][0]
+        return user if user else self.connections.connection_runs([call_id])[0][0]
 
     def runs(self, call_ids: list[int], user: str) -> Sequence[tuple[Client, int]]:
         """Splits calls of one user into runs of consecutive calls. Returns the client and the length of each run."""
         if user:
             return [(user, len(call_ids))]
-        return self._connections.connection_runs(call_ids)
+        return self.connections.connection_runs(call_ids)
 
     def admits(
         self, client: Client, size: int, own: int, total: int, limit: int, reason: str = FAIR_SHARE, calls: int = 1
@@ -54,7 +56,7 @@ class Clients:
         Above `limit`, only clients with less than a hundredth of it are admitted, up to twice the limit. One client
         therefore cannot cause the rejection of another.
         """
-        if total + size <= limit or not total or (own * _RESERVE_DIVISOR < limit and total + size <= 2 * limit):
+        if total + size <= limit or not total or (own * RESERVE_DIVISOR < limit and total + size <= 2 * limit):
             return True
         self.count_rejected(client, reason, calls)
         return False
