@@ -26,7 +26,7 @@ def run(args: argparse.Namespace) -> int:
     """Runs the command and returns the exit code."""
     lines: list[str] = []
     code = log_commands.verify(args.data_dir, args.adr_path, lines.append, args.adr_drain_dir, as_json=True)
-    log = json.loads(lines[0]) if lines[0].startswith("{") else {"refused": lines[0]}
+    log: dict[str, Any] = json.loads(lines[0]) if lines[0].startswith("{") else {"refused": lines[0]}
     if code in (EXIT_UNUSABLE, EXIT_NEWER):
         print_error(f"raftkv verify: {log['refused']}")
         return code
