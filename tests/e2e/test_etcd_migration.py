@@ -6,12 +6,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.e2e.kube import START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
+from tests.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
 from tests.e2e.secure_clients import client_of
 from tests.e2e.trials import DISK, Trial
-from tests.e2e.writer import Writer, check_writes
+from tests.e2e.writer import Writer, check_writes, plain
 from tests.support.machine import free_ports
 from tests.support.server.etcd_process import EtcdProcess
 
@@ -78,6 +80,35 @@ def test_a_replica_is_promoted_after_its_source_is_lost(own_processes, etcd, new
     trial.wait("the promotion", lambda: phase() == "Done", 2 * START_SECONDS)
     with trial.under_more_writes():
         trial.wait_for_writes()
+
+
+def test_a_replica_with_auth_never_serves_an_anonymous_client(own_processes, etcd, new_cluster):
+    with plain(etcd.endpoint) as source:
+        rpc_pb2_grpc.KVStub(source).Put(rpc_pb2.PutRequest(key=b"k", value=b"secret"), timeout=30)
+    follow = {"endpoints": [f"http://{etcd.endpoint}"]}
+    trial = new_cluster("closed", replicas=1, logBuffer=DISK, bootstrap={"follow": follow}, auth={})
+    read, errors = rpc_pb2.RangeRequest(key=b"k"), []
+
+    def rejects_clients_and_is(phase):
+        reached = (trial.status().get("follow") or {}).get("phase") == phase and trial.as_wished()
+        for address in member_pods(own_processes, trial.name).values():
+            with plain(f"{address}:{CLIENT_PORT}") as channel:
+                with pytest.raises(grpc.RpcError):
+                    rpc_pb2_grpc.AuthStub(channel).RoleAdd(rpc_pb2.AuthRoleAddRequest(name="anonymous"), timeout=10)
+                with pytest.raises(grpc.RpcError) as rejected:
+                    rpc_pb2_grpc.KVStub(channel).Range(read, timeout=10)
+                errors.append(rejected.value.details())
+        return reached
+
+    trial.make()
+    trial.wait("following", lambda: rejects_clients_and_is("Following"), 2 * START_SECONDS)
+    assert "rejects clients until authentication is enabled" in errors[-1] and trial.says("ClientsRejected")
+    trial.patch({"bootstrap": {"follow": {"promote": True}}})
+    trial.wait("the promotion", lambda: rejects_clients_and_is("Done"), 2 * START_SECONDS)
+    assert errors[-1] == "etcdserver: user name is empty"
+    (address,) = member_pods(own_processes, trial.name).values()
+    with client_of(own_processes, trial.name)(f"{address}:{CLIENT_PORT}") as channel:
+        assert rpc_pb2_grpc.KVStub(channel).Range(read, timeout=30).kvs[0].value == b"secret"
 
 
 def _is_there(kubectl: Kubectl, deployment: str) -> bool:
