@@ -51,10 +51,10 @@ rules:
     resources: [statefulsets]
     verbs: [get, list, watch, create, update, delete]
   # The operator watches pods and evicts them to restart members. It deletes pods that are not running, and creates
-  # backup pods.
+  # backup pods. It patches the revision label of a pod whose StatefulSet changed in a way that needs no restart.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list, watch, create, delete]
+    verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [pods/eviction]
     verbs: [create]

@@ -34,6 +34,7 @@ from raftkv_operator.act.executor import ActionDeniedError, Executor, NameTakenE
 from raftkv_operator.act.follower import FollowerReconciler
 from raftkv_operator.act.network_policy import NetworkPolicyReconciler
 from raftkv_operator.act.reporter import Reporter
+from raftkv_operator.act.revision_labels import label_as_current
 from raftkv_operator.act.users import UserReconciler
 from raftkv_operator.api.cluster_defaults import IMAGE, initial_defaults
 from raftkv_operator.api.pods import ServiceSettings
@@ -197,6 +198,8 @@ class ClusterLoop:
         if isinstance(decision, Action):
             return await self._act(spec, reported, decision) if reported is not None else Pass(decision, 0.0)
         self._log_decision(decision)
+        if isinstance(decision, Rest):
+            await label_as_current(self.kube, objects)
         self._settled = decision
         keep = WAITING_REFRESH_SECONDS if _awaits(decision) else REPAIR_SECONDS * random.uniform(0.75, 1.0)
         if observed.following is not None and observed.following.in_progress:

@@ -628,3 +628,14 @@ def test_what_a_user_takes_away_from_the_service_is_gone() -> None:
     world.settle(loop)
     found = world.get(SERVICES, NAME)
     assert found is not None and found["metadata"]["annotations"] == {"cloud.example/address": "10.0.0.9"}
+
+
+@pytest.mark.parametrize("forbidden", [False, True])
+def test_a_pod_that_needs_no_restart_gets_the_revision_of_its_stateful_set(forbidden: bool) -> None:
+    world = settled(1)
+    pod = world.pod_of(1)
+    world.of(STATEFUL_SETS)[0]["status"]["updateRevision"] = "pinned"
+    if forbidden:
+        world.refused["merge Pod"] = KubeError(403, "Forbidden", "an older role")
+    assert not world.step(world.operator()).error and world.pod_of(1) is pod
+    assert (pod["metadata"]["labels"].get("controller-revision-hash") == "pinned") != forbidden
