@@ -39,6 +39,7 @@ from raftkv_operator.act.users import UserReconciler
 from raftkv_operator.api.cluster_defaults import IMAGE, initial_defaults
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.api.wording import sentence
 from raftkv_operator.clients.admin_tokens import Tokens
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
 from raftkv_operator.decide.actions.admin import Defragment
@@ -235,7 +236,7 @@ class ClusterLoop:
         self._log_decision(action)
         started, result = time.monotonic(), "ok"
         if isinstance(action, RestartMember) and action.pauses and not self._backoff.repeats(action):
-            await self._reporter.record(Event("ClusterPauses", _sentence(action.describe()), warning=True), observed)
+            await self._reporter.record(Event("ClusterPauses", sentence(action.describe()), warning=True), observed)
         try:
             if isinstance(action, ChangeAccounts):
                 await self._users.run(action.step, self._members(), _leader(spec, observed))
@@ -268,7 +269,7 @@ class ClusterLoop:
             metrics.REPLACEMENTS.labels(action.replaced).inc()
         if action.event or action.kind in _IDENTITY_EVENTS:
             reason, warning = _IDENTITY_EVENTS.get(action.kind, (action.event, action.warning))
-            await self._reporter.record(Event(reason, _sentence(action.describe()), warning), observed)
+            await self._reporter.record(Event(reason, sentence(action.describe()), warning), observed)
         return Pass(action, 0.0)
 
     def _record_failure(self, action: Action, error: Exception, observed: Observed) -> Pass:
@@ -557,7 +558,3 @@ def _result_name(result: Pass) -> str:
     if result.error:
         return "error"
     return type(result.decision).__name__.lower() if isinstance(result.decision, Rest | Wait | Stall) else "action"
-
-
-def _sentence(text: str) -> str:
-    return text[:1].upper() + text[1:]

@@ -90,7 +90,7 @@ def _wipe(names: Names, observed: Observed, numbers: set[int]) -> Iterator[RuleR
         if same and pod is not None and pod.ip:
             retirement = Retirement(cluster_identity.cluster_id, entry.member_id, entry.disk_uuid, cluster_deleted=True)
             yield Retire(number, name, pod.client_address, retirement)
-        else:
+        elif not observed.permanent_loss(number):
             yield Wait("Retire", f"waiting for {name} to wipe its disk and log buffer", name)
 
 

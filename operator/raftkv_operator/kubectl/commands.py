@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
+from raftkv_operator.api.wording import count
 from raftkv_operator.clients.api_connection import KubeconfigError
 from raftkv_operator.kubectl import (
     backups,
@@ -137,7 +138,8 @@ async def read_document(
     answers = await asyncio.gather(*(_or_record(metrics_of(pod), pod["metadata"]["name"], failures) for pod in running))
     by_member = {pod["metadata"]["name"].removesuffix("-0"): a for pod, a in zip(running, answers, strict=True) if a}
     if failures:
-        unknown.append(f"metrics (lag and log buffer usage) of {len(failures)} of {len(pods)} members: {failures[0]}")
+        share = f"{len(failures)} of {count(len(pods), 'member')}"
+        unknown.append(f"metrics (lag and log buffer usage) of {share}: {failures[0]}")
     return staleness.marked(build_document(cluster, pods, claims, events, by_member, unknown), operators, listed)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -68,7 +69,7 @@ async def observe(
             members, pods, Names(meta["namespace"], meta["name"]), prober or Prober()
         )
         conf = await read_configuration(members, pods, nodes)
-    return Observed(
+    observed = Observed(
         now=now,
         name=meta["name"],
         namespace=meta["namespace"],
@@ -101,6 +102,16 @@ async def observe(
         restart_approval=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
         fresh_ids=tuple(secrets.randbits(64) or 1 for _ in range(FRESH_IDS)),
     )
+    lost = {number: _with_lost_buffer(pod) for number, pod in pods.items() if observed.lost_memory_buffer(number)}
+    return replace(observed, pods=pods | lost) if lost else observed
+
+
+def _with_lost_buffer(pod: PodView) -> PodView:
+    """Replaces a member's advice on bringing back its log buffer. It cannot know that the buffer ended with a pod."""
+    if "log buffer" not in pod.exit_message:
+        return pod
+    position = "".join(re.findall(r" \(its disk has entry [^)]*\)", pod.exit_message))
+    return replace(pod, exit_message=f"its log buffer in memory was lost before it was drained{position}")
 
 
 def read_cluster_identity(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> ClusterIdentity | None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
+from raftkv_operator.api import constants
 from raftkv_operator.api.auth import AuthProgress
 from raftkv_operator.api.cluster_defaults import Defaults
 from raftkv_operator.api.last_backup import LastBackup
@@ -224,6 +225,31 @@ class Observed:
         (J11).
         """
         return None if self.too_old(pod.version) else pod.exit_code
+
+    def lost_memory_buffer(self, number: int) -> bool:
+        """Returns whether a member reports a missing log buffer, which can only have been in memory (J13)."""
+        pod, workload = self.pods.get(number), self.sets.get(number)
+        if pod is None or workload is None or self.last_exit(pod) != constants.EXIT_ABSENT:
+            return False
+        return all(buffer.volatile for buffer in (pod.log_buffer, workload.buffers.current, *workload.buffers.earlier))
+
+    def permanent_loss(self, number: int) -> str:
+        """Returns in a few words why a stopped member cannot start again. Empty if no such reason is known."""
+        claim, pod, workload = self.claims.get(number), self.pods.get(number), self.sets.get(number)
+        entry = self.cluster_identity.member(number) if self.cluster_identity is not None else None
+        code = self.last_exit(pod) if pod is not None else None
+        marked = entry.replacement_reason if entry is not None else ""
+        if claim is None or claim.lost:
+            return "disk lost"
+        if code == constants.EXIT_CORRUPT or marked == "Corrupt":
+            return "data corrupt"
+        if code == constants.EXIT_PROVEN_LOST or marked == "ProvenLost" or self.lost_memory_buffer(number):
+            return "log buffer lost"
+        # Only the member's exit code shows that it needs the log buffer on another host.
+        host = "" if number in self.buffer_hosts else self.disk_hosts.get(number, "")
+        if not host and code == constants.EXIT_ABSENT and workload is not None:
+            host = self.buffer_hosts.get(number, workload.host)
+        return f"host {host} was deleted" if host in self.hosts and not self.hosts[host].exists else ""
 
     def is_occupied(self, host: str) -> bool:
         """Returns whether a member runs on ``host`` and anti-affinity forbids a second member there."""

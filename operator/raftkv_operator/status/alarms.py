@@ -16,6 +16,7 @@ REASON_LOG_BUFFER_FULL: Final = "LogBufferFull"
 _ALARMS: Final = {
     "CORRUPT": (
         REASON_CORRUPT,
+        "No pod is ready, so the client Service has no endpoints. "
         "Members hold different data. Replace the member that differs (kubectl raftkv replace)",
     ),
     "NOSPACE": (

@@ -17,13 +17,14 @@ from typing import Any
 from raftkv_operator.api import constants
 from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, Object, hex_id
+from raftkv_operator.api.wording import sentence
 from raftkv_operator.observe.admin_types import Configuration, NodePhase, Role
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import defragmentation, replication, tls, upgrade
-from raftkv_operator.status.alarms import active_alarm
+from raftkv_operator.status.alarms import REASON_CORRUPT, active_alarm
 from raftkv_operator.status.condition import Condition
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import BOOTSTRAP_IGNORED, RECONCILE_ERROR
@@ -51,7 +52,9 @@ def build_status(
     ready_count = sum(1 for m in members if m["ready"])
     updated = upgrade.updated(spec, observed, old)
     alarm = active_alarm(observed)
-    if alarm is not None and summary.rest:
+    # A CORRUPT alarm makes every pod unready, so waits for readiness last until the alarm is cleared.
+    awaits_readiness = summary.kind in ("Starting", "Restart") and len(observed.nodes) == len(members)
+    if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
         summary = replace(summary, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
     recovery = recovery_report(spec, observed, members, old) if not hibernated else None
     text = _status_message(spec, observed, summary, quorum, members, upgrade.progress(updated.reason, updated.message))
@@ -59,7 +62,7 @@ def build_status(
         text = f"{alarm.message}. {text}"
     secrets = secret_list(spec, observed, old)
     current_notices = notices(spec, observed, secrets)
-    current_phase = phase(spec, observed, summary, old)
+    current_phase = phase(spec, observed, summary, quorum, old)
     conditions = [
         *_conditions(spec, observed, summary, quorum, text, _degraded(observed, members, current_phase)),
         voters_spread(observed, old),
@@ -110,7 +113,7 @@ def unobserved_status(observed: Observed, error: str, old: Mapping[str, Any]) ->
 
     The message and ``Ready`` report the error. All other conditions keep their previous values.
     """
-    text = _upper(error)
+    text = sentence(error)
     ready = _with_transition_time(Condition("Ready", "False", RECONCILE_ERROR, text), observed, old)
     return {"message": text, "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")]}
 
@@ -218,12 +221,12 @@ def _status_message(
     members: list[Object],
     progress: str,
 ) -> str:
-    errors = "; ".join(_upper(error) for error in summary.errors)
+    errors = "; ".join(sentence(error) for error in summary.errors)
     if summary.stalled:
-        return f"{_upper(summary.text)}; {errors}" if errors else _upper(summary.text)
+        return f"{sentence(summary.text)}; {errors}" if errors else sentence(summary.text)
     if errors or not summary.rest:
         detail = errors or _with_member_cause(summary, members)
-        return f"{progress}; {detail}" if progress and summary.kind != "Paused" else _upper(detail)
+        return f"{progress}; {detail}" if progress and summary.kind != "Paused" else sentence(detail)
     if observed.deleting_since is not None:
         return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
     if spec is not None and spec.hibernates:
@@ -338,7 +341,7 @@ def _conditions(
         else Condition("Reconciling", "False", "Stalled" if summary.stalled else "AsWished", "")
     )
     yield (
-        Condition("Stalled", "True", summary.kind, _upper(summary.text))
+        Condition("Stalled", "True", summary.kind, sentence(summary.text))
         if summary.stalled
         else Condition("Stalled", "False", "", "")
     )
@@ -359,6 +362,9 @@ def _available(observed: Observed, quorum: str) -> Condition:
         return Condition(
             "Available", "False", "Loading", "Members do not serve clients until the source's snapshot is loaded"
         )
+    alarm = active_alarm(observed)
+    if conf is not None and alarm is not None and alarm.reason == REASON_CORRUPT:
+        return Condition("Available", "False", alarm.reason, alarm.message)
     if conf is not None and conf.settings.opened:
         return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or conf is not None:
@@ -394,6 +400,8 @@ def _quorum_text(observed: Observed) -> str:
     if conf is None:
         return ""
     text = f"{conf.live_voters} of {len(conf.voters)} voters are reachable, and a quorum requires {conf.quorum}"
+    if len(conf.voters) == 1:
+        text = "The only voter is reachable"
     terminating = conf.live_voters - len(observed.lasting_voters)
     return f"{text}. Terminating voters: {terminating}" if terminating else text
 
@@ -423,6 +431,8 @@ def _rank(level: str) -> int:
 def _with_transition_time(condition: Condition, observed: Observed, old: Mapping[str, Any]) -> Object:
     before: Mapping[str, Any] = next((c for c in old.get("conditions", ()) if c.get("type") == condition.type), {})
     same = before.get("status") == condition.status
+    if condition.type == "Available" and before.get("reason") == REASON_CORRUPT:
+        same = condition.reason == REASON_CORRUPT  # the time without a leader is counted from this transition
     return {
         "type": condition.type,
         "status": condition.status,
@@ -431,7 +441,3 @@ def _with_transition_time(condition: Condition, observed: Observed, old: Mapping
         "observedGeneration": observed.generation,
         "lastTransitionTime": before["lastTransitionTime"] if same else format_time(observed.now),
     }
-
-
-def _upper(text: str) -> str:
-    return text[:1].upper() + text[1:]

@@ -20,11 +20,12 @@ class Ignored:
     why: str
     expected: bool = False
     """Whether this is part of a documented procedure, such as a request that stays in the spec after it was applied."""
+    state: str = "ignored"
 
     @property
     def message(self) -> str:
         """The text for the status."""
-        return f"spec.{self.field} is ignored: {self.why}"
+        return f"spec.{self.field} is {self.state}: {self.why}"
 
 
 def ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
@@ -71,7 +72,8 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
             and bool(cluster_identity.origin)
             and request.back_to.title != cluster_identity.origin
         )
-        yield Ignored("recovery", why, expected=not other_target)
+        state = "complete" if request.cluster_id == cluster_identity.abandoned and not other_target else "ignored"
+        yield Ignored("recovery", why, expected=not other_target, state=state)
 
 
 def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterIdentity) -> Iterator[Ignored]:

@@ -12,13 +12,16 @@ from typing import Any, Final
 from raftkv_operator.api.types import ClusterSpec, MemberIdentity
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import replication
+from raftkv_operator.status.quorum_loss import REPORT_AFTER
 from raftkv_operator.status.summary import DecisionSummary
 
 _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recovering")
 """Phases that last until the cluster matches its spec, even if only starting members are still awaited."""
 
 
-def phase(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> str:
+def phase(
+    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, quorum: str, old: Mapping[str, Any]
+) -> str:
     """Returns the value of ``status.phase``. ``old`` is the previous status."""
     hibernated = spec is not None and spec.hibernates
     if observed.deleting_since is not None:
@@ -41,6 +44,8 @@ def phase(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary
     if any(entry.replacement_reason for entry in observed.cluster_identity.members):
         return "Recovering"
     before, conf = str(old.get("phase", "")), observed.configuration
+    if _has_outage(observed, quorum, old):
+        return "Recovering"
     if before == "Bootstrapping":
         return before
     if spec is not None and conf is not None and conf.settings.replicas != spec.replicas:
@@ -54,6 +59,16 @@ def phase(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary
         return before
     unready = any(_unready(observed, entry) for entry in observed.cluster_identity.members)
     return "Recovering" if unready or (conf is None and not observed.token_rejected) else "Running"
+
+
+def _has_outage(observed: Observed, quorum: str, old: Mapping[str, Any]) -> bool:
+    """Returns whether the cluster has no leader, other than for an election, its start or an only voter's restart."""
+    if observed.configuration is not None or observed.token_rejected:
+        return False
+    if quorum == "Lost" and old.get("votingMembers", 1) > 1:
+        return True
+    since, starting = observed.leaderless_since, old.get("phase") in ("Bootstrapping", "Waking")
+    return not starting and since is not None and observed.now - since >= REPORT_AFTER
 
 
 def _unready(observed: Observed, entry: MemberIdentity) -> bool:

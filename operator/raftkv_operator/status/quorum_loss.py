@@ -1,9 +1,11 @@
 """Builds ``status.recovery``: what remains of a cluster that has lost its quorum, and how to recover it.
 
 The report appears only after the cluster has had no leader for ``REPORT_AFTER``, so that an election or a restart of
-all members raises no alarm. It is delayed further while voters that would complete a quorum load large databases. A
-stopped member keeps its last reported values. The values do not change between passes, because no log grows without a
-leader.
+all members raises no alarm. It is delayed further while voters that would complete a quorum load large databases, or
+wait for something that a recovery cannot replace, such as an image or the end of a node drain.
+
+A stopped member keeps its last reported values. The values do not change between passes, because no log grows
+without a leader.
 """
 
 from __future__ import annotations
@@ -14,7 +16,6 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
-from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.state import Observed
@@ -48,7 +49,14 @@ def recovery_report(
         return None
     previous = old.get("recovery") or {}
     reported = previous.get("clusterID") == hex_id(cluster_identity.cluster_id)
-    if not reported and (_quorum_is_loading(observed, members) or _successor_is_starting(observed, cluster_identity)):
+    voters = {member["number"] for member in members if member.get("role") in ("Leader", "Voter")}
+    responding = {n for n, node in observed.nodes.items() if n in voters and node.phase is NodePhase.OPENED}
+    expected = {number for number in voters - responding if _is_held_up(spec, observed, number, len(members))}
+    if not reported:
+        expected |= {number for number in voters if _may_be_starting(observed, number)}
+    if len(responding - expected) <= len(voters) // 2 < len(responding | expected):
+        return None
+    if not reported and _successor_is_starting(observed, cluster_identity):
         return None
     before = {member_status["name"]: member_status for member_status in previous.get("members", ())}
     messages = {member_status["name"]: member_status.get("message", "") for member_status in members}
@@ -60,15 +68,12 @@ def recovery_report(
     # The last reported position of a member includes the entries in its log buffer, which may now be out of reach.
     preferred = [member_status for member_status in known if member_status["name"] not in lost_hosts] or known
     best = max(preferred, key=lambda found: [found.get(name, 0) for name in _POSITION_FIELDS], default=None)
-    without_buffer = {
-        f"{observed.name}-{number}"
-        for number, pod in observed.pods.items()
-        if pod.log_buffer.volatile and pod.exit_code in (constants.EXIT_ABSENT, constants.EXIT_PROVEN_LOST)
-    }
+    without_buffer = {f"{observed.name}-{n}" for n in observed.pods if observed.permanent_loss(n) == "log buffer lost"}
+    outlook = _outlook(observed, voters, responding)
     return {
         "clusterID": hex_id(cluster_identity.cluster_id),
         "members": remaining,
-        "message": _message(remaining, best, without_buffer, lost_hosts, _excluded_hosts(spec, observed))
+        "message": _message(outlook, remaining, best, without_buffer, lost_hosts, _excluded_hosts(spec, observed))
         + (_DECLINED if best and cluster_identity.declined else ""),
         **(
             {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
@@ -97,26 +102,53 @@ def _successor_is_starting(observed: Observed, cluster_identity: ClusterIdentity
     return pod.started is None or observed.now - pod.started < REPORT_AFTER
 
 
-def _quorum_is_loading(observed: Observed, members: Sequence[Object]) -> bool:
-    """Returns whether the responding voters lack a majority that the loading voters would complete."""
-    voters = {member["number"] for member in members if member.get("role") in ("Leader", "Voter")}
-    responding = {n for n, node in observed.nodes.items() if n in voters and node.phase is NodePhase.OPENED}
-    loading = {number for number in voters if _may_be_loading(observed, number)}
-    return len(responding) <= len(voters) // 2 < len(responding | loading)
+def _is_held_up(spec: ClusterSpec | None, observed: Observed, number: int, member_count: int) -> bool:
+    """Returns whether a member has not failed, and only waits for an image or to be scheduled on a working host."""
+    pod, workload = observed.pods.get(number), observed.sets.get(number)
+    if spec is None or pod is None or workload is None or pod.exit_code or pod.running or pod.deleting:
+        return False
+    if _disk(observed, number) != "there" or observed.lost_buffer_host(number):
+        return False
+    if pod.host:
+        return "Image" in pod.blocked_reason.partition(":")[0]
+    home = observed.disk_hosts.get(number) or workload.host
+    if home in observed.hosts:
+        return observed.hosts[home].usable and home not in spec.leave_hosts
+    # The volume may be out of reach. That is a reason to recover only if another member has a disk.
+    return member_count == 1
 
 
-def _may_be_loading(observed: Observed, number: int) -> bool:
-    """Returns whether a member does not respond yet, and its container started too recently to have loaded its data.
+def _may_be_starting(observed: Observed, number: int) -> bool:
+    """Returns whether a member started too recently to have loaded its data and taken part in an election.
 
     The pod of a lost host still counts as running, so the container's age is checked. A crash loop resets that age, so
-    the time for which the member has been unready is checked too.
+    the time for which a restarted member has been unready is checked too.
     """
     pod = observed.pods.get(number)
-    if pod is None or pod.started is None or pod.deleting or number in observed.nodes:
+    if pod is None or pod.deleting or (pod.host in observed.hosts and not observed.hosts[pod.host].usable):
         return False
-    if pod.host in observed.hosts and not observed.hosts[pod.host].usable:
-        return False
-    return max(observed.now - pod.started, observed.unready_for(number)) < observed.load_allowance(number)
+    if pod.started is None:
+        return pod.host in observed.hosts and not (pod.has_exited or pod.preparing or observed.blocked_reason(number))
+    age = max(observed.now - pod.started, observed.unready_for(number) if pod.has_exited else timedelta(0))
+    return age < max(REPORT_AFTER, timedelta(0) if number in observed.nodes else observed.load_allowance(number))
+
+
+def _outlook(observed: Observed, voters: set[int], responding: set[int]) -> str:
+    """Returns which of the missing voters can restore the quorum, and which cannot."""
+    needed = len(voters) // 2 + 1 - len(responding)
+    if not voters or needed <= 0:
+        return "No leader responds"
+    lost: list[str] = []
+    awaited: list[str] = []
+    for number in sorted(voters - responding):
+        loss, host = observed.permanent_loss(number), observed.lost_buffer_host(number)
+        state = f"log buffer on host {host}, which does not answer" if host else _disk_text(_disk(observed, number))
+        (lost if loss else awaited).append(f"{observed.name}-{number} ({loss or state})")
+    if len(awaited) < needed:
+        return f"The quorum is lost. The cluster cannot resume automatically without {', '.join(lost)}"
+    who = ", ".join(awaited) if len(awaited) == needed else f"{needed} of {', '.join(awaited)}"
+    text = f"The quorum is lost. The cluster resumes automatically on the return of {who}"
+    return f"{text}. {', '.join(lost)} cannot return" if lost else text
 
 
 def advice(spec: ClusterSpec | None, observed: Observed, recovery: Object | None) -> str:
@@ -183,6 +215,7 @@ def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: Clu
 
 
 def _message(
+    problem: str,
     members: Sequence[Object],
     best: Object | None,
     without_buffer: Collection[str],
@@ -190,18 +223,6 @@ def _message(
     excluded_hosts: Sequence[str],
 ) -> str:
     """Returns the report's message. ``lost_hosts`` has the lost host of each member's buffer claim, by member name."""
-
-    def state(member: Object) -> str:
-        if member["name"] in lost_hosts:
-            return f"log buffer on host {lost_hosts[member['name']]}, which does not answer"
-        return "log buffer lost" if member["name"] in without_buffer else _disk_text(member["disk"])
-
-    others = ", ".join(f"{member['name']} ({state(member)})" for member in members if member is not best)
-    problem = (
-        f"The quorum is lost. The cluster resumes automatically if enough of these members return: {others}"
-        if others
-        else "No leader responds"
-    )
     if excluded_hosts:
         problem += (
             f". To let members return to their volumes, remove {', '.join(excluded_hosts)} from scheduling.leaveHosts"
@@ -210,7 +231,7 @@ def _message(
         return f"{problem}. If none of the disks can be recovered, restore from a backup"
     revision = f", revision {best['revision']}" if "revision" in best else ""
     position = f"log index {best['lastIndex']}{revision}" if "lastIndex" in best else "log index unknown"
-    risk = ". Acknowledged writes that this member did not receive are then lost" if others else ""
+    risk = ". Acknowledged writes that this member did not receive are then lost" if len(members) > 1 else ""
     if best["name"] in without_buffer:
         risk = ". Its log buffer was lost, so the newest acknowledged writes may be missing"
     if best["name"] in lost_hosts:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.api.wording import sentence
 from raftkv_operator.observe.replication import FollowPhase, stage
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
@@ -26,7 +27,7 @@ def report(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any])
     same = before is not None and before.get("phase") == current.phase
     found: Object = {
         "phase": current.phase,
-        "message": current.text[:1].upper() + current.text[1:],
+        "message": sentence(current.text),
         "since": before["since"] if same and before is not None else format_time(observed.now),
     }
     if state is not None and state.phase in (FollowPhase.LOADING, FollowPhase.FOLLOWING):

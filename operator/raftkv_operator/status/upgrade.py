@@ -12,6 +12,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
+from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
@@ -40,7 +41,7 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]
             return Condition(UPDATED, "True", "UpToDate", f"All members run version {spec.version}")
         reason = _change_reason(spec.version, [pod for pod in pods if pod is not None], _before(old, UPDATED))
         if reason and updated_count < len(pods):
-            text = f"{MOVING[reason]} to {spec.version}: {updated_count} of {len(pods)} members"
+            text = f"{MOVING[reason]} to {spec.version}: {updated_count} of {count(len(pods), 'member')}"
             return Condition(UPDATED, "False", reason, "; ".join(part for part in (text, pending) if part))
     return (
         Condition(UPDATED, "False", "RestartNeeded", pending.capitalize())

@@ -128,7 +128,9 @@ def test_an_alarm_is_reported_until_it_is_disarmed(alarm, reason, remedy):
 
     _request_restart(world)
     _run(world, 40)
-    assert world.condition("MembersUpdated")["status"] == "True", "a larger quota needs a rolling restart"
+    pods_are_ready = str(alarm == "NOSPACE")
+    assert world.condition("MembersUpdated")["status"] == pods_are_ready, "a larger quota needs a rolling restart"
+    assert world.condition("Available")["status"] == pods_are_ready
     assert _warnings(world) == [reason]
 
     world.alarms = set()
@@ -158,6 +160,15 @@ def test_a_log_alarm_is_reported_while_it_lasts(alarms, reason, remedy, stalled)
     world.alarms = set()
     world.settle()
     world.check_settled()
+
+
+def test_a_member_can_be_replaced_while_a_corrupt_alarm_keeps_all_pods_unready():
+    world = settled(3)
+    (raft,), member = world.clusters.values(), _member_ids(world)[0]
+    world.alarms = {("CORRUPT", member)}
+    world.apply({**world.cluster["spec"], "replaceMembers": [f"{member:016x}"]})
+    _run(world, 40)
+    assert member in raft.removed
 
 
 @pytest.mark.parametrize("fence", FENCES)

@@ -70,6 +70,7 @@ class Machines:
 
     def __init__(self) -> None:
         self.dead_hosts: set[str] = set()
+        self.used_hosts: set[str] = set()
         self.pod_network = "10.0.0."
         self.bad_versions: set[str] = set()
         """Versions whose image cannot be pulled."""
@@ -323,6 +324,7 @@ class Machines:
             return
         host = min(fit, key=lambda name: (len(self.pods_on(name)), HOSTS.index(name) if name in HOSTS else 0))
         pod["spec"]["nodeName"] = host
+        self.used_hosts.add(host)
         self.starts_at[pod["metadata"]["uid"]] = self.now + self.start_time
         status.pop("phase", None)
         status.update(conditions=[], podIP=f"{self.pod_network}{self.next()}")

@@ -20,6 +20,7 @@ from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.log_buffers import BUFFERS
 from tests.support.operator.spec_cases import on_claim
+from tests.support.operator.status_claims import StatusClaims
 from tests.support.operator.world import OperatorCrash, World, quorum, raft_voters
 
 LOG_BUFFERS = (*BUFFERS.values(), on_claim(storageClassName="standard"))
@@ -51,6 +52,9 @@ class Life:
     loop: ClusterLoop
     late: tuple[Executor, Action] | None = None
 
+    def __post_init__(self) -> None:
+        self._claims = StatusClaims(self.world)
+
     def do(self, operation: tuple[str, int]) -> None:
         """Applies one operation: a user's edit, a fault, or the passage of time."""
         name, value = operation
@@ -59,7 +63,8 @@ class Life:
     def _pass(self, times: int) -> None:
         for _ in range(times):
             try:
-                self.world.step(self.loop)
+                if not self.world.step(self.loop).error:
+                    self._claims.check()
             except OperatorCrash:
                 self.world.crash_at = None
                 self.loop = self.world.operator()
@@ -220,6 +225,21 @@ class Life:
         spared = all(self._may_end(pod) for pod in world.pods_on(host)) and all(map(self._can_be_spared, uids))
         if len(world.of(NODES)) > 2 and spared:
             world.remove_host(host)
+
+    def _destroy_host(self, which: int) -> None:
+        """Removes a host permanently, even if the quorum needs it."""
+        if len(self.world.of(NODES)) > 1:
+            self.world.remove_host(self._host(which))
+
+    def _toggle_corrupt_alarm(self, _: int) -> None:
+        self.world.alarms ^= {("CORRUPT", 0)}
+
+    def _follow_advice(self, _: int) -> None:
+        """Requests the forced recovery that the status offers, if any."""
+        report = self.world.status.get("recovery") or {}
+        if "member" in report:
+            request = {name: report[name] for name in ("clusterID", "member")}
+            self.world.apply({**self.world.cluster["spec"], "recovery": request})
 
     def _delete_claim(self, which: int) -> None:
         claims = self._disk_claims()

@@ -21,6 +21,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
+from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.quotas import Quota
@@ -46,6 +47,7 @@ from tests.support.operator.rules import NAME, Rules, ViolationError
 NAMESPACE = "default"
 FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0", "0.4.0")
 """The release that introduced each feature level."""
+UNMOUNTED = "raftkv: the log buffer is missing: mount it and start again"
 SIDECAR = "istio-proxy"
 _RUNNER = asyncio.Runner()
 _SEED = choose_seed()
@@ -395,7 +397,7 @@ class World(Machines):
         disk = self.disk_of(pod)
         status["conditions"] = [{"type": "Ready", "status": "True" if disk and self._ready(disk) else "False"}]
         if disk is not None:
-            running = {"startedAt": pod["metadata"]["creationTimestamp"]}
+            running = _member_status(pod).get("state", {}).get("running") or {"startedAt": format_time(self.now)}
             _report(pod, {"running": running})
             if disk.identity is not None and any("hostPath" in volume for volume in pod["spec"]["volumes"]):
                 disk.ring = host
@@ -426,14 +428,15 @@ class World(Machines):
         if disk is not None and disk.dirty_on not in ("", self.buffer_of(pod)):
             if DISK_MODE in (disk.dirty_on, self.buffer_of(pod)):
                 return {"exitCode": constants.EXIT_MISMATCH, "message": "raftkv: the member was not stopped cleanly"}
-            return {"exitCode": constants.EXIT_ABSENT, "message": "raftkv: the log buffer is missing"}
+            return {"exitCode": constants.EXIT_ABSENT, "message": UNMOUNTED}
         if disk is not None and disk.ring not in ("", pod["spec"]["nodeName"]):
             return {"exitCode": constants.EXIT_ABSENT, "message": f"raftkv: the log buffer is on host {disk.ring}"}
         return None
 
     def _ready(self, disk: Disk) -> bool:
         raft = self.clusters.get(disk.identity.cluster_id) if disk.identity else None
-        if self.move.phase is FollowPhase.LOADING:
+        corrupt = any(name == "CORRUPT" and member not in FENCES for name, member in self.alarms)
+        if corrupt or self.move.phase is FollowPhase.LOADING:
             return False
         return raft is not None and disk.identity is not None and bool(raft.leader) and raft.settings.opened
 

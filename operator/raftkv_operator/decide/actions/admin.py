@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from raftkv_operator.api.types import hex_id
+from raftkv_operator.api.wording import count
 from raftkv_operator.decide.decisions import Action, MemberAction
 from raftkv_operator.observe.admin_types import NodeIdentity, Retirement, Settings
 
@@ -105,8 +106,8 @@ class SetSettings(Action):
         settings = self.settings
         leaving = f", demoting {', '.join(hex_id(i) for i in settings.leaving)} for removal" if settings.leaving else ""
         return (
-            f"setting the cluster size to {settings.replicas} members with at most {settings.max_voters} "
-            f"voters{leaving}"
+            f"setting the cluster size to {count(settings.replicas, 'member')} with at most "
+            f"{count(settings.max_voters, 'voter')}{leaving}"
         )
 
 

@@ -31,6 +31,7 @@ from collections.abc import Iterable
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, hex_id
+from raftkv_operator.api.wording import count
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.bootstrap import repeated_requests
 from raftkv_operator.decide.decisions import Action, Stall
@@ -175,6 +176,8 @@ def _no_quorum(observed: Observed, cluster_id: int) -> str:
     voters = max(recorded, key=lambda recorded: recorded.index).voters
     found_disks = len(voters & {claim.member_id for claim in claims})
     needed = len(voters) // 2 + 1
+    if len(voters) == 1 and not found_disks:
+        return "the disk of its only voter does not exist"
     return (
         ""
         if found_disks >= needed
@@ -220,7 +223,7 @@ def _adopt(observed: Observed, cluster_id: int) -> Action:
         defaults=next((claim.defaults for claim in claims if claim.defaults), {}),
     )
     return WriteIdentity(
-        "AdoptIdentity", cluster_identity, f"adopting cluster {hex_id(cluster_id)} with {len(members)} members"
+        "AdoptIdentity", cluster_identity, f"adopting cluster {hex_id(cluster_id)} with {count(len(members), 'member')}"
     )
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import MemberIdentity, hex_id
+from raftkv_operator.api.wording import count
 from raftkv_operator.decide.actions.admin import Bootstrap
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import StampClaim
@@ -210,5 +211,5 @@ def open_cluster(view: ClusterView) -> Action | None:
     desired = 1 if cluster_identity.abandoned else view.spec.desired_voters
     if len(conf.voters) < desired or conf.live_voters < len(conf.voters) or not allows_opening(view):
         return None
-    message = f"opening the cluster to clients with {len(conf.voters)} voters"
+    message = f"opening the cluster to clients with {count(len(conf.voters), 'voter')}"
     return WriteIdentity("OpenCluster", replace(cluster_identity, phase="Opened", restoring_in_place=False), message)

@@ -168,6 +168,8 @@ def _wipe(view: ClusterView, member: MemberView) -> Action | Wait | None:
         entry = member.entry
         retirement = Retirement(view.cluster_identity.cluster_id, entry.member_id, entry.disk_uuid, conf.index)
         return Retire(member.number, member.name, member.address, retirement)
+    if view.observed.permanent_loss(member.number):
+        return None
     return Wait("Retire", f"waiting for {member.name} to wipe its disk and log buffer", member.name)
 
 

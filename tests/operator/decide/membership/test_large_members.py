@@ -70,7 +70,7 @@ def test_a_loading_voter_delays_the_suggestion_only_if_it_completes_a_quorum(
 def test_a_crash_loop_does_not_postpone_the_suggestion() -> None:
     world = _large()
     for _ in range(2):
-        _load(world, world.of(PODS))
+        _load(world, world.of(PODS), {"terminated": {"exitCode": KILLED}})
         _after(world, WITHIN_ALLOWANCE)
     assert world.status["recovery"]["command"]
 
