@@ -1809,6 +1809,7 @@ spec:
                           finishedAt: {description: Time at which it succeeded or failed., type: string, format: date-time}
                           reclaimedBytes: {description: Amount by which the database file shrank., type: integer, format: int64}
                           message: {description: Why it failed., type: string}
+                      repairs: {description: Number of times that the member has repaired damaged data on its disk., type: integer}
                       missingSince:
                         description: >-
                           Time since which the member's Kubernetes node, volume or log buffer has been missing.

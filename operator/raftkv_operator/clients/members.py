@@ -26,6 +26,7 @@ from raftkv_operator.clients.write_guard import NOT_LEADING, WriteGuard
 from raftkv_operator.observe.admin_types import (
     Configuration,
     DefragmentationState,
+    Integrity,
     MemberState,
     NodeIdentity,
     NodePhase,
@@ -170,6 +171,7 @@ class MemberClient:
             revision=answer.revision,
             writes_stopped=answer.writes_stopped,
             alarms=_alarms(answer),
+            integrity=_integrity(answer.integrity),
             defragmentation=_defragmentation(answer),
         )
 
@@ -346,6 +348,18 @@ def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
     """
     found = filter(None, map(_ALARM.match, answer.alarms))
     return frozenset((match[1], int(match[2], 16) if match[2] else answer.identity.member_id) for match in found)
+
+
+def _integrity(report: pb.Integrity) -> Integrity:
+    return Integrity(
+        damage=report.damage,
+        repair_error=report.repair_error,
+        repairs=report.repairs,
+        repeated_damage=report.repeated_damage,
+        scrub_overdue=report.scrub_overdue,
+        divergence=report.divergence,
+        verified_ids=frozenset(report.verified_ids),
+    )
 
 
 def _defragmentation(answer: Any) -> DefragmentationState | None:

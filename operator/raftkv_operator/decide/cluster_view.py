@@ -15,6 +15,7 @@ from raftkv_operator.decide.membership.evidence import (
     ELECTION_GRACE_PERIOD,
     ReplacementCause,
     due,
+    has_failing_disk,
     named,
     needs_new_disk,
 )
@@ -89,15 +90,32 @@ class ClusterView:
     @cached_property
     def needs_new_disk(self) -> Mapping[int, ReplacementCause]:
         """The reasons, by member number, why unmarked members (``unmarked``) need another disk."""
-        causes = {m.number: needs_new_disk(self.spec, self.observed, m) for m in self.unmarked}
+        # A started replacement continues, because a new leader has verified no copy yet.
+        in_progress = len(self.unmarked) > self.spec.replicas
+        candidates = (m for m in self.unmarked if in_progress or not self.awaits_verified_copies(m))
+        causes = {m.number: needs_new_disk(self.spec, self.observed, m) for m in candidates}
         return {number: why for number, why in causes.items() if why is not None}
+
+    def awaits_verified_copies(self, member: MemberView) -> bool:
+        """Returns whether a failing disk must be kept, because it may hold the only good copy of a record (J15)."""
+        if not has_failing_disk(self.observed, member) or named(self.spec, member):
+            return False
+        leader, reports = self.leader, self.observed.integrity
+        if leader is None or leader.number not in reports or reports[leader.number].divergence:
+            return True
+        verified = reports[leader.number].verified_ids | {leader.entry.member_id}
+        return not all(
+            other.entry.member_id in verified and other.number in reports and not reports[other.number].damage
+            for other in self.present
+            if votes(other) and other.number != member.number
+        )
 
     @cached_property
     def _healthy_replacement(self) -> Mapping[int, ReplacementCause]:
         """The healthy member, if any, that is being replaced now to get another disk, with the reason.
 
         The leader is replaced last. A replacement starts only while all members are healthy, to avoid unnecessary risk.
-        A member in ``spec.replaceMembers`` need not be healthy itself, and is replaced first if it is not (J12).
+        A named member (J12) or one with a failing disk (J15) need not be healthy, and is replaced first if it is not.
         """
         conf, in_progress = self.configuration, len(self.unmarked) > self.spec.replicas
         if conf is None or not self.needs_new_disk or self.cluster_identity.phase != "Opened":
@@ -107,7 +125,7 @@ class ClusterView:
         candidates = (m for m in self.unmarked if m.number in self.needs_new_disk)
         first = min(
             candidates,
-            key=lambda m: (not self._is_named_and_unhealthy(m), m.entry.member_id == conf.leader_id, m.number),
+            key=lambda m: (not self._is_unwanted_and_unhealthy(m), m.entry.member_id == conf.leader_id, m.number),
         )
         return {first.number: self.needs_new_disk[first.number]}
 
@@ -115,11 +133,12 @@ class ClusterView:
         return (
             not conf.changing
             and len(self.unmarked) == len(self.members) == self.spec.replicas
-            and all(is_caught_up(m) or named(self.spec, m) for m in self.unmarked)
+            and all(is_caught_up(m) or self._is_unwanted_and_unhealthy(m) for m in self.unmarked)
         )
 
-    def _is_named_and_unhealthy(self, member: MemberView) -> bool:
-        return named(self.spec, member) and not is_caught_up(member)
+    def _is_unwanted_and_unhealthy(self, member: MemberView) -> bool:
+        failing = has_failing_disk(self.observed, member) and member.number in self.needs_new_disk
+        return (failing or named(self.spec, member)) and not is_caught_up(member)
 
     @cached_property
     def counted(self) -> tuple[MemberView, ...]:

@@ -16,6 +16,8 @@ QUOTAS_LEVEL: Final = 2
 class NodePhase(Enum):
     """Lifecycle phase of a member process (``raftkv.admin.v1.Phase``)."""
 
+    LOADING = 0
+    """The member is repairing its database before it starts. It reports only its identity and ``Integrity``."""
     WAITING = 1
     LATCHED = 2
     OPENED = 3
@@ -108,6 +110,20 @@ class DefragmentationState:
 
 
 @dataclass(frozen=True, slots=True)
+class Integrity:
+    """A member's report on its stored data (``raftkv.admin.v1.Integrity``). Releases before 0.4.0 report nothing."""
+
+    damage: str = ""
+    repair_error: str = ""
+    repairs: int = 0
+    repeated_damage: bool = False
+    scrub_overdue: bool = False
+    divergence: str = ""
+    verified_ids: frozenset[int] = frozenset()
+    """On the leader, the undamaged members that had its digest in the last comparison."""
+
+
+@dataclass(frozen=True, slots=True)
 class NodeView:
     """The state that a member reports about itself (Describe). It is local and proves nothing about the cluster."""
 
@@ -140,6 +156,7 @@ class NodeView:
     it."""
     defragmentation: DefragmentationState | None = None
     """None if the member's release cannot defragment."""
+    integrity: Integrity = Integrity()
     log_buffer_risk: str = ""
     """Why a power loss can damage acknowledged records in the log buffer (D18). Empty if it cannot."""
 

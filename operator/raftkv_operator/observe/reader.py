@@ -14,7 +14,7 @@ from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
-from raftkv_operator.observe.admin_types import Configuration, NodeView
+from raftkv_operator.observe.admin_types import Configuration, NodePhase, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView, by_number
@@ -69,6 +69,8 @@ async def observe(
             members, pods, Names(meta["namespace"], meta["name"]), prober or Prober()
         )
         conf = await read_configuration(members, pods, nodes)
+    integrity = {number: node.integrity for number, node in nodes.items()}
+    nodes = {number: node for number, node in nodes.items() if node.phase is not NodePhase.LOADING}
     observed = Observed(
         now=now,
         name=meta["name"],
@@ -85,6 +87,7 @@ async def observe(
         sets=by_number(StatefulSetView.read(o) for o in objects.sets),
         pods=pods,
         nodes=nodes,
+        integrity=integrity,
         rejecting_token=rejecting_token,
         configuration=conf,
         drift=extras.drift,

@@ -21,7 +21,7 @@ from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterIdentity, Object
 from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.certificates.plan import Certificates
-from raftkv_operator.observe.admin_types import Configuration, NodeView
+from raftkv_operator.observe.admin_types import Configuration, Integrity, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.node_requests import NodeRequestView
@@ -54,6 +54,8 @@ class Observed:
     sets: Mapping[int, StatefulSetView] = field(default_factory=dict)
     pods: Mapping[int, PodView] = field(default_factory=dict)
     nodes: Mapping[int, NodeView] = field(default_factory=dict)
+    integrity: Mapping[int, Integrity] = field(default_factory=dict)
+    """The members' reports on their data. Unlike ``nodes``, this includes members that repair it before they start."""
     rejecting_token: frozenset[int] = frozenset()
     """Numbers of running members that reject the operator's calls until they have read the Secret's current token."""
     configuration: Configuration | None = None

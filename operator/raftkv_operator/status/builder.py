@@ -194,6 +194,9 @@ def member_list(observed: Observed, old: Mapping[str, Any], hibernated: bool) ->
             state["missingSince"] = format_time(observed.missing_since[entry.number])
         if report := defragmentation.report(node, before.get(name, {}).get("defragmentation", {})):
             state["defragmentation"] = report
+        integrity = observed.integrity.get(entry.number)
+        if repairs := integrity.repairs if integrity is not None else before.get(name, {}).get("repairs"):
+            state["repairs"] = repairs
         found.append(state)
     return found
 

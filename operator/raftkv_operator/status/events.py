@@ -18,7 +18,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.status import defragmentation
+from raftkv_operator.status import defragmentation, integrity
 from raftkv_operator.status.notices import new_notices
 from raftkv_operator.status.planned import REASON_PLANNED, only_planned
 from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD
@@ -101,6 +101,7 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
         yield Event(_FOLLOW_EVENTS[value][0], follow["message"], _FOLLOW_EVENTS[value][1])
     yield from (Event(reason, message, warning=True) for reason, message in new_notices(status, old))
     yield from _members(status, old)
+    yield from (Event("DataRepaired", message, warning=True) for message in integrity.repairs(status, old))
     yield from (Event(*outcome) for outcome in defragmentation.outcomes(status, old))
     recovery: Mapping[str, Any] = status.get("recovery") or {}
     if recovery and not old.get("recovery"):

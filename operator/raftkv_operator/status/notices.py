@@ -6,11 +6,13 @@ every phase, and each new part of it causes one Warning event.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.status import integrity
 from raftkv_operator.status.condition import Condition
 from raftkv_operator.status.credentials import (
     AUTH_ENFORCED,
@@ -34,7 +36,7 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[Object] 
     """Returns the current notices. ``secrets`` is the new ``status.secrets``."""
     if spec is None or observed.deleting_since is not None:
         return []
-    found = []
+    found = list(integrity.conditions(observed))
     ignored = list(ignored_requests(spec, observed))
     if messages := [*observed.invalid_references, *(item.message for item in ignored)]:
         reason = _NOT_APPLICABLE if all(item.expected for item in ignored) else "RequestIgnored"
@@ -57,11 +59,18 @@ def with_notices(message: str, found: Iterable[Condition]) -> str:
 
 def new_notices(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Returns the reason and message of each warning that the old status did not contain."""
-    before = set(_warnings(old))
-    return (warning for warning in _warnings(status) if warning not in before)
+    before = _warnings(old)
+    return ((key[0], message) for key, message in _warnings(status).items() if key not in before)
 
 
-def _warnings(status: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _warnings(status: Mapping[str, Any]) -> dict[tuple[str, str], str]:
+    """Returns each warning's message, by its reason and the text that identifies it."""
+    found = {}
     for condition in status.get("conditions", ()):
-        if condition["type"] in _TYPES and condition["reason"] != _NOT_APPLICABLE:
-            yield from ((condition["reason"], part) for part in condition["message"].split(_SEPARATOR))
+        reason, message = condition["reason"], condition["message"]
+        if condition["type"] in integrity.TYPES:
+            # Indexes, digests and counts change while the problem stays the same. The numbers in member names are kept.
+            found[reason, re.sub(r"(?<![-\w])[0-9a-f]+\b", "", message)] = message
+        elif condition["type"] in _TYPES and reason != _NOT_APPLICABLE:
+            found |= {(reason, part): part for part in message.split(_SEPARATOR)}
+    return found

@@ -67,6 +67,8 @@ def recovery_report(
     lost_hosts = {f"{observed.name}-{n}": host for n in observed.disk_hosts if (host := observed.lost_buffer_host(n))}
     # The last reported position of a member includes the entries in its log buffer, which may now be out of reach.
     preferred = [member_status for member_status in known if member_status["name"] not in lost_hosts] or known
+    damaged = {f"{observed.name}-{number}" for number, report in observed.integrity.items() if report.damage}
+    preferred = [member_status for member_status in preferred if member_status["name"] not in damaged] or preferred
     best = max(preferred, key=lambda found: [found.get(name, 0) for name in _POSITION_FIELDS], default=None)
     without_buffer = {f"{observed.name}-{n}" for n in observed.pods if observed.permanent_loss(n) == "log buffer lost"}
     outlook = _outlook(observed, voters, responding)

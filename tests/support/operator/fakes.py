@@ -359,6 +359,11 @@ class FakeMembers:
             return NodeView(NodePhase.WAITING, number, disk.uuid, highest_feature_level=level)
         raft = self.world.clusters[disk.identity.cluster_id]
         phase = NodePhase.OPENED if raft.settings.opened else NodePhase.LATCHED
+        integrity = disk.integrity
+        if raft.leader == disk.identity.member_id and raft.verified[0] == raft.term:
+            diverged = any(other.diverged and other.identity for other in self.world.disks.values())
+            divergence = f"the digests differ at index {raft.revision}" if diverged else ""
+            integrity = replace(integrity, verified_ids=raft.verified[1], divergence=divergence)
         return NodeView(
             phase=phase,
             number=number,
@@ -379,6 +384,7 @@ class FakeMembers:
             alarms=frozenset(self.world.alarms),
             oldest_release=FIRST_OF_LEVEL[raft.feature_level] if level else "",
             defragmentation=disk.defragmentation,
+            integrity=integrity,
             log_buffer_risk=disk.log_buffer_risk,
         )
 
@@ -472,6 +478,7 @@ class FakeMembers:
             raft = self._change(address, decided_at)
             if member_id in raft_voters(raft):
                 raise ViolationError("a voter was removed by the operator")
+            self.world.rules.removed(raft, member_id)
             raft.members.pop(member_id, None)
             raft.removed.add(member_id)
             raft.index, raft.busy = raft.index + 1, 1

@@ -11,14 +11,14 @@ The simulation is as strict as Kubernetes wherever a member's disk is at stake:
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import LABEL_ZONE
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.admin_types import DefragmentationState, NodeIdentity
+from raftkv_operator.observe.admin_types import DefragmentationState, Integrity, NodeIdentity
 from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.interfaces import (
     CLAIMS,
@@ -59,6 +59,8 @@ class Disk:
     """The UID of the pod that created this disk's log."""
     defragmentation: DefragmentationState | None = None
     log_buffer_risk: str = ""
+    integrity: Integrity = field(default_factory=Integrity)
+    diverged: bool = False
 
 
 class Machines:

@@ -91,12 +91,17 @@ class Rules:
         spec, claim = self._world.spec, self._world.get(CLAIMS, f"data-{NAME}-{number}")
         if claim is None:
             return False
-        if self.is_named(number) or self.must_be_vacated(number):
+        if self.is_named(number) or self.must_be_vacated(number) or self.has_failing_disk(number):
             return True
         kind, size = claim["spec"].get("storageClassName"), claim["spec"]["resources"]["requests"]["storage"]
         too_much = not self._world.lowers_requests and quantity(size) > quantity(spec.storage_size)
         fixed = too_much or (kind in self._world.fixed_classes and size != spec.storage_size)
         return fixed or spec.storage_class not in (None, kind)
+
+    def has_failing_disk(self, number: int) -> bool:
+        """J15: returns whether this member's data was damaged repeatedly."""
+        disk = self._disk(number)
+        return disk is not None and disk.integrity.repeated_damage
 
     def is_named(self, number: int) -> bool:
         """J12: returns whether the spec lists this member for replacement, which needs no grace period."""
@@ -147,11 +152,18 @@ class Rules:
                 )
             if self.scaled_in or role is not Role.VOTER:
                 continue
-            if not loss and self.needs_new_disk(identity.number):
+            if self.has_failing_disk(identity.number) or (not loss and self.needs_new_disk(identity.number)):
                 continue
             if not loss:
                 raise ViolationError(f"J1: {identity.name} is given up, and its disk and its host are there")
             self._check_patience(identity.number, loss)
+
+    def removed(self, raft: Raft, member_id: int) -> None:
+        """J15: checks that a running member with a failing disk is removed only while all voters have good copies."""
+        number = raft.members[member_id][0].number if member_id in raft.members else 0
+        failing = self.has_failing_disk(number) and not self.is_named(number) and number in self._world.running()
+        if failing and not _voters(raft) <= self._world.good_copies(raft):
+            raise ViolationError(f"J15: {NAME}-{number} is removed, and a voter has no verified copy")
 
     def _check_replacement(self, old: Object, new: Object) -> None:
         """J1, J6: a member may be added to a cluster that has its desired size only if another one is lost."""
@@ -164,7 +176,7 @@ class Rules:
             return
         losses = {number: self.loss(number) for number in before}
         lost = [number for number, loss in losses.items() if loss]
-        if not lost and any(self.needs_new_disk(number) for number in before):
+        if any(map(self.has_failing_disk, before)) or (not lost and any(map(self.needs_new_disk, before))):
             return
         if any(self.must_be_vacated(number) and number not in world.running() for number in before):
             return  # that member is replaced regardless of other losses

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
 
@@ -231,6 +231,22 @@ class Life:
         if len(self.world.of(NODES)) > 1:
             self.world.remove_host(self._host(which))
 
+    def _report(self, which: int, **findings: Any) -> None:
+        disk = self.world.disks.get(self._claim_uid(which) or "")
+        if disk is not None and disk.identity is not None:
+            disk.integrity = replace(disk.integrity, **findings)
+
+    def _damage(self, which: int) -> None:
+        self._report(which, damage="a checksum failed")
+
+    def _damage_repeatedly(self, which: int) -> None:
+        self._report(which, damage="a checksum failed", repeated_damage=True)
+
+    def _repair_all(self, _: int) -> None:
+        for disk in self.world.disks.values():
+            if disk.integrity.damage:
+                disk.integrity = replace(disk.integrity, damage="", repairs=disk.integrity.repairs + 1)
+
     def _toggle_corrupt_alarm(self, _: int) -> None:
         self.world.alarms ^= {("CORRUPT", 0)}
 
@@ -313,6 +329,7 @@ class Life:
                 world.refusals.pop(uid)
         world.dead_hosts &= set(HOSTS) - {node["metadata"]["name"] for node in world.of(NODES)}
         world.bad_versions.clear()
+        self._repair_all(0)
         for node in world.of(NODES):
             node["spec"]["unschedulable"] = False
         for number in range(7 - len(world.of(NODES))):

@@ -76,6 +76,8 @@ class Raft:
     revision: int = 1
     """The current revision. Simulated clients write continuously while there is a leader."""
     writes_stopped: bool = False
+    verified: tuple[int, frozenset[int]] = (0, frozenset())
+    """The term of the last digest comparison, and the members that passed it."""
     quotas: dict[bytes, Quota] = field(default_factory=dict)
 
 
@@ -336,6 +338,11 @@ class World(Machines):
         """Returns the IDs of a cluster's running voters."""
         return self.live_ids(raft) & raft_voters(raft)
 
+    def good_copies(self, raft: Raft) -> frozenset[int]:
+        """Returns the IDs of a cluster's running members whose data is neither damaged nor diverged."""
+        good = (disk for disk in self.running().values() if not disk.integrity.damage and not disk.diverged)
+        return frozenset(disk.identity.member_id for disk in good if disk.identity) & frozenset(raft.members)
+
     def lasting_voters(self, raft: Raft) -> set[int]:
         """Returns the IDs of a cluster's running voters whose pods are not Terminating."""
         pods = {member: self.pod_of(raft.members[member][0].number) for member in self.live_voters(raft)}
@@ -449,6 +456,8 @@ class World(Machines):
         if raft.leader not in live:
             raft.leader, raft.term = min(live), raft.term + 1
             return
+        if raft.revision % 5 == 0:
+            raft.verified = raft.term, self.good_copies(raft)
         if raft.busy:
             raft.busy -= 1
             return

@@ -90,14 +90,22 @@ def named(spec: ClusterSpec, member: MemberView) -> bool:
     return member.entry.bound and member.entry.member_id in spec.replace_members
 
 
+def has_failing_disk(observed: Observed, member: MemberView) -> bool:
+    """Returns whether a member reports that its data was damaged repeatedly (J15)."""
+    report = observed.integrity.get(member.number)
+    return member.entry.bound and report is not None and report.repeated_damage
+
+
 def needs_new_disk(spec: ClusterSpec, observed: Observed, member: MemberView) -> ReplacementCause | None:
     """Returns the reason why a healthy member needs another disk, or None.
 
-    The member is listed in ``spec.replaceMembers``, or its disk is on a host to be vacated, has the wrong storage
-    class, or cannot be resized. No data is at risk, because the member is removed only when its replacement is serving.
+    The member is listed in ``spec.replaceMembers``, or its disk is failing, is on a host to be vacated, has the wrong
+    storage class, or cannot be resized. The member is removed only when its replacement is serving.
     """
     if named(spec, member):
         return ReplacementCause("OtherDisk", "it is listed in spec.replaceMembers")
+    if has_failing_disk(observed, member):
+        return ReplacementCause("OtherDisk", "its data was damaged repeatedly")
     claim = member.claim
     if claim is None or not claim.volume or not claim.size or not member.entry.bound:
         return None

@@ -121,6 +121,9 @@ def remove(view: ClusterView) -> Iterator[Action | Wait]:
         address = _leader_address(view)
         if conf.changing:
             yield Wait("Configuration", "waiting for a membership change to be committed")
+        elif view.awaits_verified_copies(member):
+            text = f"waiting for every voter to hold a verified copy of the data before removing {member.name}"
+            yield Wait("Replace", text, member.name)
         elif address:
             yield RemoveMember(member.number, member.name, address, conf.index, member.entry.member_id)
 

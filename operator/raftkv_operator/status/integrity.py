@@ -1,0 +1,51 @@
+"""Reports damaged data, repairs, divergence and overdue scrubs. The members detect and repair damage themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from raftkv_operator.api.wording import count
+from raftkv_operator.observe.admin_types import Integrity
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.condition import Condition
+
+DATA_INTACT: Final = "DataIntact"
+DATA_CONSISTENT: Final = "DataConsistent"
+DATA_SCRUBBED: Final = "DataScrubbed"
+TYPES: Final = (DATA_INTACT, DATA_CONSISTENT, DATA_SCRUBBED)
+_BY_SEVERITY: Final = ("RepairFailed", "DataDamaged", "RepeatedDamage")
+
+
+def conditions(observed: Observed) -> Iterator[Condition]:
+    """Yields the conditions that are False."""
+    reports = {f"{observed.name}-{number}": report for number, report in sorted(observed.integrity.items())}
+    if found := [problem for name, report in reports.items() if (problem := _damage(name, report))]:
+        reason = min((reason for reason, _ in found), key=_BY_SEVERITY.index)
+        yield Condition(DATA_INTACT, "False", reason, ". ".join(text for _, text in found))
+    if divergence := next((report.divergence for report in reports.values() if report.divergence), ""):
+        text = f"members hold different data, and none is overwritten automatically: {divergence}"
+        yield Condition(DATA_CONSISTENT, "False", "MembersDiverged", text)
+    if overdue := ", ".join(name for name, report in reports.items() if report.scrub_overdue):
+        text = f"the scrub of {overdue} is overdue, so damage may go unnoticed. Check the member's log and disk speed"
+        yield Condition(DATA_SCRUBBED, "False", "ScrubOverdue", text)
+
+
+def _damage(name: str, report: Integrity) -> tuple[str, str] | None:
+    if report.repair_error:
+        return "RepairFailed", f"{name} cannot repair its damaged data ({report.damage}): {report.repair_error}"
+    if report.damage:
+        return "DataDamaged", f"{name} is repairing damaged data: {report.damage}"
+    if report.repeated_damage:
+        plan = "It is replaced once the other members are healthy and hold a verified copy"
+        return "RepeatedDamage", f"{name} had damaged data repeatedly. {plan}"
+    return None
+
+
+def repairs(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[str]:
+    """Yields an Event message for each member that has finished a repair since ``old``."""
+    before = {member["name"]: member.get("repairs", 0) for member in old.get("members", ())}
+    for member in status.get("members", ()):
+        name, total = member["name"], member.get("repairs", 0)
+        if total > before.get(name, total):
+            yield f"{name} has repaired damaged data ({count(total, 'repair')} on this disk)"

@@ -1,0 +1,104 @@
+"""Damaged data is reported, and a member that is damaged repeatedly is replaced (J15)."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+from raftkv_node.pb import admin_pb2
+from raftkv_operator.clients.members import _integrity
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.observe.admin_types import Integrity, NodePhase, NodeView
+
+from tests.support.fixed_seeds import choose_seed
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.log_buffers import numbers, run
+from tests.support.operator.state_machine import Life
+from tests.support.operator.world import ViolationError, World, settled
+
+DAMAGED = Integrity(damage="the checksum of revision 7 failed")
+FAILING = Integrity(repairs=3, repeated_damage=True)
+EVENTS = ("damage", "damage_repeatedly", "repair_all", "kill_pod", "fail", "heal", "scale", "annotate", "crash_after")
+
+
+def _warnings(world: World) -> list[str]:
+    return [event["reason"] for event in world.events if event["type"] == "Warning"]
+
+
+def test_each_finding_has_a_condition_and_one_event() -> None:
+    world = settled(3)
+    for report, condition, reason in (
+        (DAMAGED, "DataIntact", "DataDamaged"),
+        (replace(DAMAGED, repair_error="no good copy; restore a backup"), "DataIntact", "RepairFailed"),
+        (Integrity(repairs=1, scrub_overdue=True), "DataScrubbed", "ScrubOverdue"),
+    ):
+        world.running()[2].integrity = report
+        run(world, 3)
+        assert world.condition(condition)["reason"] == reason and "demo-2" in world.status["message"]
+    world.running()[2].integrity, world.running()[3].diverged = Integrity(repairs=1), True
+    run(world, 12)
+    assert _warnings(world) == ["DataDamaged", "RepairFailed", "ScrubOverdue", "DataRepaired", "MembersDiverged"]
+    assert [c["type"] for c in world.status["conditions"] if c["type"].startswith("Data")] == ["DataConsistent"]
+    world.end_pod(world.pod_of(2))
+    world.settle()
+    assert _warnings(world).count("DataRepaired") == 1 and numbers(world) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("obstacle", ["damage", "divergence"])
+def test_a_failing_leader_is_replaced_once_the_others_hold_verified_copies(obstacle: str) -> None:
+    world = settled(3)
+    leader = int(world.status["leader"].rpartition("-")[2])
+    other = world.running()[leader % 3 + 1]
+    other.integrity, other.diverged = (DAMAGED, False) if obstacle == "damage" else (Integrity(), True)
+    world.running()[leader].integrity = FAILING
+    run(world, 12)
+    assert numbers(world) == [1, 2, 3]
+    other.integrity, other.diverged = Integrity(), False
+    for _ in range(50):
+        run(world, 1)
+        assert len(world.running()) >= 3
+    assert set(numbers(world)) == {1, 2, 3, 4} - {leader}
+    world.check_settled()
+
+
+def test_damage_during_a_replacement_keeps_the_old_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = settled(3)
+    world.running()[1].integrity = FAILING
+    run(world, 9)
+    world.running()[2].integrity = DAMAGED
+    run(world, 35)
+    assert numbers(world) == [1, 2, 3, 4]
+    monkeypatch.setattr(ClusterView, "awaits_verified_copies", lambda *_: False)
+    with pytest.raises(ViolationError, match="J15"):
+        run(world, 3)
+
+
+def test_members_that_repair_before_they_start_are_reported_and_are_no_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def describe(*_: object) -> NodeView:
+        report = _integrity(admin_pb2.Integrity(damage="a page is zeroed", repeated_damage=True))
+        return NodeView(NodePhase(admin_pb2.PHASE_UNSPECIFIED), 0, "", integrity=report)
+
+    world = settled(3)
+    monkeypatch.setattr(FakeMembers, "describe", describe)
+    run(world, 3)
+    world.tick(3600)
+    run(world, 3)
+    assert "a page is zeroed" in world.condition("DataIntact")["message"]
+    assert world.status["quorum"] == "Lost" and numbers(world) == [1, 2, 3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("history", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 40))])
+def test_no_failing_disk_remains_after_a_random_history(history: int) -> None:
+    chance = random.Random(choose_seed() + history)
+    world = settled(chance.randint(2, 4))
+    life = Life(world, world.operator())
+    for event in ("damage_repeatedly", *chance.choices(EVENTS, k=9)):
+        life.do((event, chance.randint(1, 4)))
+        life.do(("pass", chance.randint(1, 12)))
+    for _ in range(5):
+        life.leave_alone()  # the operator rests until the leader has compared the digests again
+        if not any(map(world.rules.has_failing_disk, numbers(world))):
+            return
+    pytest.fail(world.status["message"])
