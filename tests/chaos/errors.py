@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from grpc import StatusCode
-from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.services.locks import SESSION_EXPIRED
+from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.store import errors
 
 from tests.chaos.configuration import Epoch

@@ -16,7 +16,7 @@ from raftkv_node.adr import next_generation
 from raftkv_node.server.consensus import replica as replica_module
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.peers import generations as openings_module
-from raftkv_node.server.services import kv as kv_module
+from raftkv_node.server.services import reads as read_service_module
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.store.backend import snapshot as snapshot_module
@@ -57,7 +57,7 @@ def installed(world: SimulatedWorld) -> Iterator[None]:
         sending_module: SMALL_TRANSFERS,
         receiving_module: {"CHUNK_BYTES": CHUNK_BYTES, "QUEUE_BYTES": 4 * CHUNK_BYTES},
         snapshot_module: {"PIECE_BYTES": CHUNK_BYTES // 2, "SINK_BYTES": 2 * CHUNK_BYTES},
-        kv_module: {"monotonic": world.clock, "READS_PER_SLICE": 1},
+        read_service_module: {"monotonic": world.clock, "READS_PER_SLICE": 1},
         identities: {"Files": lambda: world.starting.files},
         openings_module: {"Files": lambda: world.starting.files},
         next_generation: {

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import random
 
-from raftkv_node.server.services import cold_reads, kv
+from raftkv_node.server.services import reads, worker_reads
 from raftkv_node.store import budget
 
 from tests.support.combined import coverage, thresholds
 
 
 def test_thresholds_are_shrunk_in_importing_modules_and_restored() -> None:
-    original, values = cold_reads.SMALL_RESPONSE_BYTES, thresholds.draw(random.Random(1), share=1.0)
+    original, values = worker_reads.SMALL_RESPONSE_BYTES, thresholds.draw(random.Random(1), share=1.0)
     with thresholds.shrunk(values):
-        assert values["server.services.cold_reads.SMALL_RESPONSE_BYTES"] == kv.SMALL_RESPONSE_BYTES < original
-    assert original == kv.SMALL_RESPONSE_BYTES == cold_reads.SMALL_RESPONSE_BYTES
+        assert values["server.services.worker_reads.SMALL_RESPONSE_BYTES"] == reads.SMALL_RESPONSE_BYTES < original
+    assert original == reads.SMALL_RESPONSE_BYTES == worker_reads.SMALL_RESPONSE_BYTES
 
 
 def test_a_probe_counts_only_real_pauses() -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.services.large_reads import EXCEEDS_MEMORY
+from raftkv_node.server.services.worker_reads import EXCEEDS_MEMORY
 
 from tests.support.server.containers import limited_cluster
 from tests.support.server.processes import channel, wait_until

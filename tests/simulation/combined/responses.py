@@ -13,8 +13,8 @@ from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
 from raftkv_node.server.member.member import WAS_REMOVED
 from raftkv_node.server.node.state import INITIAL_CHECK_PENDING
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
-from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.services.locks import SESSION_EXPIRED
+from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.store import EtcdError, errors
 from raftkv_node.store.validate import is_read_only
 

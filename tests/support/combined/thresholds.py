@@ -51,7 +51,7 @@ THRESHOLDS: Mapping[str, Mapping[str, tuple[float, ...]]] = {
         "server.consensus.prefetch.MAX_PREFETCH_ENTRIES": (2, 8),
     },
     "responses in parts": {
-        "server.services.cold_reads.SMALL_RESPONSE_BYTES": (256, 4 * KIB),
+        "server.services.worker_reads.SMALL_RESPONSE_BYTES": (256, 4 * KIB),
         "server.streams.range_streams.TOTAL_CHUNK_BYTES": (4 * KIB, 32 * KIB),
         "server.streams.range_streams.MIN_CHUNK_BYTES": (KIB,),
         "store.reads.range_stream.FIRST_KEYS": (1, 3),

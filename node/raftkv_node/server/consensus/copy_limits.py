@@ -39,7 +39,8 @@ class CopyLimits:
         self._quota = quota
         self._writes = writes
         self._max_request_bytes = config.max_request_bytes
-        budget_bytes = MemoryBudget.for_limit(config.memory_limit).read_bytes // 2 or store.quota_bytes
+        memory = MemoryBudget.for_limit(config.memory_limit)
+        budget_bytes = memory.read_bytes // 2 if memory.limit_bytes else store.quota_bytes
         self._max_entry_bytes = max(budget_bytes, config.max_request_bytes)
         """The maximum that one entry copies. The backend holds and commits an entry as a whole (D13), which takes
         about five times its size together with the prefetched values and the previous entry."""

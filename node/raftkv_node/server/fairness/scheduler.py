@@ -11,7 +11,6 @@ from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.large_txns import LargeTxns
 from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.fairness.rate_limits import RateLimits
-from raftkv_node.server.fairness.unread import UnreadResponses
 from raftkv_node.server.fairness.writes import FairWrites
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Fail
@@ -35,7 +34,6 @@ class Scheduler:
     ) -> None:
         self.queues = queues
         self.clients = queues.clients
-        self.unread = UnreadResponses(queues.clients, memory)
         self.jobs = ClientJobs(workers.submit, queues, clock)
         self.large_txns = LargeTxns(config, self.jobs, workers.done.append, fail, memory.waiting_write_bytes, clock)
         self.rate_limits = RateLimits(config, queues, fail, clock)

@@ -277,9 +277,8 @@ class Node(NodeState):
     def _cancel(self, call_ids: set[int]) -> None:
         """Drops the waiting calls that their clients have cancelled in this turn."""
         self.queues.cancel(call_ids)
-        if self.member is not None and self.frontend is not None and self.services is not None:
+        if self.member is not None and self.services is not None:
             self.member.writes.cancel(call_ids)
-            self.frontend.kv.cancel(call_ids)
             self.services.auth_gate.cancel(call_ids)
             self.services.passwords.cancel(call_ids)
         call_ids.clear()

@@ -38,3 +38,13 @@ def fault_guard(method: int, respond: Callable[[EtcdError], object]) -> Iterator
     except REQUEST_FAULTS as error:
         respond(INTERNAL_FAULT)
         raise RequestFault(method, error) from error
+
+
+@contextmanager
+def read_guard(method: int, respond: Callable[[EtcdError], object]) -> Iterator[None]:
+    """A `fault_guard` that also passes an `EtcdError` to `respond`. Every read of keys on a worker runs inside it."""
+    with fault_guard(method, respond):
+        try:
+            yield
+        except EtcdError as error:
+            respond(error.fresh())

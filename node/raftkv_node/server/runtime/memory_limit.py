@@ -55,8 +55,8 @@ class MemoryBudget:
     """The chunks of all ranges that are read in parts."""
     unread_response_bytes: int = 256 << 20
     """Unsent responses, above which further large responses are sent in parts or wait."""
-    read_bytes: int = 0
-    """Memory of all reads that workers are building responses for. 0 means unlimited."""
+    read_bytes: int = _UNLIMITED_BYTES
+    """Memory of all reads that workers are building responses for."""
     kept_free_bytes: int = KEPT_FREE_BYTES
     """Free memory that the allocator keeps for each thread."""
 

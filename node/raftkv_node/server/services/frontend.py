@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from queue import Full
 from typing import Any, Final
 
 from raftkv_node.api.errors import NO_LEADER, STOPPED, TIMEOUT, TIMEOUT_LEADER_FAILURE
@@ -17,9 +16,11 @@ from raftkv_node.server.runtime.client_streams import ClientStreams
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.kv import KVService
-from raftkv_node.server.streams.chunked_ranges import ChunkedRanges, ChunkTransport
+from raftkv_node.server.services.reads import ReadService
+from raftkv_node.server.services.worker_reads import WorkerReads
+from raftkv_node.server.streams.chunked_ranges import ChunkedRanges
 from raftkv_node.server.streams.multi_step_calls import MultiStepCalls
-from raftkv_node.server.streams.range_streams import RangeStreams
+from raftkv_node.server.streams.range_streams import ChunkTransport, RangeStreams
 from raftkv_node.server.streams.watches import Watches
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.errors import EtcdError
@@ -35,7 +36,7 @@ class Frontend(Listener):
     def __init__(
         self, member: Member, engine: ChunkTransport, queues: Queues, answers: Responses, workers: Workers
     ) -> None:
-        config, store, metrics, memory = member.config, member.store, member.metrics, member.memory
+        config, store, memory = member.config, member.store, member.memory
         self._member = member
         self._answers = answers
         self.scheduler = Scheduler(config, member.writes, queues, memory, self._fail, workers, member.clock)
@@ -45,14 +46,16 @@ class Frontend(Listener):
             store, engine, workers, jobs, limit_rate, limit_bytes, progress_seconds, memory.watcher_bytes
         )
         self.range_streams = RangeStreams(
-            store, member.reads, engine, workers, metrics, limit_bytes, jobs=jobs, memory=memory, limit_rate=limit_rate
+            store, engine, workers, jobs, memory, limit_bytes, member.clock, member.reads, limit_rate
         )
-        self.chunked_ranges = ChunkedRanges(store, engine, workers, limit_bytes, jobs=jobs, memory=memory)
+        self.chunked_ranges = ChunkedRanges(store, engine, workers, jobs, memory, limit_bytes, member.clock)
         self.multi_step_calls = MultiStepCalls(workers, queues.clients, memory.watcher_bytes)
         self.keep_alives = KeepAlives(
             store, member.lessor, member.ask_leader, engine, queues.clients, config.request_timeout_seconds
         )
-        self.kv = KVService(member, self.scheduler, self.chunked_ranges, answers, workers)
+        self._worker_reads = WorkerReads(memory, jobs, workers, answers, self.chunked_ranges, member.clock)
+        self._reads = ReadService(store, queues, self._worker_reads, answers)
+        self.kv = KVService(member, self.scheduler, self._reads, answers)
         self._streams: list[ClientStreams[Any]] = [
             self.keep_alives,
             self.watches,
@@ -67,7 +70,8 @@ class Frontend(Listener):
         self.keep_alives.advance(now)
         writes.release(now)
         work_left = self._member.advance(now, self)
-        if self.kv.reads_left and self.kv.serve(self._member.clock() + READ_BUDGET_SECONDS):
+        reads = self._reads
+        if reads.reads_left and reads.serve(self._member.clock() + READ_BUDGET_SECONDS, self.scheduler.reads_yield):
             return True
         return work_left or writes.may_release(now)
 
@@ -76,7 +80,7 @@ class Frontend(Listener):
         member = self._member
         member.tick(now)
         self.scheduler.tick(now, member.store.revision)
-        self.kv.tick()
+        self._worker_reads.advance()
         self.keep_alives.tick(now)
         self.watches.tick(now)
         self.watches.short_replays = self.scheduler.reads_yield
@@ -87,7 +91,8 @@ class Frontend(Listener):
                 streams.cancel_without_leader(NO_LEADER)
 
     def stream_closed(self, call_id: int) -> None:
-        """Handles the end of a call, if it is one of this member's streams."""
+        """Handles the end of a call, if it is a stream or a read on a worker."""
+        self._worker_reads.cancel(call_id)
         for streams in self._streams:
             streams.closed(call_id)
 
@@ -130,12 +135,7 @@ class Frontend(Listener):
         self.watches.hub.restored(old_revision)
 
     def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage) -> None:
-        read = self._member.store.start_deferred(response)
-        try:
-            self.kv.large_reads.submit(method, call_id, read)
-        except Full:
-            read.close()
-            self._answers.error(call_id, TIMEOUT)  # The write is applied, so the error must not suggest a rejection.
+        self._worker_reads.submit(method, call_id, self._member.store.start_deferred(response))
 
     def close_streams(self, error: EtcdError) -> None:
         for streams in self._streams:

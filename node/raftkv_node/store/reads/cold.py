@@ -144,6 +144,7 @@ class ColdKeys(ColdRead):
             remaining = rids
             while remaining:
                 records = view.fetch(remaining, PART_BYTES)
+                view.charge(len(records), sum(map(len, records)))
                 remaining = remaining[len(records) :]
                 yield [one_record_response(header, record) for record in records]
 

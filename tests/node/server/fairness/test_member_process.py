@@ -15,7 +15,7 @@ from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.flags import parse_endpoints
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
-from raftkv_node.server.services.large_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
+from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.streams.watches import cancel_reason
 
 from tests.support.machine import memory_bytes

@@ -12,7 +12,7 @@ from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.queues import Queues
-from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.streams import range_streams
 from raftkv_node.server.streams.range_streams import MAX_OPEN_STREAMS, MAX_RANGE_STREAMS, RangeStreams
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
@@ -37,7 +37,9 @@ class Server:
         transport: Any = self
         self._workers = workers
         jobs = ClientJobs(workers.submit, Queues(clients), lambda: 0.0)
-        self.streams = RangeStreams(store, Reads(1), transport, workers, Metrics(), 100, lambda: 0.0, jobs)
+        self.streams = RangeStreams(
+            store, transport, workers, jobs, DEFAULT_BUDGET, 100, lambda: 0.0, Reads(1), lambda *_: True
+        )
 
     def stream_send(self, messages: Sequence[tuple[int, bytes]]) -> list[int]:
         self.started += [call_id for call_id, _ in messages]

@@ -59,7 +59,7 @@ def writes_in_first_entry(store: Store, method: int, request: Any) -> int:
     scheduler = Scheduler(config, writes, new_queues(), DEFAULT_BUDGET, lambda *_: None, workers, lambda: 0.0)
     member: Any = SimpleNamespace(store=store, memory=DEFAULT_BUDGET, config=config, metrics=metrics)
     member.overloaded, member.applier, member.random = False, SimpleNamespace(), random.Random(0)
-    kv = KVService(member, scheduler, engine, Responses(engine), workers)
+    kv = KVService(member, scheduler, engine, Responses(engine))
     kv.handle(Calls(method, list(range(1, 2001)), [request.SerializeToString()] * 2000, 1.0))
     scheduler.writes.release(1.0)
     return len(writes.take(1.0).call_ids)

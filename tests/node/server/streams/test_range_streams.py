@@ -11,8 +11,9 @@ from raftkv_node.api.errors import NO_LEADER, STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.consensus.reads import Reads
-from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import range_streams
 from raftkv_node.server.streams.range_streams import RangeStreams
@@ -22,6 +23,7 @@ from raftkv_node.store.errors import COMPACTED, MALFORMED_REQUEST, TOO_MANY_REQU
 from raftkv_node.store.mvcc.cursor import Cursor
 
 from tests.support.machine import memory_bytes
+from tests.support.server.connections import new_queues
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
 
 PIECE_BYTES = 1000
@@ -56,10 +58,19 @@ class Server:
         self.transport = Transport()
         self.workers = Workers(0, lambda: None)
         self.reads = Reads(7.0)
-        self.metrics = Metrics()
+        jobs = ClientJobs(self.workers.submit, new_queues(), lambda: 0.0)
+        self.metrics = jobs.clients.metrics
         self.now = 0.0
         self.streams = RangeStreams(
-            self.store, self.reads, self.transport, self.workers, self.metrics, PIECE_BYTES, lambda: self.now
+            self.store,
+            self.transport,
+            self.workers,
+            jobs,
+            DEFAULT_BUDGET,
+            PIECE_BYTES,
+            lambda: self.now,
+            self.reads,
+            lambda *_: True,
         )
 
     def apply(self, kind: int, request: rpc_pb2.PutRequest | rpc_pb2.CompactionRequest) -> None:
@@ -194,7 +205,7 @@ def test_requests_that_are_refused(server: Server) -> None:
 def test_200_streams_at_once_wait_for_a_slot_and_all_succeed(server: Server) -> None:
     for call_id in range(200):
         server.open(call_id)
-    assert server.workers._queue.qsize() == range_streams.MAX_RANGE_STREAMS
+    assert server.streams.waiting.length == 200 - range_streams.MAX_RANGE_STREAMS
     server.work(10_000)
     assert server.transport.ended == dict.fromkeys(range(200), (0, ""))
     assert list(server.transport.sent) == list(range(200)), "they start in order of arrival"
@@ -202,7 +213,7 @@ def test_200_streams_at_once_wait_for_a_slot_and_all_succeed(server: Server) -> 
 
 
 def test_the_number_of_waiting_streams_is_bounded(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
+    monkeypatch.setattr(RangeStreams, "slots", 1)
     monkeypatch.setattr(range_streams, "MAX_OPEN_STREAMS", 3)
     for call_id in (1, 2, 3):
         server.open(call_id)
@@ -214,7 +225,7 @@ def test_the_number_of_waiting_streams_is_bounded(server: Server, monkeypatch: p
 
 
 def test_cancelled_streams_leave_their_slots_and_the_queue(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
+    monkeypatch.setattr(RangeStreams, "slots", 1)
     for call_id in (1, 2, 3):
         server.open(call_id)
     assert server.streams.closed(2) and server.streams.closed(1)
@@ -227,7 +238,7 @@ def test_cancelled_streams_leave_their_slots_and_the_queue(server: Server, monke
 def test_a_stream_without_a_request_holds_no_slot_and_is_evicted_at_the_limit(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
+    monkeypatch.setattr(RangeStreams, "slots", 1)
     monkeypatch.setattr(range_streams, "MAX_OPEN_STREAMS", 2)
     server.streams.open(1, False)
     server.open(2)
@@ -242,7 +253,7 @@ def test_a_stream_without_a_request_holds_no_slot_and_is_evicted_at_the_limit(
 def test_a_waiting_stream_evicts_the_one_that_is_stalled_for_longest(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 2)
+    monkeypatch.setattr(RangeStreams, "slots", 2)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in (1, 2, 3):
         server.open(call_id)
@@ -302,7 +313,7 @@ def test_many_streams_have_small_pieces(server: Server, monkeypatch: pytest.Monk
 
 
 def test_a_stream_that_waits_for_the_server_keeps_its_place(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
+    monkeypatch.setattr(RangeStreams, "slots", 1)
     server.open(1)  # its piece is ordered, and no worker has the time
     server.now = 10 * range_streams.STALL_SECONDS
     server.open(2)

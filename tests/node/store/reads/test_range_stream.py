@@ -126,6 +126,16 @@ def test_what_is_refused() -> None:
         assert refusal(**{name: 1}) == filters
 
 
+def test_a_stream_with_a_sort_target_but_no_order_returns_each_key_once_in_key_order(driver: Driver) -> None:
+    keys = [b"k%02d" % number for number in range(30)]
+    for key in reversed(keys):
+        driver.put(key)
+    reader = Reader(driver, Range(key=b"k", range_end=b"l", sort_target=Range.MOD, limit=25), 100)
+    while reader.read(driver):
+        pass
+    assert ([kv.key for kv in reader.merged.kvs], reader.merged.more) == (keys[:25], True)
+
+
 def test_revisions_that_are_not_there(driver: Driver) -> None:
     driver.put(b"a")
     with pytest.raises(EtcdError) as refused:
