@@ -7,14 +7,16 @@ import fcntl
 import hashlib
 import io
 import json
+import mmap
 import os
 import signal
 import urllib.request
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -26,10 +28,11 @@ from raftkv_node.server.services.snapshot_save import CLIENT_STALLED, DIRECTORY,
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.backend.defragment import _locked
 from raftkv_node.store.backend.install import BACKEND
-from raftkv_node.store.errors import TOO_MANY_REQUESTS
+from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 from tests.support.server.processes import Cluster, NodeProcess, cluster, free_ports, wait_until
 from tests.support.server.users import Client
+from tests.support.store.driver import Driver
 
 VALUES = 48
 """Megabytes in the database. They must exceed all buffers between the subprocess and a client that does not read."""
@@ -138,7 +141,7 @@ def test_a_cancellation_kills_a_subprocess_that_has_produced_nothing_yet(three: 
 
 def test_a_download_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: Path) -> None:
     builder = snapshot_save._Builder(tmp_path)
-    builder.start(cast(Any, SimpleNamespace(path=tmp_path, size_bytes=1000, map_bytes=3000)))
+    builder.start(cast(Any, Mock(path=tmp_path, committed_index=0, size_bytes=1000, map_bytes=3000)))
     builder.close()
     ended: dict[int, object] = {}
     store = SimpleNamespace(db_size_bytes=2000)
@@ -209,3 +212,21 @@ def test_a_stalled_client_is_disconnected(monkeypatch: pytest.MonkeyPatch, tmp_p
     now[0] += MAX_STALL_SECONDS
     service.tick()
     assert answers == [CLIENT_STALLED]
+
+
+@pytest.mark.parametrize("zeroes_page", [False, True], ids=["changed value", "page that crashes LMDB"])
+def test_d19_a_backup_of_damaged_data_fails_and_the_member_records_the_damage(tmp_path, monkeypatch, zeroes_page):
+    monkeypatch.chdir(tmp_path)  # The subprocess may dump core.
+    with closing(Driver(tmp_path / "backend")) as driver, closing(snapshot_save._Builder(driver.path)) as builder:
+        driver.store.backend.store_checksums()
+        for i in range(100):
+            driver.put(b"k", b"value %d" % i + bytes(mmap.PAGESIZE // 8))
+        driver.commit()
+        with (driver.path / "data.mdb").open("r+b") as file:
+            offset = file.read().index(b"value 50")
+            file.seek(offset - offset % mmap.PAGESIZE if zeroes_page else offset)
+            file.write(bytes(mmap.PAGESIZE if zeroes_page else 1))
+        builder.start(driver.store.backend)
+        with pytest.raises(EtcdError, match="cannot create the snapshot"):
+            builder.read_size()
+        assert driver.store.backend.damage is not None

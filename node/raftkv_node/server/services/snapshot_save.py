@@ -35,8 +35,10 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.damage import Damage
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.install import BACKEND
+from raftkv_node.store.backend.scrub import find_damage
 from raftkv_node.store.backend.snapshot import max_backend_bytes
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError, StoreDamaged
+from raftkv_node.store.verify import CRASH_SIGNALS
 
 DIRECTORY: Final = "saving"
 """Subdirectory of the data directory in which release 0.2.0 built snapshot files. It is deleted at startup."""
@@ -245,11 +247,12 @@ class _Builder:
         self.max_backend_bytes = sys.maxsize
         """The size to which the backend's file may grow while the subprocess holds its read transaction."""
         self._process: subprocess.Popen[bytes] | None = None
+        self._source: Backend | None = None
         self._damage: Damage | None = None
 
     def start(self, backend: Backend) -> bytes:
         self.max_backend_bytes = max_backend_bytes(backend)
-        self._damage = backend.database.damage
+        self._source, self._damage = backend, backend.database.damage
         command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(backend.committed_index)]
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self._process = process
@@ -282,6 +285,9 @@ class _Builder:
         reason = lines[-1] if lines else f"its process exited with code {self._process.wait()}"
         if self._process.wait() == EXIT_CORRUPT and self._damage is not None:
             self._damage.report(StoreDamaged(reason))
+        elif -self._process.wait() in CRASH_SIGNALS and self._source is not None:
+            with suppress(lmdb.Error):  # the backend is already closed
+                find_damage(self._source)  # A crash is no evidence (D24), but backups must not fail until a scrub.
         return EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {reason}")
 
     def kill(self) -> None:
