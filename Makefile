@@ -361,10 +361,11 @@ cluster-down: venv
 ##@ Benchmarks (docs/internals/performance.md)
 
 ## Compare RaftKV with etcd on each benchmark target. This takes about 30 minutes.
-## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY
-## ROWS=media compares the log buffer media. ROWS=large measures large databases of pods.
+## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY BASELINE=OTHER/build/compiled/bin/raftkv
+## ROWS=everyday measures small, lightly loaded clusters. ROWS=media compares the log buffer media. ROWS=large measures large databases of pods.
 bench: compiled
-	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE)) \
+	  $(if $(BASELINE),--baseline $(BASELINE))
 
 ## Measure memory, restart, catch-up, compaction, backup and restore with large databases, beside etcd.
 ## GIGABYTES=1,10 MEMBERS=3 MEMORY_LIMIT=1Gi NO_BACKUP=1 ONLY=raftkv|etcd ETCD=BINARY

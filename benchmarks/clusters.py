@@ -197,6 +197,10 @@ class Cluster(processes.Cluster):
         """CPU time of all members so far."""
         return sum(m.cpu_seconds() for m in self.members)
 
+    def written_bytes(self) -> int:
+        """The number of bytes that all members have written to disk."""
+        return sum(m.written_bytes() for m in self.members)
+
     def resident_bytes(self, *, shared: bool = True) -> int:
         """Resident memory of all members."""
         return sum(m.resident_bytes(shared=shared) for m in self.members)

@@ -1,12 +1,14 @@
 """Measures RaftKV against its benchmark targets, alternating with etcd on one machine and with one load generator.
 
-Each kind of cluster is started fresh for each stage of each round, in alternation (A B A B), so that background load
+The kinds of clusters run each stage in alternation (A B A B), usually on a fresh cluster, so that background load
 affects all equally. A result is the median over the rounds, with its spread. A verdict uses the ratio of the medians.
 Each column has a durability level, which names the worst failure that an acknowledged write survives. Only equal
 guarantees are comparable.
 
     make bench                            the default rows, which take half an hour on a quiet two-core machine
-    make bench ROWS=puts-1000,one-client  selected rows; ROWS=all for all rows; ROUNDS=5 for more rounds
+    make bench ROWS=puts-1000,one-client  selected rows, in five rounds; ROWS=all for all rows
+    make bench ROWS=everyday              small and lightly loaded clusters, where etcd is closest
+    make bench BASELINE=DIR/bin/raftkv    compares with another build of RaftKV
     make bench ETCD=/path/to/etcd         compares with that binary instead of Debian's
     python -m benchmarks.compare_with_etcd --list      lists the rows' names
 
@@ -25,21 +27,25 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field, replace
+from itertools import product
 from pathlib import Path
 from typing import Any
 
-from benchmarks.clusters import interrupt_on_sigterm
+from benchmarks.clusters import command_of, interrupt_on_sigterm
 from benchmarks.engine_baseline import format_baseline, measure_baseline
 from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
-from benchmarks.stages import Wanted
+from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Row, Setup
-from benchmarks.targets import COLUMNS, ROWS, STAGES, chosen
+from benchmarks.targets import BASELINE_ROWS, COLUMNS, ROWS, STAGES, chosen
+from tests.support.server.processes import RAFTKV
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
 _ROUNDS = 2
+_NAMED_ROUNDS = 5
 _FACTORS = {"ms": 1e3, "MiB": 1 / (1 << 20)}
 """Factors that convert a stage's measurement to the unit of a row."""
 
@@ -119,27 +125,58 @@ def measure(rows: list[Row], setup: Setup, rounds: int, scale: float, results: R
         stage = STAGES[stage_name]
         of_stage = [row for row in rows if row.stage == stage_name]
         columns = list(dict.fromkeys(column for row in of_stage for column in row.columns))
-        for number in range(min(rounds, stage.rounds or rounds)):
-            for column in columns:
-                figures = frozenset(row.figure for row in of_stage if column in row.columns)
+        wanted = {
+            column: Wanted(frozenset(row.figure for row in of_stage if column in row.columns), scale)
+            for column in columns
+        }
+        running: dict[str, Iterator[Figures]] = {}
+        with contextlib.ExitStack() as stack:
+            for number, column in product(range(min(rounds, stage.rounds or rounds)), columns):
                 print(f"{stage_name}, round {number + 1}: {column or 'no cluster'}", file=sys.stderr, flush=True)
-                wanted = Wanted(figures, scale)
+                if column not in running:
+                    started = _rounds(stage_name, column, setup, wanted[column], results)
+                    running[column] = stack.enter_context(contextlib.closing(started))
                 try:
-                    results.add(stage_name, column, _one(stage_name, column, setup, wanted, results))
+                    results.add(stage_name, column, next(running[column]))
                 except Exception as error:  # no error should prevent the other stages
+                    del running[column]
                     results.failures.append(f"{stage_name}, {column}: {error!r}")
                     print(f"  failed: {error!r}", file=sys.stderr, flush=True)
-                results.failures += [f"{stage_name}, {column}: {note}" for note in wanted.notes]
+                results.failures += [f"{stage_name}, {column}: {note}" for note in wanted[column].notes]
+                wanted[column].notes.clear()
 
 
-def _one(stage_name: str, column: str, setup: Setup, wanted: Wanted, results: Results) -> dict[str, float]:
+def _rounds(
+    stage_name: str, column: str, setup: Setup, wanted: Wanted, results: Results
+) -> Generator[Figures, None, None]:
+    """Yields a column's figures, round after round. Only a stage with `repeat` keeps its cluster between rounds."""
     stage = STAGES[stage_name]
-    if stage.alone is not None:
-        return stage.alone(setup)
-    assert stage.measure is not None
-    with COLUMNS[column].make(setup) as cluster:
-        results.take_levels(stage_name, column, cluster.durability_levels())
-        return stage.measure(setup)(cluster, wanted)
+    while stage.alone is not None:
+        yield stage.alone(setup)
+    while True:
+        with COLUMNS[column].make(setup) as cluster:
+            results.take_levels(stage_name, column, cluster.durability_levels())
+            if stage.repeat is not None:
+                yield from stage.repeat(setup, cluster, wanted)
+            assert stage.measure is not None
+            figures = stage.measure(setup)(cluster, wanted)
+        yield figures
+
+
+def baseline_version(baseline: Path | None) -> str:
+    """Returns the baseline build's version. Raises `ValueError` unless both builds are compiled, or neither."""
+    if baseline is None:
+        raise ValueError("the baseline rows require BASELINE, for example ../other/build/compiled/bin/raftkv")
+    try:
+        theirs, ours = (
+            subprocess.check_output([*one, "--version"], text=True, timeout=60).strip()
+            for one in (command_of(baseline), [RAFTKV])
+        )
+    except (OSError, subprocess.SubprocessError) as error:
+        raise ValueError(f"BASELINE={baseline} cannot be run: {error}") from error
+    if ("compiled" in theirs) != ("compiled" in ours):
+        raise ValueError(f"the baseline is {theirs}, but this build is {ours}; run `make compiled` in both checkouts")
+    return theirs
 
 
 def _format_samples(values: list[float], unit: str) -> str:
@@ -276,8 +313,13 @@ def _save(
 def main() -> int:
     """Prints the table. Returns 0 if all targets are met, 1 if some are missed, and 2 if some could not be measured."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", default="", help="comma-separated names of rows or groups: all, media, large")
-    parser.add_argument("--rounds", type=int, default=_ROUNDS, help=f"maximum number of rounds (default: {_ROUNDS})")
+    parser.add_argument(
+        "--rows", default="", help="comma-separated names of rows or groups: all, everyday, baseline, media, large"
+    )
+    parser.add_argument(
+        "--rounds", type=int, help=f"maximum number of rounds (default: {_ROUNDS}, or {_NAMED_ROUNDS} with --rows)"
+    )
+    parser.add_argument("--baseline", type=Path, help="bin/raftkv of the build that the baseline rows compare with")
     parser.add_argument(
         "--scale", type=float, default=1.0, help="factor for call and key counts; below 1 for a trial run"
     )
@@ -291,13 +333,17 @@ def main() -> int:
         )
         return 0
     try:
-        rows = chosen(options.rows)
-        setup = Setup(etcd_directory(), options.disk)
+        rows = chosen(options.rows or ("baseline" if options.baseline else ""))
+        setup = Setup(etcd_directory(), options.disk, baseline=options.baseline)
+        machine = this_machine() | {"etcd": etcd_version(setup.etcd)}
+        if any(row in BASELINE_ROWS for row in rows):
+            machine["baseline"] = baseline_version(options.baseline)
     except (ValueError, PackageUnavailable) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 2
     interrupt_on_sigterm()
-    machine, results, began = this_machine() | {"etcd": etcd_version(setup.etcd)}, Results(), time.monotonic()
+    rounds = options.rounds or (_NAMED_ROUNDS if options.rows or options.baseline else _ROUNDS)
+    results, began = Results(), time.monotonic()
     with contextlib.ExitStack() as stack:
         if any(STAGES[row.stage].slow for row in rows):
             try:
@@ -308,7 +354,7 @@ def main() -> int:
                 rows = [row for row in rows if options.rows or not STAGES[row.stage].slow]
         try:
             results.engine_baseline = measure_baseline()
-            measure(rows, setup, options.rounds, options.scale, results)
+            measure(rows, setup, rounds, options.scale, results)
         except KeyboardInterrupt:
             results.failures.append("interrupted")
     judged = [judge(row, results) for row in rows]

@@ -5,9 +5,13 @@ The stages with pods use three members in disk mode. The defragmentation needs a
 
 from __future__ import annotations
 
+import os
+import time
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from tempfile import TemporaryDirectory, TemporaryFile
 
 from raftkv_node.bench import workloads
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
@@ -15,8 +19,9 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from benchmarks import pods
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster
 from benchmarks.load_generator import PREFIX, Result, run_plan
+from benchmarks.scale_stages import ScaleRun, Store
 from benchmarks.stages import Figures, Session, Wanted, record_idle_cpus
-from benchmarks.target_types import Column, Row, Stage, plain
+from benchmarks.target_types import Column, Row, Setup, Stage, plain
 
 _QUOTA = ("--quota-backend-bytes", str(16 << 30))
 _CALL_SECONDS = 1800
@@ -24,7 +29,10 @@ _PUT_BYTES = 500e6
 _RANGE_BYTES = 14e6
 _RANGES = 40
 """Together, the ranges are four times as large as the value cache."""
+_ENCRYPTED_BYTES = 12_000
+_SYNCED_BYTES = 8 << 20
 _DEFRAGMENTED_BYTES = 2.9e9
+_AFTER_START_SECONDS = 2.0
 _DELETED_PERCENT = 95
 
 
@@ -80,27 +88,55 @@ def bytes_outside_log(data_dir: Path) -> int:
 def pod_puts(cluster: Cluster, wanted: Wanted) -> Figures:
     """Measures the rate of puts, and the bytes that a member writes to disk for each byte put."""
     session = _PodSession(cluster, wanted)
-    before = sum(member.written_bytes() for member in cluster.members)
+    before = cluster.written_bytes()
     result = session.put_pods(_PUT_BYTES)
     session.settle()  # Background writes count too.
-    written = sum(member.written_bytes() for member in cluster.members) - before
+    written = cluster.written_bytes() - before
     put = result.ok * session.pod_bytes * len(cluster.members)
     return {"pod-puts": result.per_second, "pod-written": written / put}
 
 
-def pod_ranges(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Measures a member's CPU time per range of 14 MB. Every value is read once, so it is not in the value cache."""
-    session = _PodSession(cluster, wanted)
-    session.put_pods(_RANGES * _RANGE_BYTES)
+def _disk_bytes_per_second(directory: Path, total_bytes: int) -> float:
+    """Measures the bandwidth of sequential writes to a new file, with a sync every 8 MiB."""
+    block, began = os.urandom(_SYNCED_BYTES), time.monotonic()
+    with TemporaryFile(dir=directory, buffering=0) as file:
+        while file.tell() < total_bytes:
+            file.write(block)
+            os.fdatasync(file.fileno())
+        return file.tell() / (time.monotonic() - began)
+
+
+def encrypted_pods(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Measures puts of incompressible 12 KB values, and then a member's CPU time per range of 14 MB.
+
+    Every value is read once, so it is not in the value cache.
+    """
+    record_idle_cpus(cluster)
+    session, before = Session(cluster, wanted), cluster.written_bytes()
+    calls = int(_RANGES * _RANGE_BYTES / _ENCRYPTED_BYTES)
+    puts = session.load(workloads.put(), 100, calls, seed=7, new_per_mille=1000, value_bytes=_ENCRYPTED_BYTES)
+    written_per_second = (cluster.written_bytes() - before) / puts.seconds
     session.settle()
     leader = cluster.leader()
     with cluster.target_of(leader).channel() as channel:
         before = leader.cpu_seconds()
         received = _read_bytes(rpc_pb2_grpc.KVStub(channel), _slices(_RANGES))
         seconds = leader.cpu_seconds() - before
-    if received < 0.9 * session.keys * session.pod_bytes:
-        raise RuntimeError(f"the ranges returned {received} bytes, which is too little for {session.keys} pods")
-    return {"pod-range": seconds / received * _RANGE_BYTES}
+    if received < puts.ok * _ENCRYPTED_BYTES:
+        raise RuntimeError(f"the ranges returned {received} bytes, which is too little for {puts.ok} values")
+    return {
+        "encrypted-puts": puts.per_second,
+        "encrypted-bandwidth": written_per_second / _disk_bytes_per_second(leader.folder, received),
+        "pod-range": seconds / received * _RANGE_BYTES,
+    }
+
+
+def operations(setup: Setup, cluster: Cluster, wanted: Wanted) -> Iterator[Figures]:
+    """Repeats the restart, the catch-up and the backup of `make bench-scale` with 1 GB."""
+    store = Store(cluster.kind, lambda *_: cluster, setup.etcd / "etcdctl", setup.etcd / "etcdutl")
+    run = ScaleRun(store, wanted.scale, len(cluster.members), lambda run, name: None, notes=wanted.notes)
+    with TemporaryDirectory(dir=setup.disk) as directory:
+        yield from run.repeat(cluster, Path(directory, "backup.db"), wanted)
 
 
 def pod_defragmentation(cluster: Cluster, wanted: Wanted) -> Figures:
@@ -123,13 +159,26 @@ def pod_defragmentation(cluster: Cluster, wanted: Wanted) -> Figures:
 
 
 def spread_reads(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Measures linearizable reads that are spread evenly over 100,000 keys of 256 bytes."""
+    """Measures linearizable reads of random keys among 100,000 of 256 bytes, from an empty and from a full cache.
+
+    A put caches its value, so the members are restarted before the first reads. A start caches at most the
+    newest quarter of the keys, and 82% of the reads are of a key that was not read before.
+    """
     record_idle_cpus(cluster)
-    session = Session(cluster, wanted)
+    session, plan, found = Session(cluster, wanted), workloads.read(serializable=False, limit=1), Figures()
     session.fill(100_000)
     session.settle()
-    plan = workloads.read(serializable=False, limit=1)
-    return {f"spread-reads-{n}": session.load(plan, n, 200_000, seed=19 + n).per_second for n in (100, 1000)}
+    for in_flight in (100, 1000):
+        if wanted.any([name := f"first-reads-{in_flight}"]):
+            cluster.kill_all()
+            cluster.start()
+            session.target = cluster.target(leader_only=True)
+            time.sleep(_AFTER_START_SECONDS * wanted.scale)
+            found[name] = session.load(plan, in_flight, 40_000, seed=19).per_second
+    if cached := [in_flight for in_flight in (100, 1000) if wanted.any([f"cached-reads-{in_flight}"])]:
+        session.load(plan, 1000, 100_000, seed=23)  # The same seed selects the same keys again.
+        found |= {f"cached-reads-{n}": session.load(plan, n, 100_000, seed=23).per_second for n in cached}
+    return found
 
 
 LARGE_COLUMNS: dict[str, Column] = {
@@ -139,7 +188,8 @@ LARGE_COLUMNS: dict[str, Column] = {
 
 LARGE_STAGES: dict[str, Stage] = {
     "pod-puts": plain(pod_puts),
-    "pod-range": plain(pod_ranges),
+    "encrypted-pods": plain(encrypted_pods),
+    "operations": Stage(repeat=operations),
     "pod-defrag": plain(pod_defragmentation, 1),
     "spread-reads": plain(spread_reads),
 }
@@ -149,9 +199,15 @@ def _pods(stage: str, name: str, title: str, unit: str, target: float, *, more: 
     return Row(name, title, stage, name, unit, "disk-pods", "etcd-pods", target, more, by_default=False)
 
 
-def _reads(in_flight: int) -> Row:
-    name, title = f"spread-reads-{in_flight}", f"linearizable reads/s over 100,000 keys, {in_flight:,} in flight"
+def _reads(kind: str, in_flight: int) -> Row:
+    name, title = f"{kind}-reads-{in_flight}", f"{kind} linearizable reads/s over 100,000 keys, {in_flight:,} in flight"
     return Row(name, title, "spread-reads", name, "/s", "adr", "etcd", 5.0, True, by_default=False)
+
+
+def _operation(figure: str, title: str) -> list[Row]:
+    duration = _pods("operations", figure, f"1 GB: {title}", "s", 1.0)
+    p99 = _pods("operations", f"{figure}-p99", "the same: p99 of 200 writes/s", "ms", 1.0)
+    return [replace(row, name=f"1gb-{row.name}") for row in (duration, p99)]
 
 
 LARGE_ROWS: list[Row] = [
@@ -165,7 +221,19 @@ LARGE_ROWS: list[Row] = [
         beside="etcd-pods",
         note="2.9 GB of pods are written; the retained log is not counted",
     ),
-    _pods("pod-range", "pod-range", "CPU of a member for a range of 14 MB of uncached pods", "ms", 0.5),
-    _reads(100),
-    _reads(1000),
+    _pods("encrypted-pods", "pod-range", "CPU of a member for an uncached range of 14 MB", "ms", 0.5),
+    _pods(
+        "encrypted-pods", "encrypted-puts", "incompressible 12 KB values: puts/s, 100 in flight", "/s", 4.0, more=True
+    ),
+    replace(
+        _pods("encrypted-pods", "encrypted-bandwidth", "the same: share of the disk's bandwidth", "x", 0.8, more=True),
+        base=None,
+        beside="etcd-pods",
+        has_target=False,
+        note="at 0.8 or more, the disk limits encrypted-puts",
+    ),
+    *(_reads(kind, in_flight) for kind in ("first", "cached") for in_flight in (100, 1000)),
+    *_operation("restart", "restart after a kill"),
+    *_operation("catch-up", "a new member's catch-up"),
+    *_operation("backup", "backup"),
 ]

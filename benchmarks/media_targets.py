@@ -152,7 +152,7 @@ MEDIA_ROWS: list[Row] = [
     _latency("local-one", _FAST_DISK_MODE, "local-slow", "disk", 1.25),
     _rate("local-100", _FAST_DISK_MODE, "local-slow", "disk", 1 / 1.25),
     _rate("local-etcd-100", "local disk relative to etcd on the slow volume", "local-slow", "etcd-slow", 5.0),
-    replace(_latency("local-wal-one", _FAST_LOG, "local-slow", "etcd-wal-slow", 1.0), has_target=False),
+    _latency("local-wal-one", _FAST_LOG, "local-slow", "etcd-wal-slow", 0.8),
     replace(_rate("local-wal-100", _FAST_LOG, "local-slow", "etcd-wal-slow", 1.0), has_target=False),
     _stall("local-stall", "local disk", "local-slow"),
     _catch_up("local-catch-up", "local disk", "local-slow"),

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -106,6 +107,21 @@ class ScaleRun:
             if "backup" in self.figures:
                 with self._step("restore"):
                     self._restore(self.store.make(1, directory, flags), backup)
+
+    def repeat(self, cluster: Cluster, backup: Path, wanted: Wanted) -> Iterator[Figures]:
+        """Fills the cluster once. Each round then measures the wanted operations, and leaves the members idle."""
+        record_idle_cpus(cluster)
+        nodes = Nodes(cluster, Wanted(frozenset()), _LEASES, WRITES_PER_SECOND, _TIMEOUT_SECONDS)
+        self._fill(cluster)
+        steps = {"restart": self._restart, "catch-up": self._catch_up, "backup": partial(self._backup, file=backup)}
+        while True:
+            self.figures = {}
+            for name, step in steps.items():
+                if wanted.any([name, f"{name}-p99"]):
+                    step(nodes)
+                    backup.unlink(missing_ok=True)
+                    self._settle(cluster)
+            yield self.figures
 
     def _record(self, figures: Figures) -> None:
         for name, value in figures.items():
@@ -230,7 +246,7 @@ class ScaleRun:
 
     def _restart(self, nodes: Nodes) -> None:
         """Kills a follower, or the only member, and measures the time from its start to a linearizable read."""
-        cluster, member, figures = nodes.cluster, _follower(nodes.cluster), Figures()
+        cluster, member, figures = nodes.cluster, _followers(nodes.cluster)[0], Figures()
 
         def restart() -> None:
             member.kill()
@@ -248,7 +264,8 @@ class ScaleRun:
 
     def _catch_up(self, nodes: Nodes) -> None:
         """Replaces a follower with an empty member, and measures the time from its start to a linearizable read."""
-        cluster, member = nodes.cluster, _follower(nodes.cluster)
+        # The other follower is restarted. A member that has just received a snapshot would have no log to replay.
+        cluster, member = nodes.cluster, _followers(nodes.cluster)[-1]
         member.kill()
         cluster.replace(member)
         seconds, p99 = self._during_writes(nodes, "catch-up", lambda: _start_and_wait(cluster, member))
@@ -286,10 +303,10 @@ class ScaleRun:
         self._record(figures)
 
 
-def _follower(cluster: Cluster) -> NodeProcess:
-    """Returns a follower, or the leader if it is the only member."""
+def _followers(cluster: Cluster) -> list[NodeProcess]:
+    """Returns the followers, or the leader if it is the only member."""
     leader = cluster.leader()
-    return next((member for member in cluster.members if member is not leader), leader)
+    return [member for member in cluster.members if member is not leader] or [leader]
 
 
 def _start_and_wait(cluster: Cluster, member: NodeProcess) -> None:

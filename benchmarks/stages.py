@@ -29,6 +29,7 @@ from raftkv_node.bench.workloads import LoadPlan, Watchers
 from benchmarks.clusters import Cluster
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES, Result, run_plan
 from benchmarks.slow_disk import SlowDisk
+from tests.support.machine import memory_bytes
 from tests.support.server.processes import NodeProcess
 
 Figures = dict[str, float]
@@ -386,9 +387,13 @@ def memory(keys: int) -> Callable[[Cluster, Wanted], Figures]:
     def measure(cluster: Cluster, wanted: Wanted) -> Figures:
         record_idle_cpus(cluster)
         session = Session(cluster, wanted)
+        found: Figures = {}
+        for name, kind in ("idle-memory", "VmRSS"), ("idle-anonymous", "RssAnon"):
+            if wanted.any([name]):
+                found[name] = statistics.mean(memory_bytes(member.pid, kind) for member in cluster.members)
         session.fill(keys)
         session.settle()
-        return {
+        return found | {
             f"memory-{keys}": cluster.resident_bytes(shared=not cluster.has_log_buffer),
             f"memory-{keys}-ring": cluster.resident_bytes(),
         }
@@ -404,7 +409,7 @@ def restart(cluster: Cluster, wanted: Wanted) -> Figures:
     began = time.monotonic()
     member.start()
     cluster.wait_healthy()
-    return {"restart": time.monotonic() - began}
+    return {"restart": time.monotonic() - began, "database": cluster.database_bytes()}
 
 
 def cpu_growth(*sizes: int) -> Callable[[Cluster, Wanted], Figures]:

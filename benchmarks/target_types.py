@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +23,8 @@ class Setup:
     """A directory on the regular disk. If None, the temporary directory is used."""
     slow: SlowDisk | None = None
     """A disk with a configurable flush delay."""
+    baseline: Path | None = None
+    """The `bin/raftkv` of the build that the baseline rows compare with."""
 
     def slow_disk(self) -> SlowDisk:
         """Returns the slow disk.
@@ -55,6 +57,8 @@ class Stage:
     """The maximum number of rounds. If None, the caller decides."""
     slow: bool = False
     """Whether it needs the slow disk."""
+    repeat: Callable[[Setup, Cluster, Wanted], Iterator[Figures]] | None = None
+    """Replaces ``measure`` if filling a cluster takes minutes. It yields each round's figures from the same cluster."""
 
 
 def plain(measure: Callable[[Cluster, Wanted], Figures], rounds: int | None = None) -> Stage:

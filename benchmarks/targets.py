@@ -7,6 +7,7 @@ runner needs no change.
 from __future__ import annotations
 
 from dataclasses import replace
+from fnmatch import fnmatch
 from pathlib import Path
 
 from benchmarks import stages
@@ -55,6 +56,14 @@ COLUMNS: dict[str, Column] = {
         "etcd, one member, no fsync, tmpfs", "nothing", lambda s: EtcdCluster(1, s.etcd, _TMPFS, _NO_FSYNC)
     ),
     "adr-1": Column("RaftKV, one member, tmpfs log buffer", "process", lambda s: RaftKVCluster(1, s.disk, _TMPFS)),
+    "baseline": Column(
+        "baseline build, tmpfs log buffer", "process", lambda s: RaftKVCluster(_FIVE, s.disk, _TMPFS, binary=s.baseline)
+    ),
+    "baseline-1": Column(
+        "baseline build, one member, tmpfs log buffer",
+        "process",
+        lambda s: RaftKVCluster(1, s.disk, _TMPFS, binary=s.baseline),
+    ),
     **NODE_COLUMNS,
     **MEDIA_COLUMNS,
     **LARGE_COLUMNS,
@@ -71,9 +80,9 @@ STAGES: dict[str, Stage] = {
     "range-stream": _plain(stages.range_stream, 1),
     "watch-latency": _plain(stages.watch_latency, 2),
     "watch-events": _plain(stages.watch_events, 2),
-    "memory-100000": _plain(stages.memory(100_000), 1),
+    "memory-100000": _plain(stages.memory(100_000)),
     "memory-1000000": _plain(stages.memory(1_000_000), 1),
-    "restart": _plain(stages.restart, 1),
+    "restart": _plain(stages.restart),
     "cpu-growth": _plain(stages.cpu_growth(10_000, 100_000, 1_000_000), 1),
     "cpu-growth-5m": _plain(stages.cpu_growth(10_000, 5_000_000), 1),
     "check-perf-l": Stage(lambda setup: stages.check_perf(setup.etcd / "etcdctl", "l"), rounds=1),
@@ -103,6 +112,10 @@ def _time(name: str, title: str, figure: str, subject: str, base: str, target: f
 def _growth(name: str, keys: str, stage: str, column: str = "adr") -> Row:
     title, figure = f"CPU per put with {keys} keys, relative to 10,000", f"cpu-growth-{keys.replace(',', '')}"
     return Row(name, title, stage, figure, "x", column, None, 1.5, False, by_default=False)
+
+
+def _idle(name: str, title: str) -> Row:
+    return Row(name, title, "memory-100000", name, "MiB", "disk", "etcd", 1.0, False, has_target=False)
 
 
 def _stall(name: str, title: str, figure: str, unit: str, target: float) -> Row:
@@ -247,8 +260,10 @@ _ROWS: list[Row] = [
     Row(
         "memory-100000-disk",
         "the same in disk mode",
-        *("memory-100000", "memory-100000", "MiB", "disk", "etcd", 1.0, False),
+        *("memory-100000", "memory-100000", "MiB", "disk", "etcd", 0.8, False),
     ),
+    _idle("idle-memory", "resident memory of an empty, idle member in disk mode"),
+    _idle("idle-anonymous", "the same, without mapped files such as the binary"),
     Row(
         "memory-300000",
         "resident memory of all members, 300,000 keys, including the log buffers",
@@ -321,8 +336,32 @@ def _with_unsynced(row: Row) -> Row:
     return replace(row, unsynced=_UNSYNCED.get(of_etcd)) if row.subject.startswith("adr") else row
 
 
-ROWS: list[Row] = [_with_unsynced(row) for row in _ROWS]
-_GROUPS = {"all": ROWS, "media": MEDIA_ROWS, "large": LARGE_ROWS}
+def _against_baseline(row: Row) -> Row:
+    """Returns a row that allows a cost of 10% relative to another build of RaftKV."""
+    base, target = row.subject.replace("adr", "baseline"), 0.9 if row.more_is_better else 1.1
+    return replace(row, name=f"baseline-{row.name}", base=base, target=target, by_default=False)
+
+
+def _matching(*patterns: str) -> list[Row]:
+    return [row for pattern in patterns for row in _ROWS if fnmatch(row.name, pattern)]
+
+
+_FILE_SIZE = Row("file-size", "the same: size of its database", "restart", "database", "MiB", "adr-1", None, 1.0, False)
+BASELINE_ROWS = [
+    _against_baseline(row)
+    for row in (*_matching("puts-1000", "cpu", "renewals-1000", "first-reads-1000", "restart"), _FILE_SIZE)
+]
+ROWS: list[Row] = [*map(_with_unsynced, _ROWS), *BASELINE_ROWS]
+_GROUPS = {
+    "all": [row for row in ROWS if row not in BASELINE_ROWS],
+    "everyday": _matching(
+        *("first-reads-*", "cached-reads-*", "local-wal-one", "memory-100000-disk", "idle-*"),
+        *("pod-range", "encrypted-*", "keep-alives-100", "1gb-*"),
+    ),
+    "baseline": BASELINE_ROWS,
+    "media": MEDIA_ROWS,
+    "large": LARGE_ROWS,
+}
 
 
 def chosen(names: str) -> list[Row]:
@@ -333,11 +372,10 @@ def chosen(names: str) -> list[Row]:
     """
     if not names:
         return [row for row in ROWS if row.by_default]
-    known = {row.name: row for row in ROWS}
-    wanted: list[str] = []
+    known = _GROUPS | {row.name: [row] for row in ROWS}
+    found: dict[str, Row] = {}
     for name in map(str.strip, names.split(",")):
-        wanted += [row.name for row in _GROUPS[name]] if name in _GROUPS else [name]
-    for name in wanted:
         if name not in known:
             raise ValueError(f"unknown row {name!r}; choose from {', '.join(known)}")
-    return [known[name] for name in dict.fromkeys(wanted)]
+        found |= {row.name: row for row in known[name]}
+    return list(found.values())

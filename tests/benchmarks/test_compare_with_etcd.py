@@ -71,7 +71,7 @@ _UNSYNCED_COLUMNS = {
     "watch-p50 watch-p99 watch-events memory-100000 memory-1000000 memory-300000 check-perf-xl": "etcd-nofsync",
     "paced-rate paced-slowest paced-stddev check-perf-l range-stream-memory memory-100000-ring": "etcd-nofsync",
     "stall-p99 stall-slowest stall-elections": "etcd-nofsync",
-    "slow-100 slow-one spread-reads-100 spread-reads-1000": "etcd-nofsync",
+    "slow-100 slow-one first-reads-100 first-reads-1000 cached-reads-100 cached-reads-1000": "etcd-nofsync",
     "renewals-1000 renewals-100 renewal-follower": "etcd-nofsync",
     "grants-1000 grants-100 keep-alives-1000 keep-alives-100": "etcd-nofsync",
     "tls-1000 tls-100": "etcd-tls-nofsync",
@@ -83,7 +83,7 @@ _UNSYNCED_COLUMNS = {
 def test_tmpfs_log_buffer_rows_show_etcd_without_fsync() -> None:
     wanted = {name: column for names, column in _UNSYNCED_COLUMNS.items() for name in names.split()}
     assert {row.name: row.unsynced for row in ROWS if row.unsynced} == wanted
-    for row in ROWS:
+    for row in chosen("all"):
         on_tmpfs = row.subject.startswith("adr") and (row.base or row.beside) not in (None, row.unsynced)
         compared = row.base not in (
             "adr",
@@ -147,6 +147,33 @@ def test_etcd_without_fsync_is_measured_and_shown_but_not_judged(
     saved = json.loads(compare_with_etcd._save(tmp_path, {}, [judged], results, 1.0, 1.0).read_text())
     assert saved["rows"][0]["unsynced_samples"] == [2.0, 2.0]
     assert saved["samples"]["writes"]["etcd-nofsync"] == {"puts-1000": [2.0, 2.0]}
+
+
+def test_a_repeated_stage_alternates_between_its_clusters_and_starts_again_after_a_failure(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    events: list[str] = []
+
+    def repeat(setup: Setup, cluster: Any, wanted: Wanted) -> Iterator[dict[str, float]]:
+        try:
+            for number in range(1 if cluster.column == "adr" else 3):
+                events.append(f"{cluster.column} {number}")
+                yield {"puts-1000": number}
+            raise RuntimeError("failed")
+        finally:
+            events.append(f"{cluster.column} closed")
+
+    _stand_in(monkeypatch, {"etcd": set(), "adr": {"process"}}, [])
+    monkeypatch.setitem(STAGES, "writes", Stage(repeat=repeat))
+    measure([_MORE], Setup(tmp_path, None), 3, 1.0, results := Results())
+    assert events == ["etcd 0", "adr 0", "etcd 1", "adr closed", "etcd 2", "adr 0", "adr closed", "etcd closed"]
+    assert results.of(_MORE, "etcd") == [0, 1, 2] and len(results.failures) == 1
+
+
+@pytest.mark.parametrize(("baseline", "text"), [(None, "require BASELINE"), (Path("missing/raftkv"), "cannot be run")])
+def test_the_baseline_rows_require_a_build_that_runs(baseline: Path | None, text: str) -> None:
+    with pytest.raises(ValueError, match=text):
+        compare_with_etcd.baseline_version(baseline)
 
 
 def test_a_row_is_judged_without_etcd_without_fsync() -> None:
@@ -310,7 +337,8 @@ def stages_alone(alone: object) -> object:
 
 def test_rows_are_chosen_by_name() -> None:
     assert [row.name for row in chosen("one-client, puts-1000")] == ["one-client", "puts-1000"]
-    assert chosen("all") == ROWS
+    assert chosen("all,baseline") == ROWS
+    assert all(STAGES[row.stage].rounds is None and len(row.columns) == 2 for row in chosen("everyday,baseline"))
     assert {row.stage for row in chosen("large,pod-puts")} == set(LARGE_STAGES)
     assert {row.stage for row in chosen("media")} == {*MEDIA_STAGES}
     assert all(row.by_default for row in chosen(""))

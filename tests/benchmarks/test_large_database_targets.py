@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -11,10 +13,11 @@ from raftkv_client import Client
 
 from benchmarks import pods, stages
 from benchmarks.clusters import Cluster, RaftKVCluster
-from benchmarks.large_database_targets import LARGE_ROWS, LARGE_STAGES, bytes_outside_log
+from benchmarks.large_database_targets import LARGE_ROWS, LARGE_STAGES, bytes_outside_log, operations
 from benchmarks.load_generator import PREFIX, run_plan
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Setup
+from tests.support.server.etcd_process import etcd_programs
 
 
 @pytest.fixture
@@ -52,7 +55,7 @@ def test_the_size_of_a_data_directory_excludes_the_log_that_a_member_writes(clus
     assert bytes_outside_log(data) == before > 0
 
 
-@pytest.mark.parametrize("stage", LARGE_STAGES)
+@pytest.mark.parametrize("stage", [name for name, stage in LARGE_STAGES.items() if stage.measure])
 def test_a_stage_measures_the_figures_of_its_rows(
     stage: str, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -63,4 +66,15 @@ def test_a_stage_measures_the_figures_of_its_rows(
     found = measure(Setup(tmp_path, None))(cluster, Wanted(figures, 0.001))
     assert set(found) == figures
     # CPU time is counted in ticks of 10 ms, and some file systems do not count written bytes.
-    assert all(value > 0 or (value == 0 and name in ("pod-range", "pod-written")) for name, value in found.items())
+    assert all(
+        value > 0 or (value == 0 and name in ("pod-range", "pod-written", "encrypted-bandwidth"))
+        for name, value in found.items()
+    )
+
+
+@pytest.mark.long
+def test_the_operations_are_repeated_on_one_cluster(tmp_path: Path) -> None:
+    figures = frozenset(row.figure for row in LARGE_ROWS if row.stage == "operations")
+    with RaftKVCluster(3, tmp_path, extra=("--minimum-durability", "process")) as cluster:
+        for found in islice(operations(Setup(etcd_programs(), tmp_path), cluster, Wanted(figures, 0.001)), 2):
+            assert all(0 < found[name] < math.inf for name in figures)
