@@ -263,17 +263,22 @@ def messages_of_frame(frame: bytes, offset: int) -> list[Message]:
         offset += LENGTH_BYTES
         if offset + length > end:
             raise MessageError("the frame is truncated")
-        messages.append(decode_message(frame[offset : offset + length]))
+        messages.append(_decode_between(frame, offset, offset + length))
         offset += length
     return messages
 
 
 def decode_message(data: bytes) -> Message:
     """Parses the output of `encode_message`. Raises `MessageError` for any other input."""
-    if len(data) < _HEADER_BYTES:
+    return _decode_between(data, 0, len(data))
+
+
+def _decode_between(data: bytes, start: int, limit: int) -> Message:
+    """Parses the message in `data[start:limit]`. Taking that slice would copy its entries once more."""
+    if limit - start < _HEADER_BYTES:
         raise MessageError("message is shorter than its header")
     # Index each field with its type, because in compiled code tuple unpacking would go through an iterator.
-    header = _HEADER.unpack_from(data)
+    header = _HEADER.unpack_from(data, start)
     version: int = header[0]
     kind: int = header[1]
     flags: int = header[2]
@@ -290,17 +295,17 @@ def decode_message(data: bytes) -> Message:
         raise MessageError(f"unknown message type {kind} or flags {flags:#x}")
     if not sender or not to:
         raise MessageError("message has no sender or no recipient")
-    context_end = _HEADER_BYTES + context_bytes
+    context_end = start + _HEADER_BYTES + context_bytes
     offset = context_end + data_bytes
-    if offset > len(data):
+    if offset > limit:
         raise MessageError("message is truncated")
     block = NO_ENTRIES
     end = offset
     if entry_count:
         if kind != APPEND:
             raise MessageError("only an append carries entries")
-        block, end = _decode_entries(data, offset, entry_count, index, header[8], term)
-    if end != len(data):
+        block, end = _decode_entries(data, offset, limit, entry_count, index, header[8], term)
+    if end != limit:
         raise MessageError("message has trailing bytes")
     return Message(
         kind,
@@ -314,31 +319,31 @@ def decode_message(data: bytes) -> Message:
         header[11],
         flags,
         header[3],
-        data[_HEADER_BYTES:context_end] if context_bytes else b"",
+        data[start + _HEADER_BYTES : context_end] if context_bytes else b"",
         data[context_end:offset] if data_bytes else b"",
         block,
     )
 
 
 def _decode_entries(
-    data: bytes, offset: int, count: int, index: int, previous_term: int, term: int
+    data: bytes, offset: int, limit: int, count: int, index: int, previous_term: int, term: int
 ) -> tuple[EntryBlock, int]:
     """Parses `count` entries that follow (index, previous_term) in a message of `term`.
 
     Returns the entries and the offset after them.
     """
-    if count * _ENTRY_BYTES > len(data) - offset or index + count > _MAX_INDEX:
+    if count * _ENTRY_BYTES > limit - offset or index + count > _MAX_INDEX:
         raise MessageError("message is truncated")
     entries: list[Entry] = []
     for _ in range(count):
-        if offset + _ENTRY_BYTES > len(data):
+        if offset + _ENTRY_BYTES > limit:
             raise MessageError("message is truncated")
         header = _ENTRY.unpack_from(data, offset)
         entry_term: int = header[0]
         kind: int = header[1]
         offset += _ENTRY_BYTES
         end: int = offset + header[2]
-        if end > len(data):
+        if end > limit:
             raise MessageError("message is truncated")
         if not previous_term <= entry_term <= term:
             raise MessageError("entry terms decrease or exceed the message's term")

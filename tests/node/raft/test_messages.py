@@ -14,7 +14,7 @@ from raftkv_node.raft import (
     decode_message,
     encode_message,
 )
-from raftkv_node.raft.messages import LENGTH_BYTES, frame_message, messages_of_frame
+from raftkv_node.raft.messages import _LENGTH, LENGTH_BYTES, frame_message, messages_of_frame
 
 u64 = st.integers(0, (1 << 64) - 1)
 ids = st.integers(1, (1 << 64) - 1)
@@ -130,3 +130,13 @@ def test_unknown_versions_types_and_flags(offset: int, value: int) -> None:
     data[offset] = value
     with pytest.raises(MessageError):
         decode_message(bytes(data))
+
+
+def test_a_message_in_a_frame_cannot_extend_into_the_next_one():
+    message = Message(MessageType.APPEND, 1, 2, 1, context=b"context", entries=EntryBlock([Entry(1, 1, 0, b"data")]))
+    data = encode_message(message)
+    whole = _LENGTH.pack(len(data)) + data
+    assert messages_of_frame(b"x" + whole + whole, 1) == [message, message]
+    for length in range(len(data)):
+        with pytest.raises(MessageError):
+            messages_of_frame(_LENGTH.pack(length) + data[:length] + whole, 0)

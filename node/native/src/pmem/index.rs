@@ -482,20 +482,23 @@ pub fn log_encode<'py>(
         .collect::<PyResult<Vec<_>>>()?;
     index.check(&new_records)?;
     let codec = Codec { generation, seed };
-    let mut out = Vec::with_capacity(
-        new_records
-            .iter()
-            .map(|d| record::record_bytes(d.payload.len()))
-            .sum(),
-    );
+    let size = |new_record: &NewRecord<'_>| record::record_bytes(new_record.payload.len());
     let mut places = Vec::with_capacity(new_records.len());
-    for new_record in &new_records {
-        let at = out.len();
-        record::encode(&mut out, codec, new_record, lsn + at as u64, fenced_lsn);
-        places.push((lsn + at as u64, out.len() - at));
-    }
+    // The buffer starts with zeros, which remain as the padding.
+    let encoded = PyBytes::new_with(py, new_records.iter().map(size).sum(), |out| {
+        let mut at = 0;
+        for new_record in &new_records {
+            let start = lsn + at as u64;
+            let (head, rest) = out[at..].split_at_mut(record::HEADER_BYTES);
+            head.copy_from_slice(&record::encode_header(codec, new_record, start, fenced_lsn));
+            rest[..new_record.payload.len()].copy_from_slice(new_record.payload);
+            places.push((start, size(new_record)));
+            at += size(new_record);
+        }
+        Ok(())
+    })?;
     index.extend(&new_records, &places)?;
-    Ok(PyBytes::new(py, &out))
+    Ok(encoded)
 }
 
 #[cfg(test)]

@@ -109,6 +109,18 @@ pub fn encode(
     lsn: u64,
     fenced_lsn: u64,
 ) {
+    out.extend_from_slice(&encode_header(codec, new_record, lsn, fenced_lsn));
+    out.extend_from_slice(new_record.payload);
+    out.resize(out.len().next_multiple_of(ALIGN_BYTES), 0);
+}
+
+/// Returns a record's header, whose checksum also covers the payload.
+pub fn encode_header(
+    codec: Codec,
+    new_record: &NewRecord<'_>,
+    lsn: u64,
+    fenced_lsn: u64,
+) -> [u8; HEADER_BYTES] {
     let mut head = header(
         codec,
         new_record,
@@ -121,9 +133,7 @@ pub fn encode(
         new_record.payload,
     );
     head[..4].copy_from_slice(&crc.to_le_bytes());
-    out.extend_from_slice(&head);
-    out.extend_from_slice(new_record.payload);
-    out.resize(out.len().next_multiple_of(ALIGN_BYTES), 0);
+    head
 }
 
 /// Returns the header of a pad record that occupies `total_bytes`. The bytes after this header are never read.

@@ -146,11 +146,7 @@ impl Reactor {
         self.links.get(&link).and_then(|link| link.connection)
     }
 
-    pub(super) fn with_peer(
-        &mut self,
-        link: u64,
-        run: impl FnOnce(&mut Peer, &mut World, &mut Vec<u8>) -> bool,
-    ) {
+    pub(super) fn with_peer(&mut self, link: u64, run: impl FnOnce(&mut Peer, &mut World) -> bool) {
         let Some(token) = self.peer_token(link) else {
             return;
         };
@@ -160,7 +156,7 @@ impl Reactor {
         let Conn::Peer(peer) = &mut slot.conn else {
             return;
         };
-        if run(peer, &mut self.w, &mut self.frame) {
+        if run(peer, &mut self.w) {
             Self::mark_dirty(&mut self.dirty, token, slot);
         } else {
             self.close(token);

@@ -399,11 +399,9 @@ impl Peer {
     }
 
     /// Queues a frame for the socket.
-    pub fn send(&mut self, w: &mut World, frame: &Message, arena: &Arena, scratch: &mut Vec<u8>) {
+    pub fn send(&mut self, w: &mut World, frame: &Message, arena: &Arena) {
         let payload = frame.bytes(arena);
-        scratch.clear();
-        write_frame(scratch, &[payload]);
-        self.sock.send(scratch);
+        write_frame(self.sock.queue(), &[payload]);
         self.counted += payload.len() + HEAD_BYTES;
         add(&w.shared.counters.peer_frames_out, 1);
     }

@@ -78,7 +78,6 @@ pub struct Reactor {
     /// Connections to read again, because they used up their read budget or were skipped while the inbox was full.
     again: Vec<usize>,
     scratch: Vec<u8>,
-    pub(super) frame: Vec<u8>,
     pub(super) serial: u64,
     next_inbound: u64,
     pub(super) random: u64,
@@ -111,7 +110,6 @@ impl Reactor {
             dirty: Vec::new(),
             again: Vec::new(),
             scratch: vec![0; SCRATCH_BYTES],
-            frame: Vec::new(),
             serial: 0,
             next_inbound: FIRST_INBOUND,
             random: random | 1,
@@ -508,13 +506,13 @@ impl Reactor {
             Command::HttpReply { call, reply } => {
                 self.with_call(call, |s, ops, slot| s.http_reply(ops, slot, *reply));
             }
-            Command::PeerSend { link, epoch, frame } => self.with_peer(link, |peer, w, scratch| {
+            Command::PeerSend { link, epoch, frame } => self.with_peer(link, |peer, w| {
                 if peer.epoch() == epoch {
-                    peer.send(w, &frame, arena, scratch);
+                    peer.send(w, &frame, arena);
                 }
                 true
             }),
-            Command::PeerDecide { link, accept, text } => self.with_peer(link, |peer, w, _| {
+            Command::PeerDecide { link, accept, text } => self.with_peer(link, |peer, w| {
                 peer.decide(accept, &text);
                 peer.resume(w)
             }),
@@ -522,7 +520,7 @@ impl Reactor {
                 link,
                 hello,
                 verdict,
-            } => self.with_peer(link, |peer, w, _| peer.source_checked(w, hello, verdict)),
+            } => self.with_peer(link, |peer, w| peer.source_checked(w, hello, verdict)),
             Command::PeerConnect {
                 link,
                 target,

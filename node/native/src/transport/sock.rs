@@ -191,9 +191,14 @@ impl Sock {
 
     /// Queues bytes; [`Sock::flush`] writes them.
     pub fn send(&mut self, bytes: &[u8]) {
+        self.queue().extend_from_slice(bytes);
+    }
+
+    /// Returns the buffer to which a sender appends plaintext.
+    pub fn queue(&mut self) -> &mut Vec<u8> {
         match self.tls {
-            None => self.out.extend_from_slice(bytes),
-            Some(_) => self.plain.extend_from_slice(bytes),
+            None => &mut self.out,
+            Some(_) => &mut self.plain,
         }
     }
 
