@@ -102,7 +102,6 @@ class DiskLog(Log):
     def _flush_loop(self) -> None:
         while True:
             self._wake.wait()
-            self._wake.clear()
             if self._closing:
                 return
             error = self.background_pass()

@@ -6,7 +6,6 @@ through `on_durable` (D4). That thread never accesses the data volume, so a stal
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,6 +18,7 @@ from raftkv_node.adr.records import Record
 from raftkv_node.adr.ring_file import RingHeader
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import DURATIONS_KEPT
+from raftkv_node.util.threads import Wakeup
 
 
 class LocalDiskLog(DrainedLog[LocalDiskRing]):
@@ -26,7 +26,7 @@ class LocalDiskLog(DrainedLog[LocalDiskRing]):
 
     def __init__(self, opened: OpenState, ring: LocalDiskRing, header: RingHeader, path: Path) -> None:
         super().__init__(opened, ring, header, path)
-        self._wake_sync = threading.Event()
+        self._wake_sync = Wakeup()
         #: Start of the sync that is in progress, or None.
         self._syncing_since: float | None = None
         self._sync_seconds: deque[float] = deque(maxlen=DURATIONS_KEPT)
@@ -81,7 +81,6 @@ class LocalDiskLog(DrainedLog[LocalDiskRing]):
     def _sync_loop(self) -> None:
         while self.failed is None:
             self._wake_sync.wait()
-            self._wake_sync.clear()
             if self._closing:
                 return
             try:
@@ -98,11 +97,12 @@ class LocalDiskLog(DrainedLog[LocalDiskRing]):
         finally:
             self._syncing_since = None
         durable = self._ring.durable_lsn
-        if self.on_durable is not None:
-            self.on_durable(durable)
         self._sync_seconds.append(now() - started_at)
         if durable - self._drained >= self._drain_at_bytes:
             self._wake.set()
+        # This comes last, because the event loop that it wakes has to wait until this thread releases the GIL.
+        if self.on_durable is not None:
+            self.on_durable(durable)
 
     # --- closing ---
 

@@ -78,6 +78,8 @@ class LocalDiskRing:
         except OSError:
             files.close(self._records_fd)
             raise
+        # Linux caches the zeros in folios of up to a megabyte. Each sync of one block would process a whole folio.
+        files.uncache(self._records_fd, size_bytes)
 
     @property
     def used_bytes(self) -> int:

@@ -29,7 +29,7 @@ from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import Record, StoredEntry
 from raftkv_node.adr.ring_directories import RingDirectory, wipe
 from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
-from raftkv_node.util.threads import daemon
+from raftkv_node.util.threads import Wakeup, daemon
 
 #: Fill ratio of the log buffer at which the member starts to propose smaller entries (D6).
 PRESSURE_SHRINK: Final = 0.75
@@ -81,7 +81,7 @@ class Log(ABC):
         self._segment_start = 0
         self._release_below = 0
         self._closing = False
-        self._wake = threading.Event()
+        self._wake = Wakeup()
         self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
         self._bad_sectors = opened.bad_sectors

@@ -123,7 +123,6 @@ class DrainedLog(Log, Generic[_RingT]):
         lower_priority()
         while not self._closing:
             self._wake.wait(self._options.drain_interval_seconds)
-            self._wake.clear()
             if self._closing:
                 return
             error = self.background_pass()

@@ -21,6 +21,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
+from queue import Empty, SimpleQueue
 from typing import TypeVar
 
 _T = TypeVar("_T")
@@ -53,6 +54,31 @@ def daemon(name: str, target: Callable[[], None]) -> threading.Thread:
         target()
 
     return threading.Thread(target=run, name=name, daemon=True)
+
+
+class Wakeup:
+    """An event for one waiting thread, which `wait` clears.
+
+    `threading.Event` allocates a lock and makes a dozen Python calls per handoff, for which every write would wait.
+    """
+
+    def __init__(self) -> None:
+        self._pending: SimpleQueue[None] = SimpleQueue()
+
+    def is_set(self) -> bool:
+        return not self._pending.empty()
+
+    def set(self) -> None:
+        """Makes the current or the next `wait` return. Concurrent calls can each cause a return."""
+        if self._pending.empty():
+            self._pending.put(None)
+
+    def wait(self, seconds: float | None = None) -> None:
+        """Waits until `set` has been called, or for at most `seconds`."""
+        try:
+            self._pending.get(True, seconds)
+        except Empty:
+            return
 
 
 def run_at_low_priority(name: str, work: Callable[[], _T]) -> _T:

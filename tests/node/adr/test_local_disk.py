@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import mmap
 import random
 import shutil
 import threading
@@ -303,3 +304,16 @@ def test_only_a_local_disk_may_exceed_100_mib_and_its_size_is_whole_blocks(local
             local.options(**changes).check()
     local.open(adr_size_bytes=10 * BLOCK_BYTES + 640)[0].close()
     assert local.rings()[0].file_size_bytes == 10 * BLOCK_BYTES
+
+
+def test_a_sync_of_one_block_does_not_dirty_the_zeros_around_it(tmp_path: Path) -> None:
+    def dirtied_bytes() -> int:
+        return int(Path("/proc/self/io").read_text().partition("\nwrite_bytes:")[2].split()[0])
+
+    log, _ = Member(tmp_path, Machine(), changes=dict(LOCAL_DISK)).make().open(adr_size_bytes=4 * MIB)
+    before = dirtied_bytes()
+    for index in range(1, 21):
+        durably(log, entries(1, index, 1))
+    dirtied = dirtied_bytes() - before
+    log.close()
+    assert dirtied <= 20 * 8 * mmap.PAGESIZE
