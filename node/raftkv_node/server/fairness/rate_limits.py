@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raftkv_node.api.methods import BY_NUMBER, KEY_SPACE, UNARY
+from raftkv_node.api.methods import BY_NUMBER, UNARY, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import RATE_LIMIT
@@ -108,7 +108,9 @@ class _Limit(TokenBucket):
 
 
 def _request_cost(calls: Calls, _position: int) -> int:
-    return int(calls.method in KEY_SPACE or BY_NUMBER[calls.method].kind != UNARY)
+    """Counts the calls that read keys or write anything. Keep-alives never reach a limit."""
+    method = BY_NUMBER[calls.method]
+    return int(method.writes or method.kind != UNARY or method in (Method.RANGE, Method.LEADER))
 
 
 class RateLimits:

@@ -12,7 +12,7 @@ import grpc
 from raftkv_node.bench import runner, workloads
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import election_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.flags import parse_endpoints
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
@@ -117,6 +117,18 @@ def test_a_watch_stream_keeps_its_order_while_a_replay_waits_for_the_rate_limit(
         assert [next(stream).watch_id for _ in range(7)] == [1, 2, 3, 4, 5, 6, 7]
         # A rejection would overtake the responses to the waiting requests, so the stream fails instead.
         assert outcome_of(client.watch(*[replays[0]] * 50)) == RATE_LIMITED.message
+
+
+def test_a_rate_limit_counts_proclamations_but_not_keep_alives(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr", ("--user-rate-limits=limited=10", "--bcrypt-cost=4")) as members:
+        root = enable(members.members[0])
+        add_user(root, "limited", (READWRITE, b"k", b""))
+        client, started = root.log_in("limited"), time.monotonic()
+        revision = client.kv.Put(rpc_pb2.PutRequest(key=b"k")).header.revision
+        for _ in range(19):
+            client.election.Proclaim(election_pb2.ProclaimRequest(leader={"name": b"k", "key": b"k", "rev": revision}))
+        assert time.monotonic() - started >= 1, "a burst of 10 calls, and 10 more at the rate"
+        assert len(list(client.lease.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=1)] * 300)))) == 300
 
 
 def outcome_of(responses: Iterable[object]) -> str:

@@ -60,6 +60,12 @@ def test_an_idle_user_saves_up_only_one_burst() -> None:
     assert limited.send(100) == 8
 
 
+def test_every_call_that_writes_is_counted() -> None:
+    served = {method: Limited("--user-rate-limits=alice=10").send(20, method=method) for method in Method}
+    assert {count for method, count in served.items() if method.writes} == {10}
+    assert served[Method.STATUS] == served[Method.LEASE_TIME_TO_LIVE] == 20
+
+
 def test_other_users_are_not_limited() -> None:
     assert Limited("--user-rate-limits=alice=1").send(10_000, user="bob") == 10_000
 
