@@ -646,8 +646,15 @@ SETTINGS: tuple[Flag, ...] = (
         "user-rate-limits",
         values.numbers_by_user,
         "",
-        "Maximum key-value requests per second on this member, as comma-separated USER=RATE pairs. Other users are "
+        "Maximum reads and writes per second on this member, as comma-separated USER=RATE pairs. Other users are "
         "not limited.",
+    ),
+    Flag(
+        "user-write-limits",
+        values.sizes_by_user,
+        "",
+        "Maximum bytes written per second through this member, as comma-separated USER=SIZE pairs, for example "
+        "team-a=1Mi. Other users are not limited.",
     ),
     Flag(
         "operated",

@@ -51,14 +51,23 @@ def size_or_auto(text: str) -> int | None:
 
 def numbers_by_user(text: str) -> dict[str, int]:
     """Parses a list of the form ``alice=3,bob=1``."""
+    return _by_user(text, r"[1-9][0-9]{0,6}", "USER=NUMBER, with a number from 1 to 9999999")
+
+
+def sizes_by_user(text: str) -> dict[str, int]:
+    """Parses a list of the form ``alice=1Mi,bob=4096``."""
+    return _by_user(text, r"[1-9][0-9]{0,14}[A-Za-z]*", "USER=SIZE, with a size above 0 such as 1Mi")
+
+
+def _by_user(text: str, pattern: str, form: str) -> dict[str, int]:
     numbers: dict[str, int] = {}
     for part in names(text):
         user, _, number = part.rpartition("=")
-        if not user or not re.fullmatch(r"[1-9][0-9]{0,6}", number):
-            raise ValueError(f"{part!r} is not of the form USER=NUMBER, with a number from 1 to 9999999")
+        if not user or not re.fullmatch(pattern, number):
+            raise ValueError(f"{part!r} is not of the form {form}")
         if user in numbers:
             raise ValueError(f"the user {user!r} is listed twice")
-        numbers[user] = int(number)
+        numbers[user] = size(number)
     return numbers
 
 

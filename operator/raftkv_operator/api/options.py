@@ -35,6 +35,7 @@ _PREFIX: Final = r"([ -#%-+\--\[\]-~]|\\\\|\\x[0-9a-fA-F]{2}){1,256}"
 _USER_NUMBER: Final = r"[!-#%-+\--~]+=[1-9][0-9]{0,6}"
 _USER_NUMBERS: Final = rf"(?!(.*,)?(?P<user>[^,]+)=[0-9]+,(.*,)?(?P=user)=[0-9]+(,|$)){_USER_NUMBER}(,{_USER_NUMBER})*"
 """Pattern of USER=NUMBER pairs in which no user appears twice. Like a prefix, a name excludes the dollar sign."""
+_USER_SIZES: Final = _USER_NUMBERS.replace("{0,6}", "{0,14}(Ki|Mi|Gi)?").replace("=[0-9]+", "=[^,=]+")
 EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "auth-token": ("simple", "simple (signed tokens require key files, which the operator does not mount)", "0.2.0"),
     "auth-token-ttl": (_POSITIVE_INTEGER, "a number of seconds", "0.2.0"),
@@ -69,6 +70,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "tls-min-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
     "user-rate-limits": (_USER_NUMBERS, "comma-separated pairs such as alice=500, one for each user", "0.3.0"),
     "user-weights": (_USER_NUMBERS, "comma-separated pairs such as alice=3, one for each user", "0.3.0"),
+    "user-write-limits": (_USER_SIZES, "comma-separated pairs such as alice=1Mi, one for each user", "0.4.0"),
     "warning-unary-request-duration": (f"0|{_DURATION}", "a duration such as 300ms", "0.3.0"),
     "watch-progress-notify-interval": (f"0|{_DURATION}", "a duration such as 10m", "0.2.0"),
 }

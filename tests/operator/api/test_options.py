@@ -45,6 +45,7 @@ GOOD = {
     "log-format": ["json"],
     "max-learners": ["2"],
     "memory-limit": ["auto", "0", "256Mi"],
+    "user-write-limits": ["team-a=1Mi", "a=100000000,aa=2Ki"],
     "user-rate-limits": ["team-a=500", "a=1,aa=2"],
     "user-weights": ["CN=b=3,b=1"],
     "metrics-prefixes": ["/registry/pods/", r"/a b/,\xff\x2c,\\", ",".join("x" * 250 + str(n) for n in range(50))],
@@ -56,6 +57,7 @@ GOOD = {
 
 
 WRONG = {
+    "user-write-limits": ["a=0", "a=1MB", "a=1Mi,a=2"],
     "user-rate-limits": ["500", "a=1.5"],
     "user-weights": ["a", "=1", "a=0", "a=1,b=2,a=3"],
     "cipher-suites": ["TLS_ECDHE_RSA_WITH_ROT13"],

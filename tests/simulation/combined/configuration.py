@@ -91,7 +91,7 @@ class Features:
             ["--watch-progress-notify-interval=1s"],
             ["--audit-log-path=stdout", "--audit-write-prefixes=/", "--audit-read-prefixes=/"],
             ["--metrics-prefixes=/"],
-            [f"--user-rate-limits={GUEST}=5"],
+            [f"--user-rate-limits={GUEST}=5", f"--user-write-limits={GUEST}=4Ki"],
         )
         arguments = [
             f"--name=n{member}",

@@ -9,7 +9,7 @@ from raftkv_node.api import errors as api
 from raftkv_node.api.methods import UNARY, Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
-from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
+from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, WRITE_LIMITED
 from raftkv_node.server.member.member import WAS_REMOVED
 from raftkv_node.server.node.state import INITIAL_CHECK_PENDING
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
@@ -165,7 +165,7 @@ class ResponseChecks:
                 [EXCEEDS_MEMORY, COPIES_EXCEED_MEMORY, APPLIED_BUT_EXCEEDS_MEMORY],
             ),
             ("a full queue", node.crowded_at >= call.sent_at, [errors.TOO_MANY_REQUESTS, INITIAL_CHECK_PENDING]),
-            ("a rate limit", config.user_rate_limits and call.user == GUEST, [RATE_LIMITED]),
+            ("a rate limit", config.user_rate_limits and call.user == GUEST, [RATE_LIMITED, WRITE_LIMITED]),
             ("the request size", call.request.ByteSize() > config.max_request_bytes, [errors.REQUEST_TOO_LARGE]),
         )
         return next((name for name, applies, known in limits if applies and call.error in _texts(*known)), "")

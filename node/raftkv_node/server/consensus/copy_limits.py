@@ -54,7 +54,7 @@ class CopyLimits:
         errors: Errors = []
         for call_id, payload, caller in writes.next_requests():
             copying = payload if isinstance(payload, CheckedWrite) and payload.copied_keys else None
-            size_bytes = 0 if copying is None else self._copied_bytes(copying, caller)
+            size_bytes = 0 if copying is None else max_copied_bytes(self._store, copying, caller)
             entry_bytes += len(payload)
             if (requests or errors) and entry_bytes > writes.limits.max_batch_bytes:
                 break
@@ -85,15 +85,16 @@ class CopyLimits:
             )
         return proposal
 
-    def _copied_bytes(self, write: CheckedWrite, encoded_caller: bytes) -> int:
-        """Returns the maximum size of a request's copies.
 
-        Only keys that the caller may write count, because an error must reveal nothing about other keys.
-        """
-        index, accounts, caller = self._store.mvcc.index, self._store.accounts, decode_caller(encoded_caller)
-        value_bytes = {
-            key: size_bytes
-            for key in write.copied_keys
-            if (size_bytes := index.value_bytes(key)) and (not accounts.enabled or may_put(accounts, caller, key))
-        }
-        return sum(value_bytes.values()) if write.copies is None else write.copies.max_bytes(value_bytes)
+def max_copied_bytes(store: Store, write: CheckedWrite, encoded_caller: bytes) -> int:
+    """Returns the maximum size of a request's copies.
+
+    Only keys that the caller may write count, because an error must reveal nothing about other keys.
+    """
+    index, accounts, caller = store.mvcc.index, store.accounts, decode_caller(encoded_caller)
+    value_bytes = {
+        key: size_bytes
+        for key in write.copied_keys
+        if (size_bytes := index.value_bytes(key)) and (not accounts.enabled or may_put(accounts, caller, key))
+    }
+    return sum(value_bytes.values()) if write.copies is None else write.copies.max_bytes(value_bytes)

@@ -1,4 +1,4 @@
-"""Per-user request rate limits (`--user-rate-limits`), as token buckets with a bounded queue.
+"""Per-user limits on requests (`--user-rate-limits`) and written bytes (`--user-write-limits`), as token buckets.
 
 A request above the limit waits instead of failing. A client with a bounded number of concurrent requests is thus slowed
 to its limit without any error, and does not use the member's time with retries. The request logs limit their
@@ -8,6 +8,7 @@ output with the same `TokenBucket`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from raftkv_node.api.methods import BY_NUMBER, UNARY, Method
@@ -15,14 +16,19 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import RATE_LIMIT
 from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting
+from raftkv_node.server.fairness.write_cost import written_bytes
 from raftkv_node.server.runtime.responses import Fail
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.store import Store
 
 LimitRate = Callable[[str, int, int, bytes], bool]
 """Applies the rate limit to a stream's request, given its user, method, call ID and message. Returns True if it may be
 served now, and False if it will be passed to the `resume` method of its streams. Raises `RATE_LIMITED`."""
 RATE_LIMITED: Final = EtcdError(
     RESOURCE_EXHAUSTED, "raftkv: the user's request rate exceeds its limit; send fewer requests or raise the limit"
+)
+WRITE_LIMITED: Final = EtcdError(
+    RESOURCE_EXHAUSTED, "raftkv: the user writes more bytes per second than its limit; write less or raise the limit"
 )
 
 BURST_SECONDS: Final = 1.0
@@ -71,26 +77,29 @@ class _Held(Waiting):
 class _Limit(TokenBucket):
     """One limit of one user, with the calls that wait for it. A call may overdraw the bucket, which delays the next."""
 
-    def __init__(self, per_second: int, cost_of: Callable[[Calls, int], int], queues: Queues, fail: Fail) -> None:
+    def __init__(
+        self, per_second: int, cost_of: Callable[[Calls, int], int], error: EtcdError, queues: Queues, fail: Fail
+    ) -> None:
         """`cost_of` returns the cost of the call at a position, or 0 if the limit does not apply to it."""
         super().__init__(per_second, per_second * BURST_SECONDS)
         self._cost_of = cost_of
+        self._error = error
         self._fail = fail
         self._queue = FairQueue(queues, RATE_LIMIT, MAX_WAITING_BYTES, self._drop)
         self._waiting_cost = 0
 
     def admit(self, calls: Calls, position: int, now: float) -> bool:
-        """Charges a call and returns True, or queues it and returns False. Raises `RATE_LIMITED` if it cannot wait."""
+        """Charges a call and returns True, or queues it and returns False. Raises `EtcdError` if it cannot wait."""
         cost, tokens, queue = self._cost_of(calls, position), self._available(now), self._queue
         if not cost or (tokens > 0 and not queue.length):
             self._tokens -= cost
             return True
         if self._waiting_cost - tokens >= self.per_second * MAX_WAIT_SECONDS:
             queue.queues.clients.count_rejected(calls.user, RATE_LIMIT)
-            raise RATE_LIMITED.fresh()
+            raise self._error.fresh()
         self._waiting_cost += cost
         if not queue.push(calls.user, _Held(calls.part([position]), cost), len(calls.messages[position])):
-            raise RATE_LIMITED.fresh()
+            raise self._error.fresh()
         return False
 
     def release(self, now: float, resume: Callable[[Calls], None]) -> None:
@@ -116,12 +125,18 @@ def _request_cost(calls: Calls, _position: int) -> int:
 class RateLimits:
     """The limits of all users. Runs on the event loop thread."""
 
-    def __init__(self, config: NodeConfig, queues: Queues, fail: Fail, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, config: NodeConfig, store: Store, queues: Queues, fail: Fail, clock: Callable[[], float]
+    ) -> None:
         self._fail = fail
         self._clock = clock
         self._limits = {
-            user: [_Limit(rate, _request_cost, queues, fail)] for user, rate in config.user_rate_limits.items()
+            user: [_Limit(rate, _request_cost, RATE_LIMITED, queues, fail)]
+            for user, rate in config.user_rate_limits.items()
         }
+        for user, rate in config.user_write_limits.items():
+            limit = _Limit(rate, partial(written_bytes, store, config), WRITE_LIMITED, queues, fail)
+            self._limits.setdefault(user, []).append(limit)
 
     def admit(self, calls: Calls) -> bool:
         """Queues or rejects the calls above their user's limits. Returns True if any call remains."""

@@ -10,7 +10,6 @@ from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.large_txns import LargeTxns
 from raftkv_node.server.fairness.queues import Queues
-from raftkv_node.server.fairness.rate_limits import RateLimits
 from raftkv_node.server.fairness.writes import FairWrites
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Fail
@@ -20,7 +19,7 @@ RECENT_WRITE_SECONDS: Final = 1.0
 
 
 class Scheduler:
-    """The queues for rate limits, large transactions, writes and worker jobs. Runs on the event loop thread."""
+    """The queues for large transactions, writes and worker jobs. Runs on the event loop thread."""
 
     def __init__(
         self,
@@ -36,7 +35,6 @@ class Scheduler:
         self.clients = queues.clients
         self.jobs = ClientJobs(workers.submit, queues, clock)
         self.large_txns = LargeTxns(config, self.jobs, workers.done.append, fail, memory.waiting_write_bytes, clock)
-        self.rate_limits = RateLimits(config, queues, fail, clock)
         self.writes = FairWrites(writes, queues, fail, config.request_timeout_seconds)
         self.reads_yield = False
         """Whether reads are done in shorter slices, because the cluster has writes that are otherwise served at once.

@@ -8,8 +8,15 @@ from __future__ import annotations
 
 from typing import Final, final
 
+from raftkv_node.api.checked_txn import CheckedWrite
+from raftkv_node.api.kv import admit_puts, admit_txns
+from raftkv_node.api.methods import BY_NUMBER, Method
+from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.consensus.copy_limits import max_copied_bytes
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
+from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.ranges import interval_end
 from raftkv_node.store.store import Store
 
@@ -23,6 +30,23 @@ MAX_COUNTED_RANGES: Final = 512
 keys would block the event loop."""
 MAX_COUNTED_OPERATIONS: Final = 2 * MAX_COST
 """A transaction with more operations, in all its branches together, gets `MAX_COST` for the same reason."""
+RECORD_BYTES: Final = 64
+"""Estimated size of a stored revision without its key and value."""
+
+
+def written_bytes(store: Store, config: NodeConfig, calls: Calls, position: int) -> int:
+    """Returns the estimated size of the history that one call adds, or 0 for a read."""
+    payloads, records = [calls.messages[position]], 1
+    if calls.method == Method.PUT:
+        payloads = admit_puts([0], payloads, config.max_request_bytes).payloads
+    elif calls.method == Method.TXN:
+        txns = admit_txns([0], payloads, config.max_request_bytes, config.max_txn_ops)
+        payloads, records = txns.writes.payloads, txn_cost(store, txns.parsed_writes[0][1]) if txns.parsed_writes else 1
+    if not payloads or not BY_NUMBER[calls.method].writes:
+        return 0
+    payload, caller = payloads[0], encode_caller(store.accounts, calls.user)
+    copied_bytes = max_copied_bytes(store, payload, caller) if isinstance(payload, CheckedWrite) else 0
+    return len(payload) + copied_bytes + records * RECORD_BYTES
 
 
 def deletion_cost(store: Store, payload: bytes) -> int:

@@ -363,8 +363,8 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
     "fairness": (
         _counter(
             "raftkv_throttle_delayed_requests_total",
-            "Requests that had to wait. `reason` is `fair_share`, `rate_limit` or `memory`. `user` is empty unless the "
-            "user has a weight or a rate limit.",
+            "Requests that had to wait. `reason` is `fair_share`, `rate_limit`, `memory` or `start`. `user` is empty "
+            "unless the user has a weight or a rate limit.",
             "user",
             "reason",
         ),
@@ -376,7 +376,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _gauge(
             "raftkv_throttle_waiting_requests",
-            "Requests that are waiting. `queue` is `writes`, `reads`, `workers`, `rate_limit` or `memory`.",
+            "Requests that are waiting. `queue` is `start`, `writes`, `reads`, `workers`, `rate_limit` or `memory`.",
             "queue",
         ),
         _gauge(

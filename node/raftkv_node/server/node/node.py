@@ -303,7 +303,7 @@ class Node(NodeState):
         self.queues.tick(now)
         if self.member is not None and self.frontend is not None and self.services is not None:
             self.frontend.tick(now)
-            self.frontend.scheduler.rate_limits.release(self._resume_rate_limited)
+            self.frontend.rate_limits.release(self._resume_rate_limited)
             self._capture_api_version(self.member.is_learner)
             self._gil_switching.set_urgent(self.frontend.scheduler.jobs_yield)
             mvcc = self.member.store.mvcc

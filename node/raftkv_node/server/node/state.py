@@ -44,7 +44,8 @@ class NodeState:
         self.logger = logger
         self.metrics = Metrics()
         self.answers = Responses(engine)
-        self.queues = Queues(Clients(engine, self.metrics, config.user_weights, config.user_rate_limits))
+        limited_users = [*config.user_rate_limits, *config.user_write_limits]
+        self.queues = Queues(Clients(engine, self.metrics, config.user_weights, limited_users))
         self.health = HealthService(engine, lambda: self.refusal() is None)
         self.admin_token = TokenFile(config.admin_token_file)
         self.stopping = False

@@ -70,7 +70,7 @@ class UnaryDispatcher:
             if not frontend.scheduler.large_txns.admit(calls):
                 continue
             # 4. The user's rate limits apply.
-            if has_users and not frontend.scheduler.rate_limits.admit(calls):
+            if has_users and not frontend.rate_limits.admit(calls):
                 continue
             # 5. The service takes over, and responds through `Responses`.
             if calls.method in KEY_SPACE:

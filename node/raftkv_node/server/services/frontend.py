@@ -9,6 +9,7 @@ from raftkv_node.api.errors import NO_LEADER, STOPPED, TIMEOUT, TIMEOUT_LEADER_F
 from raftkv_node.server.consensus.applier import Listener
 from raftkv_node.server.consensus.timestamps import NO_MEMBER
 from raftkv_node.server.fairness.queues import Queues
+from raftkv_node.server.fairness.rate_limits import RateLimits
 from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.leases.keep_alives import KeepAlives
 from raftkv_node.server.member.member import Member
@@ -40,7 +41,8 @@ class Frontend(Listener):
         self._member = member
         self._answers = answers
         self.scheduler = Scheduler(config, member.writes, queues, memory, self._fail, workers, member.clock)
-        jobs, limit_rate = self.scheduler.jobs, self.scheduler.rate_limits.admit_stream_request
+        self.rate_limits = RateLimits(config, store, queues, answers.fail, member.clock)
+        jobs, limit_rate = self.scheduler.jobs, self.rate_limits.admit_stream_request
         limit_bytes, progress_seconds = config.max_request_bytes, config.watch_progress_notify_interval
         self.watches = Watches(
             store, engine, workers, jobs, limit_rate, limit_bytes, progress_seconds, memory.watcher_bytes

@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.config import ConfigError, parse_arguments
+from raftkv_node.pb import election_pb2, rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
-from raftkv_node.server.fairness.rate_limits import MAX_WAITING_BYTES, RATE_LIMITED, RateLimits, TokenBucket
+from raftkv_node.server.fairness.rate_limits import (
+    MAX_WAITING_BYTES,
+    RATE_LIMITED,
+    WRITE_LIMITED,
+    RateLimits,
+    TokenBucket,
+)
+from raftkv_node.store import commands
 from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.store import Store
 
 from tests.support.server.connections import new_queues
 
@@ -22,13 +35,13 @@ def test_an_item_that_exceeds_the_tokens_takes_none_of_them() -> None:
 class Limited:
     """Rate limits on a fake clock. Calls are numbered from 0."""
 
-    def __init__(self, *flags: str) -> None:
+    def __init__(self, *flags: str, store: Any = None) -> None:
         self.now, self._sent, self.queues = 100.0, 0, new_queues()
         self.rejected: list[int] = []
-        self.limits = RateLimits(parse_arguments(flags, {}), self.queues, self._fail, lambda: self.now)
+        self.limits = RateLimits(parse_arguments(flags, {}), store, self.queues, self._fail, lambda: self.now)
 
     def _fail(self, call_ids: list[int], error: EtcdError) -> None:
-        self.rejected += call_ids if error == RATE_LIMITED else []
+        self.rejected += call_ids if error in (RATE_LIMITED, WRITE_LIMITED) else []
 
     def send(self, count: int, message: bytes = b"", user: str = "alice", method: int = Method.PUT) -> int:
         """Returns the number of calls that are served at once."""
@@ -73,6 +86,45 @@ def test_other_users_are_not_limited() -> None:
 def test_the_waiting_requests_of_a_user_are_limited_in_size() -> None:
     limited = Limited("--user-rate-limits=alice=100")
     assert (limited.send(103, bytes(MAX_WAITING_BYTES // 3)), limited.rejected) == (100, [102])
+
+
+PUT = rpc_pb2.PutRequest(key=b"k", value=bytes(10_000))
+COPY = rpc_pb2.PutRequest(key=b"k", ignore_value=True)
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    store = Store.open(tmp_path, cluster_id=1, member_id=2, start_thread=False)
+    store.apply(1, 1, commands.Batch(1, 1, bytes((commands.PUT,)), [PUT.SerializeToString()]))
+    yield store
+    store.close(commit=False)
+
+
+@pytest.mark.parametrize(
+    ("method", "write"),
+    [
+        (Method.PUT, PUT),
+        (Method.PUT, COPY),
+        (Method.TXN, rpc_pb2.TxnRequest(success=[{"request_put": COPY}])),
+        (Method.TXN, rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"%010d" % n}} for n in range(126)])),
+        (Method.PROCLAIM, election_pb2.ProclaimRequest(value=PUT.value)),
+    ],
+    ids=["put", "copy", "copy in a transaction", "many small records", "proclamation"],
+)
+def test_a_write_limit_counts_the_bytes_that_reach_the_history(store: Store, method: int, write: Any) -> None:
+    limited = Limited("--user-write-limits=alice=20000", "--user-rate-limits=alice=100", store=store)
+    assert (limited.send(8, write.SerializeToString(), method=method), limited.rejected) == (2, [6, 7])
+    read = rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k"}}]).SerializeToString()
+    assert limited.send(1, read, method=Method.TXN) == limited.send(1, method=Method.RANGE) == 1
+    assert [limited.due(now) for now in (100.0, 101.0, 102.0)] == [[], [2, 3], [4, 5]]
+
+
+def test_a_write_above_the_burst_is_served_and_delays_the_next_one(store: Store) -> None:
+    limited, served = Limited("--user-write-limits=alice=1Ki", store=store), []
+    for now in (100.0, 105.0, 110.0):
+        limited.now = now
+        served.append(limited.send(1, PUT.SerializeToString()))
+    assert (served, limited.rejected) == ([1, 0, 1], [1])
 
 
 def test_the_flags_map_users_to_numbers() -> None:
