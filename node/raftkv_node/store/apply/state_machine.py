@@ -32,7 +32,7 @@ from raftkv_node.store.apply.replica_cluster import ReplicaState
 from raftkv_node.store.apply.txn import (
     apply_path,
     check_puts,
-    check_ranges,
+    check_revisions,
     choose_path,
     delete_in_revision,
     previous_field,
@@ -44,7 +44,7 @@ from raftkv_node.store.auth.apply import apply_auth
 from raftkv_node.store.auth.checks import (
     Caller,
     authorize_command,
-    authorize_next_txn,
+    authorize_txn_in_steps,
     decode_caller,
     may_put,
     permissions_of_caller,
@@ -537,9 +537,8 @@ class StateMachine:
     def _authorize_and_apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> Steps:
         """Authorization may pause too, because nested transactions can hold over 200,000 operations."""
         permissions = permissions_of_caller(commands.TXN, self._caller, self.mvcc.accounts)
-        unchecked = [request]
-        while unchecked:
-            if self.budget.spend(authorize_next_txn(permissions, self.mvcc.leases, unchecked)):
+        for keys in authorize_txn_in_steps(permissions, self.mvcc.leases, request):
+            if self.budget.spend(keys):
                 yield None
         yield from self._apply_txn(request, want_response)
 
@@ -547,8 +546,9 @@ class StateMachine:
         mvcc, view = self.mvcc, self._view
         self.txns_total += 1
         path = yield from choose_path(request, mvcc, view, self.budget)
-        copied_bytes = check_puts(path, view, mvcc)
-        check_ranges(path, mvcc.revision, mvcc.compact_revision)
+        revisions: dict[int, None] = {}
+        copied_bytes = yield from check_puts(path, view, mvcc, self.budget, revisions)
+        check_revisions(revisions, mvcc.revision, mvcc.compact_revision)
         if mvcc.quotas.active:
             yield from check_quotas(path, mvcc, self.budget)
         if copied_bytes:

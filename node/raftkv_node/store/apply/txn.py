@@ -12,7 +12,7 @@ Large ones are left to a worker (`deferred`). The generators in this module yiel
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.apply.compare import INDEX_TARGETS, compare_holds, range_compare_holds
@@ -63,13 +63,18 @@ def choose_path(request: rpc_pb2.TxnRequest, mvcc: Mvcc, view: View, budget: Bud
         if op.WhichOneof("request") == "request_txn":
             nested = yield from choose_path(op.request_txn, mvcc, view, budget)
             path.nested[i] = nested
+            if budget.spend(len(nested.ops)):
+                yield None
     return path
 
 
-def check_puts(path: TxnPath, view: View, mvcc: Mvcc) -> int:
+def check_puts(
+    path: TxnPath, view: View, mvcc: Mvcc, budget: Budget, revisions: dict[int, None]
+) -> Generator[None, None, int]:
     """Raises `EtcdError` if a put on the path refers to a missing lease, or uses `ignore_*` on a missing key.
 
-    Returns the size of the values that the path copies with `ignore_value`.
+    Returns the size of the values that the path copies with `ignore_value`. Adds the revisions of its ranges to
+    `revisions`, in order, because etcd reports their errors only after those of all puts.
     """
     copied_bytes = 0
     for i, op in enumerate(path.ops):
@@ -83,26 +88,26 @@ def check_puts(path: TxnPath, view: View, mvcc: Mvcc) -> int:
                     copied_bytes += mvcc.index.value_bytes(put.key)
             if put.lease and put.lease not in mvcc.leases.ttls:
                 raise LEASE_NOT_FOUND.fresh()
+        elif kind == "request_range":
+            revisions[op.request_range.revision] = None
         elif kind == "request_txn":
-            copied_bytes += check_puts(path.nested[i], view, mvcc)
+            nested_bytes = yield from check_puts(path.nested[i], view, mvcc, budget, revisions)
+            copied_bytes += nested_bytes
+            if budget.spend(len(path.nested[i].ops)):
+                yield None
     return copied_bytes
 
 
-def check_ranges(path: TxnPath, revision: int, compacted: int) -> None:
-    """Raises `EtcdError` if a range on the path requests a future or compacted revision.
+def check_revisions(revisions: Iterable[int], revision: int, compacted: int) -> None:
+    """Raises `EtcdError` if a range in a transaction requests a future or compacted revision.
 
     Unlike in a standalone range, only 0 means the current revision here. A negative revision counts as compacted.
     """
-    for i, op in enumerate(path.ops):
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            requested = op.request_range.revision
-            if requested > revision:
-                raise FUTURE_REVISION.fresh()
-            if requested and (requested < compacted or requested < 0):
-                raise COMPACTED.fresh()
-        elif kind == "request_txn":
-            check_ranges(path.nested[i], revision, compacted)
+    for requested in revisions:
+        if requested > revision:
+            raise FUTURE_REVISION.fresh()
+        if requested and (requested < compacted or requested < 0):
+            raise COMPACTED.fresh()
 
 
 def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest, budget: Budget) -> None:
@@ -215,6 +220,6 @@ def _read_or_defer(request: rpc_pb2.RangeRequest, mvcc: Mvcc, view: View, budget
 
 
 def range_in_path(request: rpc_pb2.RangeRequest, view: View) -> bytes:
-    """Returns the encoded RangeResponse for a range inside a transaction that has passed `check_ranges`."""
+    """Returns the encoded RangeResponse for a range inside a transaction that has passed `check_revisions`."""
     current = view.read_revision
     return read_range(view, request, inner_header(current), request.revision or current)

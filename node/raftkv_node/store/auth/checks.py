@@ -10,6 +10,7 @@ authentication is enabled.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from struct import Struct
 from typing import Final, final
 
@@ -129,34 +130,32 @@ def _authorize_delete(permissions: UserPermissions, delete: rpc_pb2.DeleteRangeR
 
 def authorize_txn(permissions: UserPermissions, leases: Leases, txn: rpc_pb2.TxnRequest) -> None:
     """Requires permission for all comparisons and both branches of a transaction, recursively. Raises `EtcdError`."""
-    unchecked = [txn]
+    for _ in authorize_txn_in_steps(permissions, leases, txn):
+        pass
+
+
+def authorize_txn_in_steps(permissions: UserPermissions, leases: Leases, txn: rpc_pb2.TxnRequest) -> Iterator[int]:
+    """Like `authorize_txn`, but yields after each operation, with the maximum number of keys that it has examined."""
+    unchecked = [] if permissions.is_root else [txn]
     while unchecked:
-        authorize_next_txn(permissions, leases, unchecked)
-
-
-def authorize_next_txn(permissions: UserPermissions, leases: Leases, unchecked: list[rpc_pb2.TxnRequest]) -> int:
-    """Authorizes the last transaction in `unchecked`, and replaces it with its nested ones. Raises `EtcdError`.
-
-    Returns the number of operations that were examined.
-    """
-    txn = unchecked.pop()
-    if permissions.is_root:
-        return 0
-    compares, success, failure = txn.compare, txn.success, txn.failure
-    for compare in compares:
-        require_read(permissions, compare.key, compare.range_end)
-    for branch in (success, failure):
-        for op in branch:
-            kind = op.WhichOneof("request")
-            if kind == "request_range":
-                require_read(permissions, op.request_range.key, op.request_range.range_end)
-            elif kind == "request_put":
-                _authorize_put(permissions, leases, op.request_put)
-            elif kind == "request_delete_range":
-                _authorize_delete(permissions, op.request_delete_range)
-            elif kind == "request_txn":
-                unchecked.append(op.request_txn)
-    return len(compares) + len(success) + len(failure)
+        txn = unchecked.pop()
+        for compare in txn.compare:
+            require_read(permissions, compare.key, compare.range_end)
+            yield 1
+        for branch in (txn.success, txn.failure):
+            for op in branch:
+                kind, keys = op.WhichOneof("request"), 1
+                if kind == "request_range":
+                    require_read(permissions, op.request_range.key, op.request_range.range_end)
+                elif kind == "request_put":
+                    put = op.request_put
+                    _authorize_put(permissions, leases, put)
+                    keys += leases.count_keys(put.lease)
+                elif kind == "request_delete_range":
+                    _authorize_delete(permissions, op.request_delete_range)
+                elif kind == "request_txn":
+                    unchecked.append(op.request_txn)
+                yield keys
 
 
 def authorize_read(

@@ -215,6 +215,24 @@ def test_the_authorization_of_a_large_transaction_pauses(guarded: Driver, forbid
     assert (answer == e.PERMISSION, store.revision) == (forbidden is not None, revision + (forbidden is None))
 
 
+@pytest.mark.parametrize("shape", ["flat", "large lease", "nested"])
+def test_the_checks_of_a_large_transaction_pause_before_its_last_operation_fails(guarded: Driver, shape: str) -> None:
+    store, keys = guarded.store, [b"a%05d" % number for number in range(SLICE_KEYS)]
+    guarded.apply(As("root"), rpc_pb2.LeaseGrantRequest(ID=77, TTL=60), *[Put(key=key, lease=77) for key in keys])
+    puts = [Op(request_put=Put(key=key)) for key in keys]
+    user, first, error = {
+        "flat": ("both", puts, e.PERMISSION),
+        "large lease": ("both", [Op(request_put=Put(key=b"a", lease=77))], e.PERMISSION),
+        "nested": ("root", [Op(request_txn=Txn(success=[put])) for put in puts], e.LEASE_NOT_FOUND),
+    }[shape]
+    requests = [As(user), Txn(success=[*first, Op(request_put=Put(key=b"n", lease=78))])]
+    result = store.apply(guarded.index + 1, store.applied_term, batch_of(*requests), must_pause=lambda: True)
+    assert store.paused
+    while store.paused:
+        result = store.resume()
+    assert guarded.parse(requests, result.results or [])[1] == error
+
+
 # Logging in.
 
 
