@@ -26,7 +26,7 @@ TTL_SECONDS = (2, 3)
 MAX_VALUE_BYTES = 20_000
 MAX_LEASES = 3
 REPLAY_SECONDS = 0.3
-MECHANISMS = ("pagination", "keep-alive", "lock", "permission change", "alarm disarmed")
+MECHANISMS = ("pagination", "keep-alive", "lock", "permission change", "alarm disarmed", "response counters")
 
 
 def configure(cluster: ChaosCluster, record: Record) -> None:

@@ -29,6 +29,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.chaos.response_counters import check_response_counters
+
 if __name__ == "__main__":
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC logs each refused connection
 
@@ -128,6 +130,7 @@ class Round:
         checked = check(self._record.history)
         check_prefix_quota(checked.timeline, self._cluster.epoch.prefix_quota_keys)
         self._explain_failures()
+        check_response_counters(self._cluster, self._record)
         self.checked = checked
 
     def _run_without_faults(self) -> None:
