@@ -31,6 +31,10 @@ SMALL_ENTRY_COST: Final = 32
 SMALL_ENTRY_COST_PER_SECOND: Final = 25_000
 """A small entry grows by this cost for each second that the fastest commit took. A slow disk or network adds latency
 without using the member's capacity, so more writes must be in flight to use it."""
+PROBE_ENTRIES: Final = 8
+PROBE_INTERVAL_ENTRIES: Final = 256
+"""The first `PROBE_ENTRIES` small entries of each interval have the minimum cost. A member that has proposed only a
+flood's entries would otherwise mistake their queueing for a slow disk, and keep them large."""
 SHARED_ENTRY_FACTOR: Final = 8
 LIMITED_ENTRIES_IN_FLIGHT: Final = 2
 
@@ -66,6 +70,7 @@ class WriteLoad:
         self._saturated_until = 0.0
         self._unequal_until = 0.0
         self._light_until = 0.0
+        self._small_entries = 0
         self._usage: dict[Client, float] = {}
         """The recent cost of each client's writes, divided by its weight."""
         self._member_usage: dict[int, float] = {}
@@ -121,12 +126,16 @@ class WriteLoad:
         """Whether busy clients get less than the full entries in flight."""
         return now < self._light_until or now < self._unequal_until
 
-    def entry_cost(self, now: float, commit_seconds: float) -> int:
+    def next_entry_cost(self, now: float, commit_seconds: float) -> int:
         """Returns the cost of busy clients' writes that the next entry may carry, given the fastest commit's time."""
         if not self.is_limited(now):
             return FULL_ENTRY_COST
         small = max(SMALL_ENTRY_COST, int(commit_seconds * SMALL_ENTRY_COST_PER_SECOND))
-        return min(small if now < self._light_until else small * SHARED_ENTRY_FACTOR, FULL_ENTRY_COST)
+        if now >= self._light_until:
+            return min(small * SHARED_ENTRY_FACTOR, FULL_ENTRY_COST)
+        is_probe = self._small_entries % PROBE_INTERVAL_ENTRIES < PROBE_ENTRIES
+        self._small_entries += 1
+        return SMALL_ENTRY_COST if is_probe else min(small, FULL_ENTRY_COST)
 
     def tick(self, now: float, writes_in_progress: int) -> None:
         """Stops tracking the usage once the saturation has ended."""

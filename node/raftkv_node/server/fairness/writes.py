@@ -167,7 +167,7 @@ class FairWrites:
         if not self.may_release(now):
             return
         self._released_for_entry = self._writes.entries_taken
-        budget = self.load.entry_cost(now, self._writes.fastest_commit_seconds)
+        budget = self.load.next_entry_cost(now, self._writes.fastest_commit_seconds)
         if not self.load.is_limited(now):
             budget -= self._waiting_cost()  # the remainder of the last release, if its entry was full
         slice_cost = SLICE_COST if len(self.queue.shares.by_client) > 1 else budget

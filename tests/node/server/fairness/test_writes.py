@@ -153,7 +153,20 @@ def test_small_entries_grow_with_the_latency_of_the_fastest_commit(pipeline: Pip
         pipeline.writes.record_commit(seconds)
     pipeline.send(FLOOD, 10_000)
     pipeline.send(OTHER, 1)
-    assert len(pipeline.turn()) == 1 + 500
+    assert [len(pipeline.turn()) for _ in range(12)][-1] == 500
+
+
+def test_entries_shrink_although_the_member_has_only_measured_the_commits_of_a_flood(pipeline: Pipeline) -> None:
+    def commit_seconds(writes: int) -> float:
+        return 0.0002 + writes / 26_000
+
+    pipeline.writes.record_commit(commit_seconds(1000))
+    pipeline.send(FLOOD, 40_000)
+    pipeline.fair.load.record_member(0xA, 1, pipeline.now)
+    for _ in range(20):
+        writes = len(pipeline.turn())
+        pipeline.writes.record_commit(commit_seconds(writes))
+    assert writes < 2 * SMALL_ENTRY_COST
 
 
 def test_busy_clients_share_by_cost_and_not_by_arrival(pipeline: Pipeline, metrics: Metrics) -> None:
