@@ -44,7 +44,7 @@ LIGHT_RATIO: Final = 4
 SETTLING_ROUNDS: Final = 6
 EARLY_LIGHT_RATIO: Final = 64
 """Until the writes in progress have been replaced `SETTLING_ROUNDS` times, usage differs by chance. Only a client below
-`EARLY_LIGHT_RATIO` is then light."""
+`EARLY_LIGHT_RATIO` can then start a period of small entries."""
 BUSY_COST: Final = 256
 """The recent cost below which clients are not compared, because the member has too little to do."""
 MIN_HALVING_COST: Final = 4096
@@ -116,7 +116,7 @@ class WriteLoad:
         return self.is_busy and self._recent_cost >= SETTLING_ROUNDS * self._cost_in_progress
 
     def _check_light(self, usage: float, now: float) -> bool:
-        ratio = LIGHT_RATIO if self._is_settled() else EARLY_LIGHT_RATIO
+        ratio = LIGHT_RATIO if self._is_settled() or now < self._light_until else EARLY_LIGHT_RATIO
         if usage * ratio > self._highest_usage or not self.is_busy:
             return False
         self._light_until = now + LIGHT_SECONDS

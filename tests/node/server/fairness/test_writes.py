@@ -234,3 +234,8 @@ def test_one_expensive_write_does_not_suspend_fair_sharing(pipeline: Pipeline) -
     pipeline.applied(2)
     applied = pipeline.closed_loop({FLOOD: 1000, OTHER: 400}, 200, warm_up=400)
     assert applied[FLOOD] / applied[OTHER] == pytest.approx(1, rel=0.02)
+
+
+def test_a_light_client_stays_light_while_the_usage_is_not_settled(pipeline: Pipeline) -> None:
+    pipeline.send(FLOOD, 1000)
+    assert all(pipeline.fair.load.record(OTHER, 1, pipeline.now + number / 100) for number in range(100))
