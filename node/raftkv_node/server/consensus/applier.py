@@ -20,6 +20,7 @@ from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store import commands
 from raftkv_node.store.apply.deferred import DeferredMessage, DeferredRange
 from raftkv_node.store.apply.state_machine import ApplyResult, Result
+from raftkv_node.store.auth.checks import decode_caller
 from raftkv_node.store.errors import EtcdError, UnknownCommand
 from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.mvcc.state import RevisionEvents, SkippedRevision
@@ -75,7 +76,7 @@ class Listener:
     def store_replaced(self, old_revision: int) -> None:
         """Reports that a snapshot has replaced the store's contents."""
 
-    def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage) -> None:
+    def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage, user: str) -> None:
         """Hands over the response to an applied write, whose large ranges a worker must read."""
 
     def close_streams(self, error: EtcdError) -> None:
@@ -210,8 +211,12 @@ class Applier:
         if all(type(result) is bytes for result in results) and NO_CALL not in call_ids:
             self._answers.ok(call_ids, results)  # type: ignore[arg-type]  # checked above to be bytes
         else:
-            for call_id, kind, result in zip(call_ids, proposal.kinds, results, strict=True):
-                self._answer_one(call_id, kind, result, listener)
+            caller = b""
+            for at, result in enumerate(results):
+                call_id, kind = call_ids[at], proposal.kinds[at]
+                if kind == commands.CALLER:
+                    caller = proposal.payloads[at]
+                self._answer_one(call_id, kind, result, caller, listener)
                 if not isinstance(result, bytes) and not isinstance(result, EtcdError):
                     answered_later.append(call_id)
         self._latency.record_own(proposal, committed_at, applied_at)
@@ -219,7 +224,7 @@ class Applier:
         for call_id in answered_later:
             self._metrics.stage_times.keep(call_id)
 
-    def _answer_one(self, call_id: int, kind: int, result: Result, listener: Listener) -> None:
+    def _answer_one(self, call_id: int, kind: int, result: Result, caller: bytes, listener: Listener) -> None:
         if call_id == NO_CALL:
             return
         if isinstance(result, bytes):
@@ -229,7 +234,8 @@ class Applier:
         elif isinstance(result, PendingCompaction):
             self._compactions.append((result, call_id))
         else:
-            listener.respond_later(METHOD_OF_KIND[kind], call_id, result)
+            decoded = decode_caller(caller)
+            listener.respond_later(METHOD_OF_KIND[kind], call_id, result, decoded.user if decoded else "")
 
     def finish_compactions(self) -> None:
         """Responds to physical compaction requests whose purge has finished."""

@@ -136,8 +136,8 @@ class Frontend(Listener):
     def store_replaced(self, old_revision: int) -> None:
         self.watches.hub.restored(old_revision)
 
-    def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage) -> None:
-        self._worker_reads.submit(method, call_id, self._member.store.start_deferred(response))
+    def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage, user: str) -> None:
+        self._worker_reads.submit(method, call_id, self._member.store.start_deferred(response), user=user)
 
     def close_streams(self, error: EtcdError) -> None:
         for streams in self._streams:

@@ -86,7 +86,7 @@ class Recorder(Listener):
     def keys_changed(self, events: Sequence[RevisionEvents]) -> None:
         self._rig.events.extend(events)
 
-    def respond_later(self, method: int, call_id: int, response: Any) -> None:
+    def respond_later(self, method: int, call_id: int, response: Any, user: str) -> None:
         read = self._rig.store.start_deferred(response)
         self._rig.pool.submit(lambda: self._rig.answers.ok_now(call_id, read.run()))
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
+import pytest
 from raftkv_node.bench import runner, workloads
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
@@ -18,8 +19,9 @@ from raftkv_node.server.fairness.rate_limits import RATE_LIMITED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.streams.watches import cancel_reason
 
+from tests.support.engine.raw_http2 import Raw, message
 from tests.support.machine import memory_bytes
-from tests.support.server.processes import START_SECONDS, channel, cluster
+from tests.support.server.processes import START_SECONDS, channel, cluster, wait_until
 from tests.support.server.users import READWRITE, SECONDS, add_user, enable, refusal
 
 LIMIT_BYTES = 256 << 20
@@ -129,6 +131,28 @@ def test_a_rate_limit_counts_proclamations_but_not_keep_alives(tmp_path: Path) -
             client.election.Proclaim(election_pb2.ProclaimRequest(leader={"name": b"k", "key": b"k", "rev": revision}))
         assert time.monotonic() - started >= 1, "a burst of 10 calls, and 10 more at the rate"
         assert len(list(client.lease.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=1)] * 300)))) == 300
+
+
+@pytest.mark.parametrize("writes", [[], [{"request_put": {"key": b"k"}}]], ids=["read", "write"])
+def test_a_user_that_does_not_read_blocks_no_transaction_of_another(tmp_path: Path, writes: list[object]) -> None:
+    with cluster(tmp_path, 1, "disk", ("--memory-limit=256Mi", "--bcrypt-cost=4")) as members:
+        member = members.members[0]
+        root = enable(member)
+        add_user(root, "stalled", (READWRITE, b"k", b"l"))
+        for number in range(30):
+            root.kv.Put(rpc_pb2.PutRequest(key=b"k%d" % number, value=bytes(VALUE_BYTES)))
+        txn = rpc_pb2.TxnRequest(success=[*writes, {"request_range": {"key": b"k", "range_end": b"l"}}])
+        headers, connections = root.log_in("stalled").metadata, [Raw(member.client_port) for _ in range(16)]
+        for connection in connections:
+            connection.request("/etcdserverpb.KV/Txn", message(txn.SerializeToString()), headers=headers)
+        waiting = r'raftkv_throttle_waiting_requests\{queue="memory"\}'
+        wait_until("waiting responses", lambda: member.metric(waiting) > 0)
+        for _ in connections:  # The users take turns, so the stalled user has every opportunity to use more memory.
+            response = root.kv.Txn(rpc_pb2.TxnRequest(success=[{"request_range": {"key": b"k0"}}]))
+            assert len(response.responses[0].response_range.kvs[0].value) == VALUE_BYTES
+        assert member.metric(waiting) > 0
+        for connection in connections:
+            connection.sock.close()
 
 
 def outcome_of(responses: Iterable[object]) -> str:
