@@ -37,6 +37,13 @@ class Clients:
         self.weights = weights
         self._labelled_users = frozenset((*weights, *limited_users))
         """The users whose names appear in metrics. Anyone who can scrape the metrics can read these names."""
+        self.owners: dict[Client, Client] = {}
+        """The client that last used each connection. The engine reuses connection numbers, which bounds the size."""
+
+    def identified(self, call_ids: list[int], user: str) -> None:
+        """Records the user of these calls as the owner of their connections, and so of their unread responses."""
+        for connection, _ in self.connections.connection_runs(call_ids):
+            self.owners[connection] = user or connection
 
     def of(self, call_id: int, user: str) -> Client:
         """Returns the client of one call."""

@@ -64,8 +64,10 @@ class UnaryDispatcher:
         # 2. The auth gate splits the batch by user.
         has_users = member.store.accounts.enabled
         for calls in services.auth_gate.identify(batch, self.dispatch) if has_users else [batch]:
-            if has_users and self._audit is not None:
-                self._audit.identified(calls.call_ids, calls.user)
+            if has_users:
+                self._node.queues.clients.identified(calls.call_ids, calls.user)
+                if self._audit is not None:
+                    self._audit.identified(calls.call_ids, calls.user)
             # 3. Large transactions take turns at being validated.
             if not frontend.scheduler.large_txns.admit(calls):
                 continue
