@@ -14,6 +14,7 @@ SECONDS_EACH ?= 20
 CRASH_SEED ?= 0
 CUTS ?= 20
 CHAOS_SECONDS ?= 720
+FAULTS ?= 2000
 CRASH_STATES ?= 512
 COMPILED := $(CURDIR)/build/compiled
 COMPILED_CORE := $(CURDIR)/build/compiled-core
@@ -147,7 +148,7 @@ $(DOCS_VENV)/.deps: requirements-docs.lock
 ## Regenerate the protobuf code from node/raftkv_node/pb/*.proto.
 protocol: venv
 	cd node && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. --grpc_python_out=. raftkv_node/pb/*.proto
-	rm -f node/raftkv_node/pb/{kv,auth}_pb2_grpc.py
+	rm -f node/raftkv_node/pb/{kv,auth,peer}_pb2_grpc.py
 	$(BIN)/python -m tools.client_protocol
 
 ##@ Build and release
@@ -283,6 +284,11 @@ soak: $(if $(CORE),compiled,venv)
 ## CHAOS_SECONDS=720 CHAOS_SEED=N. PLANT=NAME injects a bug that the run must find.
 chaos: compiled
 	$(WITH_COMPILED) $(BIN)/python -m tests.chaos.run --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
+
+## Damage the databases of real members, and check their responses and repairs.
+## FAULTS=2000 SEED=N
+damage: venv
+	$(BIN)/python -m tests.damage.campaign --faults $(FAULTS) $(if $(SEED),--seed $(SEED))
 
 ## Recover and check the log from the states that a power cut can leave.
 ## CRASH_SECONDS=240 CRASH_SEED=N CRASH_STATES=512 CRASH_ONLY=TEXT

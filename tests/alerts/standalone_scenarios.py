@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import threading
@@ -17,6 +18,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from tests.alerts.harness import Stage, listen
 from tests.support.engine.certificates import Authority
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
+from tests.support.store.divergence import diverge
 from tests.support.values import incompressible
 
 _STALLING = Path(__file__).parents[2] / "playground" / "raftkv_playground" / "page" / "stalling"
@@ -79,6 +81,44 @@ def killed(stage: Stage) -> None:
         with stage.ends("RaftKVNoLeader", "RaftKVMemberDown", job="killed"):
             first.start()
             second.start()
+
+
+def damaged(stage: Stage) -> None:
+    """A database is truncated while the only other member is down."""
+    with members(stage, "damaged", 2) as made:
+        first, second = made.members
+        alerts = ("RaftKVDataDamaged", "RaftKVRepairBlocked")
+        with stage.provokes("a database is truncated", *alerts, job="damaged"):
+            made.kill_all()
+            os.truncate(first.data_dir / "backend" / "data.mdb", 8192)
+            first.start()
+        with stage.ends(*alerts, job="damaged"):
+            second.start()
+
+
+def diverged(stage: Stage) -> None:
+    """A member has an additional key, until it rebuilds its database from the log."""
+    with members(stage, "diverged", 2) as made:
+        member = made.members[0]
+        with stage.provokes("a member has an additional key", "RaftKVDataDiverged", job="diverged"):
+            member.stop()
+            diverge(member.data_dir / "backend")
+            member.start()
+        with stage.ends("RaftKVDataDiverged", job="diverged"):
+            member.stop()
+            shutil.rmtree(member.data_dir / "backend")
+            member.start()
+
+
+def unscrubbed(stage: Stage) -> None:
+    """A stalled disk blocks the scrubber."""
+    with members(stage, "unscrubbed", 1, "--scrub-interval=2s", make=Stallable) as made:
+        (member,) = made.members
+        assert isinstance(member, Stallable)
+        with stage.provokes("a disk hangs", "RaftKVScrubOverdue", job="unscrubbed"):
+            member.sign.touch()
+        with stage.ends("RaftKVScrubOverdue", job="unscrubbed"):
+            member.sign.unlink()
 
 
 def stalled(stage: Stage) -> None:
@@ -278,4 +318,19 @@ def followed(stage: Stage) -> None:
             again.enter_context(running(stage.folder, *command))
 
 
-BY_HAND = (killed, stalled, slow, full, prefix_full, memory_full, audit_full, expiring, archived, drilled, followed)
+BY_HAND = (
+    killed,
+    damaged,
+    diverged,
+    unscrubbed,
+    stalled,
+    slow,
+    full,
+    prefix_full,
+    memory_full,
+    audit_full,
+    expiring,
+    archived,
+    drilled,
+    followed,
+)

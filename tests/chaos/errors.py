@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from grpc import StatusCode
+from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
+from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.store import errors
@@ -22,6 +24,7 @@ REFUSALS = (
     *(one.message for one in (errors.NO_SPACE, errors.TOO_MANY_REQUESTS, errors.PERMISSION, EXCEEDS_MEMORY)),
     QUOTA_EXCEEDED,
     NEVER_SENT,
+    WRITE_NOT_ACCEPTED.message,
 )
 """Beginnings of the errors after which a write must never take effect."""
 MIN_WAIT_SECONDS = 1.0
@@ -68,6 +71,7 @@ def explanation(failure: Failure, epoch: Epoch, during_faults: bool) -> str | No
         "database quota": epoch.database_quota_mib and no_space,
         "memory limit": setup.memory_limit_mib and during_faults and too_large,
         "fault": during_faults and (unavailable or timed_out or overloaded or disk_full),
+        "damaged database": during_faults and message == DAMAGED.message,
         "removed member": failure.member.gone and failure.code is StatusCode.UNAVAILABLE,
         "previous release": setup.previous_release,
     }

@@ -19,21 +19,26 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import permutations
 from pathlib import Path
 
 from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
+from raftkv_node.pb.rpc_pb2 import DefragmentRequest
+from raftkv_node.pb.rpc_pb2_grpc import MaintenanceStub
+from raftkv_node.store.verify import CRASH_SIGNALS
 
 from tests.chaos.client_faults import LargeValues, idle_connections
 from tests.chaos.copies import Copies
 from tests.chaos.disks import Trouble
 from tests.chaos.links import FREE, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
-from tests.chaos.members import ChaosCluster, ChaosMember, Patience, host_name
+from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
 from tests.chaos.schedule import Kind, Planned
 from tests.support.server.processes import wait_until
+from tests.support.store import page_faults
 
 EXIT_FAILED = 72
 LEADER_WAIT_SECONDS = 3.0
@@ -152,6 +157,7 @@ class Injector:
             Kind.LINK_SLOW: self._hamper,
             Kind.LINK_LOSSY: self._hamper,
             Kind.RING_LOST: self._lose_ring,
+            Kind.DAMAGE: self._damage,
             Kind.CLOCK: self._shift_clock,
             Kind.IDLE_CONNECTIONS: self._use_up_descriptors,
             Kind.WATCHERS_STOPPED: self._write_large_values,
@@ -393,6 +399,36 @@ class Injector:
                     self._stand(planned)
                     self._expect_refusal(member, "without its ring", EXIT_ABSENT)
                     self._cluster.replace(member)
+
+    def _damage(self, planned: Planned, rng: random.Random) -> None:
+        """Damages a page of a running or killed member. One member at a time is damaged, so that a copy is left."""
+        if not self._ring.acquire(blocking=False):
+            self._skip()
+            return
+        with ExitStack() as stack:
+            stack.callback(self._ring.release)
+            protected = [one for one in self._shuffled(rng) if "checksums_stored 1.0" in one.get("/metrics")[1]]
+            for member in self._take(stack, protected, 1):
+                file, kind = member.data_dir / "backend" / "data.mdb", rng.choice(page_faults.KINDS)
+                with self._standing(planned.kind, member.name) as struck:
+                    with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
+                        earlier = file.read_bytes()
+                        self._stand(planned)
+                        rng.choice((member.kill, member.freeze))()
+                        struck.detail += f", {kind} in {page_faults.inject(file, kind, rng, earlier)}"
+                    (member.thaw if member.running else member.start)()
+                    Patience(f"repair of {member.name}").until(partial(self._is_rewritten, member), 0.5)
+
+    def _is_rewritten(self, member: ChaosMember) -> bool:
+        """Defragments a member, which succeeds only once all of its data is intact."""
+        if not member.running:
+            if -member.wait() not in CRASH_SIGNALS:
+                self._judge_end(member)
+            member.start()
+        with member.line() as line:
+            token = log_in(line, "root", CALL_SECONDS) if self._cluster.epoch.auth else ()
+            MaintenanceStub(line).Defragment(DefragmentRequest(), metadata=token, timeout=HEAL_SECONDS)
+        return True
 
     def _expect_refusal(self, member: ChaosMember, how: str, right: int) -> None:
         """Checks that the member refuses to start with exit code `right`.

@@ -37,6 +37,7 @@ class Kind(StrEnum):
     LINK_SLOW = "slow links"
     LINK_LOSSY = "lossy links"
     RING_LOST = "ring lost, member replaced"
+    DAMAGE = "damaged database"
     CLOCK = "wall clock shifted"
     IDLE_CONNECTIONS = "descriptors used up"
     WATCHERS_STOPPED = "watchers stop reading"
@@ -63,6 +64,7 @@ SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.LINK_SLOW: (2.0, 8.0),
     Kind.LINK_LOSSY: (2.0, 8.0),
     Kind.RING_LOST: (0.2, 1.0),
+    Kind.DAMAGE: (0.2, 1.0),
     Kind.CLOCK: (2.0, 8.0),
     Kind.IDLE_CONNECTIONS: (1.0, 5.0),
     Kind.WATCHERS_STOPPED: (4.0, 12.0),
@@ -106,6 +108,7 @@ def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]
         and (disks or kind not in DISK_KINDS)
         and (any(one.medium is not Medium.DISK for one in epoch.members) or kind is not Kind.RING_LOST)
         and (epoch.archive or epoch.replica or kind is not Kind.KILL_COPIERS)
+        and not (any(one.previous_release for one in epoch.members) and kind is Kind.DAMAGE)
         and (epoch.tls or kind is not Kind.CERTIFICATES)
     ]
 

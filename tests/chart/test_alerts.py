@@ -39,6 +39,11 @@ _WELL = {
     f"raftkv_operator_cluster_quorum_expected{{{_CLUSTER}}}": "1+0x60",
     _STALLED: "0+0x60",
     _CORRUPT: "_x60",
+    f"raftkv_database_damaged{{{_MEMBER}}}": "0+0x60",
+    f"raftkv_repairs_total{{{_MEMBER}}}": "2+0x60",
+    f"raftkv_repair_blocked{{{_MEMBER}}}": "0+0x60",
+    f"raftkv_digest_mismatch{{{_MEMBER}}}": "0+0x60",
+    f"raftkv_scrub_overdue{{{_MEMBER}}}": "0+0x60",
     **{f'raftkv_alarm{{{_MEMBER}, Alarm="CORRUPT", Member="{fence:x}"}}': "1+0x60" for fence in FENCES},
     f"adr_drain_stalled{{{_MEMBER}}}": "0+0x60",
     f"adr_ring_used_bytes{{{_MEMBER}}}": "10+0x60",
@@ -80,6 +85,10 @@ _ILL = {
     "RaftKVDurabilityTooWeak": {_WEAK: "1+0x60"},
     "RaftKVStalled": {_STALLED: "1+0x60"},
     "RaftKVCorruptAlarm": {_CORRUPT: "1+0x60"},
+    "RaftKVDataDamaged": {"raftkv_repairs_total": "2+0x30 3+0x30"},
+    "RaftKVRepairBlocked": {"raftkv_repair_blocked": "1+0x60"},
+    "RaftKVDataDiverged": {"raftkv_digest_mismatch": "1+0x60"},
+    "RaftKVScrubOverdue": {"raftkv_scrub_overdue": "1+0x60"},
     "RaftKVDrainStalled": {"adr_drain_stalled": "1+0x60"},
     "RaftKVLogBufferNearlyFull": {"adr_ring_used_bytes": "95+0x60"},
     "RaftKVNoSpace": {"raftkv_backend_no_space": "1+0x60"},
@@ -133,6 +142,7 @@ def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
     cases.append(_case({"raftkv_operator_leader": "1+0x30 0+0x30"}, "RaftKVOperatorMissing"))  # it waits for ever
     cases.append(_case({"raftkv_operator_certificate": "86400+0x120"}, "RaftKVCertificateExpires"))
     cases.append(_case({"raftkv_quota_used_keys": "9+0x60"}, "RaftKVPrefixQuotaNearlyFull"))
+    cases.append(_case({"raftkv_database_damaged": "1+0x60"}, "RaftKVDataDamaged"))
     cases.append(_case({"raftkv_memory_limit_bytes": "0+0x60"}, ""))
     for alert in ("RaftKVNoLeader", "RaftKVQuorumLost", "RaftKVDurabilityTooWeak"):
         cases.append(_case({**_ILL[alert], "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))

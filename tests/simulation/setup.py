@@ -46,6 +46,8 @@ class Faults:
     """A member is stopped well (SIGTERM)."""
     stall: float = 0.0
     """A disk does nothing for a while."""
+    damage: float = 0.0
+    """A bit flips in a stored record of a running member."""
     clock: float = 0.0
     """A member's clock jumps."""
     disk_error: float = 0.0

@@ -82,12 +82,14 @@ LONGEST = (
 
 SLOW = (
     "tests/benchmarks/",
+    "tests/damage/",
     "tests/kubernetes/",
     "tests/node/adr/test_state_exploration.py",
     "tests/node/backup/test_archive.py",
     "tests/node/backup/test_operator_commands.py",
     "tests/node/backup/test_save_",
     "tests/node/backup/test_snapshot_rpc.py",
+    "tests/node/server/integrity/test_repair.py",
     "tests/playground/e2e/",
     "tests/simulation/",
 )

@@ -114,6 +114,44 @@ groups:
             has a CORRUPT alarm and rejects writes.
           runbook: docs/alerts.md#raftkvcorruptalarm
 
+      - alert: RaftKVDataDamaged
+        expr: raftkv_database_damaged == 1 or increase(raftkv_repairs_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
+            is repairing a damaged database, or has repaired it within the last hour.
+          runbook: docs/alerts.md#raftkvdatadamaged
+
+      - alert: RaftKVRepairBlocked
+        expr: raftkv_repair_blocked == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
+            cannot repair its damaged database.
+          runbook: docs/alerts.md#raftkvrepairblocked
+
+      - alert: RaftKVDataDiverged
+        expr: max by (job, namespace, cluster) (max_over_time(raftkv_digest_mismatch[2m])) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            has members that hold different data.
+          runbook: docs/alerts.md#raftkvdatadiverged
+
+      - alert: RaftKVScrubOverdue
+        expr: raftkv_scrub_overdue == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
+            has not verified its data for two scrub intervals.
+          runbook: docs/alerts.md#raftkvscruboverdue
+
       - alert: RaftKVNoSpace
         expr: raftkv_backend_no_space == 1
         labels: {severity: critical}

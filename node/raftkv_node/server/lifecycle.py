@@ -6,7 +6,8 @@ Nothing is sent before the log is open.
 
 SIGTERM and SIGINT start a graceful shutdown. The member transfers leadership and finishes in-flight calls within a time
 limit. Then the backend commits, and the log is drained and marked clean (D9). A fatal error, such as a broken invariant
-or a failed log or store, exits immediately with code 72, like a crash.
+or a failed log or store, exits immediately with code 72, like a crash. A damaged backend instead puts the
+member into repair mode (`node/repair_mode.py`).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import shutil
 import signal
 import sys
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -38,7 +39,9 @@ from raftkv_node.adr import (
     Log,
     LogError,
     LogFailed,
+    LogOptions,
     Newer,
+    Recovered,
     Refusal,
     Refused,
     os_errors,
@@ -61,7 +64,7 @@ from raftkv_node.config import (
 )
 from raftkv_node.raft import Configuration, ConfigurationTooNew, InvariantViolation, LostLogError
 from raftkv_node.server.check_config import check_config
-from raftkv_node.server.datadir import data_loss, etcd_guard, newer_data, unfinished_restore, wal_dir
+from raftkv_node.server.datadir import damage, data_loss, etcd_guard, newer_data, unfinished_restore, wal_dir
 from raftkv_node.server.datadir.identity import (
     FILE_NAME,
     STALE_DISK_MESSAGE,
@@ -71,10 +74,13 @@ from raftkv_node.server.datadir.identity import (
     load_or_format,
     save,
 )
+from raftkv_node.server.integrity.restart import hand_over, restart_process
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.node.node import Node
+from raftkv_node.server.node.repair_mode import RepairMode
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
 from raftkv_node.server.recovery.recreate import found_anew
@@ -94,7 +100,7 @@ from raftkv_node.server.services.startup_probes import listening_during_start
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
-from raftkv_node.store.errors import StoreError, StoreUnusable
+from raftkv_node.store.errors import StoreCorrupt, StoreDamaged, StoreError, StoreUnusable
 from raftkv_node.util.threads import daemon
 
 EXIT_FAILED = 72
@@ -163,6 +169,8 @@ def _main(arguments: Sequence[str]) -> int:
         return _fail_start(str(error), error.exit_code, config)
     except ConfigError as error:
         return _fail_start(str(error), EXIT_USAGE)
+    except Failure as error:
+        return _fail_start(str(error), EXIT_FAILED)
     except StoreUnusable as error:
         return _fail_start(str(error), EXIT_UNUSABLE)
     except StoreError as error:
@@ -196,6 +204,8 @@ class _DeferredSigterm(MemberEnvironment):
         super().__init__()
         self._logger = logger
         self._idle_log: Log | None = None
+        self.opened_log: tuple[Log, Recovered] | None = None
+        """The log stays open for the repair if the store cannot be loaded."""
         self.pending: list[int] = []
         """The signals that the event loop has to handle."""
         signal.signal(signal.SIGTERM, self._handle)
@@ -203,6 +213,10 @@ class _DeferredSigterm(MemberEnvironment):
     def _handle(self, number: int, _frame: object) -> None:
         self.pending.append(number)
         self._exit_if_loading()
+
+    def open_log(self, options: LogOptions) -> tuple[Log, Recovered]:
+        self.opened_log = super().open_log(options)
+        return self.opened_log
 
     @contextlib.contextmanager
     def loading_store(self, log: Log) -> Iterator[None]:
@@ -262,7 +276,9 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
         wipe(config, identity)
         logger.info("this member is retired and its data is deleted")
         return None
-    newer_data.check_store(config.data_dir)
+    if not _needs_repair_mode(config, identity):
+        damage.record_crashes(config.data_dir)
+        newer_data.check_store(config.data_dir)
     wal_dir.create(config)
     identity = found_anew(config, identity, _print)
     if config.found_anew is not None:
@@ -297,11 +313,22 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
         # The member saves an identity derived from the flags once its log is open, and before any peer learns of it.
         # A failed start therefore does not bind the data directory to these flags.
         try:
-            node = Node(config, identity, initial, engine, logger, certificates, signed, audit_output, environment)
+            node = _load(
+                partial(Node, config, identity, initial, engine, logger, certificates, signed, audit_output),
+                config,
+                identity,
+                environment,
+            )
         except Refused as refused:
             if refused.kind == Refusal.PROVEN_LOST:
                 _record_loss(config, identity, refused.finding, logger)
             raise data_loss.explained(config, identity, refused) from refused
+    if not isinstance(node, Node):
+        assert environment.opened_log is not None
+        repair = RepairMode(config, identity, environment.opened_log, engine, certificates, logger)
+        _run_repair(repair, node, environment, logger)
+        return None
+    damage.record_crashes(config.data_dir)  # A new member has only now created the backend's directory.
     _clear_stale_log_buffers(node, logger)
     node.request_logs.request_reports(engine)
     engine.start()
@@ -316,6 +343,46 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
         memory_limit_bytes=memory.limit_bytes,
     )
     return node
+
+
+def _needs_repair_mode(config: NodeConfig, identity: Identity) -> bool:
+    """Returns whether an earlier process has found damage, or has crashed in a way that damage can cause."""
+    return identity.issued and (damage.has_crashed(config.data_dir) or damage.read_marker(config.data_dir) is not None)
+
+
+def _load(
+    create_node: Callable[[MemberEnvironment], Node],
+    config: NodeConfig,
+    identity: Identity,
+    environment: _DeferredSigterm,
+) -> Node | damage.DamageMarker | None:
+    """Returns the node. If its backend cannot be loaded, opens only the log and returns the damage that is known."""
+    try:
+        if not _needs_repair_mode(config, identity):
+            return create_node(environment)
+        _, recovered = environment.open_log(replace(log_options(config, identity), committed_index=lambda: 0))
+        resolve_snapshot_install(environment.files, config.data_dir, recovered)
+        return damage.read_marker(config.data_dir)
+    except StoreCorrupt as error:
+        if environment.opened_log is None:
+            raise
+        return damage.DamageMarker(str(error), not isinstance(error, StoreDamaged) or error.needs_snapshot)
+
+
+def _run_repair(
+    repair: RepairMode, marker: damage.DamageMarker | None, environment: _DeferredSigterm, logger: Logger
+) -> None:
+    """Repairs the backend and restarts the process. Exits instead if a signal stops the member."""
+    assert environment.opened_log is not None
+    signal.signal(signal.SIGINT, signal.getsignal(signal.SIGTERM))
+    repair.run(marker, lambda: bool(environment.pending))
+    environment.opened_log[0].close(clean=True)
+    if not environment.pending:
+        restart_process(lambda: bool(environment.pending))
+        logger.error("exiting because this member must be started again to load its database")
+        _crash(EXIT_FAILED)
+    logger.info("stopped in repair mode")
+    _crash(0)  # A worker may still be using LMDB.
 
 
 def _warn_about_file_systems(config: NodeConfig, logger: Logger) -> None:
@@ -498,12 +565,28 @@ def _run(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
         logger.error("exiting because this member cannot safely join its cluster", reason=str(_newer(error)))
         return _crash(EXIT_NEWER)
     except (InvariantViolation, Failure, StoreError) as error:
+        if not isinstance(error, InvariantViolation):
+            _restart_if_damaged(node, logger)
         logger.error("exiting after a fatal error", reason=str(error))
         return _crash(EXIT_FAILED)
     except Exception as error:
         logger.error("exiting after a fatal error", reason=repr(error))
         traceback.print_exc()
         return _crash(EXIT_FAILED)
+
+
+def _restart_if_damaged(node: Node, logger: Logger) -> None:
+    """Restarts the process in repair mode if the backend is known to be damaged. Returns otherwise."""
+    if node.member is None or (cause := node.member.store.backend.damage) is None:
+        return
+    try:
+        damage.write_marker(node.config.data_dir, damage.DamageMarker(str(cause)))
+        logger.error("restarting in repair mode", reason=str(cause))
+        hand_over(node.member, node.engine, _shutdown_step_seconds(node.config, TRANSFER_SECONDS))
+    except (OSError, LogError) as failure:
+        logger.error("cannot restart in repair mode", reason=str(failure))
+    else:
+        restart_process(lambda: node.stopping)
 
 
 def _notify_ready(node: Node, logger: Logger) -> None:

@@ -34,6 +34,6 @@ def test_d18_a_member_warns_if_a_sync_may_rewrite_acknowledged_records(
     assert ("units of 65536 bytes" in lines.getvalue(), bool(lines.getvalue())) == (warns, warns)
 
     replies: list[bytes] = []
-    host = SimpleNamespace(config=config, member=None, identity=Identity(bytes(16)), started=0.0)
+    host = SimpleNamespace(config=config, member=None, integrity=None, identity=Identity(bytes(16)), started=0.0)
     AdminService(host)._describe(SimpleNamespace(ok=replies.append), admin_pb2.DescribeRequest(), 0.0)
     assert ("units of 65536 bytes" in admin_pb2.DescribeResponse.FromString(replies[0]).log_buffer_risk) == warns

@@ -40,7 +40,7 @@ def combined(rng: random.Random) -> Setup:
         )  # fmt: skip
     delay = rng.randint(15, 22) if is_far else 1
     retention_entries = rng.choice((10, 5000))
-    return Setup(
+    setup = Setup(
         members=rng.choice((1, 3, 3, 3, 3, 3, 5)),
         duration=4000 * pace,
         clients=rng.choice((3, 6)),
@@ -54,6 +54,7 @@ def combined(rng: random.Random) -> Setup:
         latencies={(here, there): 1 if here == there else delay for here in ZONES for there in ZONES},
         features_seed=rng.getrandbits(32),
     )
+    return dataclasses.replace(setup, faults=dataclasses.replace(faults, damage=sometimes(0.7)))
 
 
 class Features:
@@ -100,6 +101,7 @@ class Features:
             f"--log-retention-entries={setup.retention_entries}",
             *("--heartbeat-interval=100", "--newest-disk-patience=500ms", "--bcrypt-cost=4"),
             *(["--auto-compaction-retention=5s"] if self.auto_compacts else []),
+            f"--scrub-interval={10 + member}s",
             *media[self.medium_of(member)],
             *(flag for flags in optional if rng.random() < 0.5 for flag in flags),
         ]

@@ -17,9 +17,16 @@ from raftkv_node.adr.segments import SEGMENT_SUFFIX
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Message
 from raftkv_node.server.member.environment import MemberEnvironment
+from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.node import node as node_module
 from raftkv_node.server.peers.links import ForwardedRequest
+from raftkv_node.server.runtime.faults import RequestFault
 from raftkv_node.server.runtime.log import Logger
+from raftkv_node.store.backend.checksums import FIRST_ID
+from raftkv_node.store.backend.install import BACKEND
+from raftkv_node.store.backend.schema import AFTER_LAST_ID, DATA_FILE
+from raftkv_node.store.encoding import main_of
+from raftkv_node.store.errors import StoreDamaged
 
 from tests.simulation.checks import Violation
 from tests.simulation.combined.calls import Call
@@ -29,7 +36,9 @@ from tests.simulation.disk import Place, SimFiles
 from tests.simulation.environment import SimEnvironment
 from tests.simulation.faulty_disk import DiskErrors, FailingFiles
 from tests.simulation.leases import LeaseNode
+from tests.simulation.node import CrashError
 from tests.simulation.world import World
+from tests.support.store.page_faults import replace_bytes
 
 if TYPE_CHECKING:
     from tests.simulation.combined.world import CombinedWorld
@@ -39,11 +48,16 @@ MEASURED_TICK_SHARE = 0.02
 UNIX_EPOCH_SECONDS = 1_800_000_000
 
 
+def _flipped(record: bytes) -> bytes:
+    return bytes([record[0] ^ 0x80]) + record[1:]
+
+
 class StrictNode(node_module.Node):
     """A `Node` on which an internal error fails the run instead of one request."""
 
     def log_fault(self, error: Exception, number: int) -> None:
-        raise Violation("INTERNAL_ERROR", f"{error!r} in method or event {number}") from error
+        if not isinstance(error, StoreDamaged):
+            raise Violation("INTERNAL_ERROR", f"{error!r} in method or event {number}") from error
 
 
 class CombinedNode(LeaseNode):
@@ -52,6 +66,7 @@ class CombinedNode(LeaseNode):
     world: CombinedWorld
     is_stalled = False
     is_full = False
+    _damaged_record = b""
     crowded_at = 0
     """The latest time at which open calls may have filled a queue that the memory limit bounds."""
     reloaded_at = 0
@@ -100,7 +115,14 @@ class CombinedNode(LeaseNode):
     def turn(self) -> None:
         """Runs a turn, and schedules the next one for the time at which the node's poll would time out."""
         self.world.starting = self
-        self.node.turn()
+        try:
+            self.node.turn()
+        except (Failure, StoreDamaged):
+            if not self._has_found_damage():
+                raise
+            raise CrashError from None
+        if self._has_found_damage():
+            self.world.disturb()
         self.schedule_flush()
         if self.member.store.backpressure and not (self.is_stalled or self._is_commit_urgent):
             self._is_commit_urgent = True
@@ -140,7 +162,13 @@ class CombinedNode(LeaseNode):
     # -- the other threads ---------------------------------------------------------------------------------------------
 
     def work(self, job: Callable[[], None]) -> None:
-        super().work((lambda: self._run_measured(job)) if self._config.memory_limit else job)
+        def run() -> None:
+            try:
+                self._run_measured(job) if self._config.memory_limit else job()
+            except RequestFault as fault:
+                self.node.log_fault(fault.error, fault.method)
+
+        super().work(run)
 
     def tick(self) -> None:
         """Runs the drain thread and the backend thread. The node schedules its own ticks."""
@@ -157,7 +185,7 @@ class CombinedNode(LeaseNode):
             self.drain(log)
         while store.backend.step_task() and self.rng.random() < 0.8:
             pass
-        if store.backend.chunks:
+        if store.backend.chunks or self.rng.random() < 0.3:  # A digest needs no chunks.
             self.commit_store()
             while store.backpressure and store.backend.commit_now():
                 pass
@@ -188,6 +216,32 @@ class CombinedNode(LeaseNode):
             raise error
         self._errors.given.clear()
         self.world.coverage.ran("full volume")
+
+    # -- damage --------------------------------------------------------------------------------------------------------
+
+    def damage_record(self) -> None:
+        """Flips a bit in one of the newest stored records, at most once in each run of the process."""
+        backend = self.member.store.backend
+        ids = backend.checksums.records.ids(FIRST_ID, AFTER_LAST_ID, 100_000)[-20:]
+        # Each member has its own share of the revisions, so that an intact copy remains.
+        ids = [rid for rid in ids if main_of(rid) % 5 == self.id - 1]
+        if ids and not self._damaged_record and not self.member.snapshot_receiver.in_progress:
+            self._damaged_record = record = backend.read(self.rng.choice(ids)) or b""
+            self.world.note(f"{self.id} has a damaged record")
+            replace_bytes(self._config.data_dir / BACKEND / DATA_FILE, record, _flipped(record))
+
+    def _has_found_damage(self) -> bool:
+        damage = self.member.store.backend.damage
+        if damage is not None and not self._damaged_record:
+            raise Violation("NO_FALSE_ALARM", str(damage))
+        return damage is not None
+
+    def crash(self) -> None:
+        """Also undoes the damage, because repair mode runs only in real processes."""
+        super().crash()
+        record, self._damaged_record = self._damaged_record, b""
+        for file in self._config.data_dir.glob(f"{BACKEND}/{DATA_FILE}") if record else ():
+            replace_bytes(file, _flipped(record), record)
 
     # -- memory --------------------------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, WRITE_LIMITED
 from raftkv_node.server.member.member import WAS_REMOVED
 from raftkv_node.server.node.state import INITIAL_CHECK_PENDING
+from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
@@ -35,10 +36,19 @@ def _texts(*known: EtcdError) -> set[str]:
 TIMEOUTS = {CONNECTION_LOST, DEADLINE_EXCEEDED} | _texts(
     api.TIMEOUT, api.TIMEOUT_LEADER_FAILURE, api.TIMEOUT_CONNECTION_LOST, api.TIMEOUT_WAITING_FOR_APPLIED_INDEX
 )
-MAY_HAVE_APPLIED = TIMEOUTS | _texts(APPLIED_BUT_EXCEEDS_MEMORY)
+MAY_HAVE_APPLIED = TIMEOUTS | _texts(APPLIED_BUT_EXCEEDS_MEMORY, DAMAGED)
 """Every other error is a definite refusal."""
-UNAVAILABLE = TIMEOUTS | _texts(
-    api.NO_LEADER, api.LEADER_CHANGED, api.STOPPED, api.NOT_SUPPORTED_FOR_LEARNER, WAS_REMOVED, errors.TOO_MANY_REQUESTS
+UNAVAILABLE = (
+    TIMEOUTS
+    | _texts(
+        api.NO_LEADER,
+        api.LEADER_CHANGED,
+        api.STOPPED,
+        api.NOT_SUPPORTED_FOR_LEARNER,
+        WAS_REMOVED,
+        errors.TOO_MANY_REQUESTS,
+    )
+    | _texts(DAMAGED)
 )
 """The errors that a fault explains."""
 ALREADY_DONE = _texts(errors.USER_EXISTS, errors.ROLE_EXISTS, errors.PERMISSION_NOT_GRANTED)

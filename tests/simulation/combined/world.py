@@ -6,13 +6,15 @@ excuses errors at healthy members only for `SETTLE_TIMEOUTS` after it begins or 
 - `AVAILABLE`: every call succeeds before its deadline, unless the data or a configured limit rejects it.
 - `LEASES_EXPIRE`: a lease that no client renews expires.
 - `WATCH_EVENTS`: a watch that lacks events advances.
+
+`NO_FALSE_ALARM`: the digests always match, and a member reports only injected damage. Its repair counts as a fault.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -20,6 +22,7 @@ from google.protobuf import descriptor_pool, message_factory
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft.quorum import has_majority
+from raftkv_node.server.integrity import scrubber
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
@@ -99,6 +102,7 @@ class CombinedWorld(LeaseWorld):
             thresholds.shrunk(self.features.thresholds),
             scaled(self.clock, lambda: self.starting.used_bytes),
             patch.object(DEFAULT_BUDGET, "value_cache_bytes", self.features.value_cache_bytes),
+            patch.object(scrubber, "time", SimpleNamespace(time=self.seconds, monotonic=self.seconds)),
             coverage.probed(self.coverage.ran),
             contextlib.closing(Store.open(self.folder / "reference", start_thread=False)) as self.checks.reference,
         ):
@@ -203,6 +207,9 @@ class CombinedWorld(LeaseWorld):
                 self.at(
                     self.rng.choice(VOLUME_FAULT_TIMEOUTS) * self.election_timeout, self._set_volume, node, fault, False
                 )
+        running = [node for node in self.nodes.values() if node.up]
+        if len(running) > 2 and self.strikes("damage", self.setup.faults.damage):
+            self.rng.choice(running).damage_record()
         super().faults()
 
     def _set_volume(self, node: CombinedNode, fault: str, is_active: bool) -> None:
@@ -217,9 +224,9 @@ class CombinedWorld(LeaseWorld):
     def note(self, text: str) -> None:
         """Adds a line to the trace. Each line is the beginning or the end of a fault."""
         super().note(text)
-        self._disturb()
+        self.disturb()
 
-    def _disturb(self) -> None:
+    def disturb(self) -> None:
         awake_at = max((self.now, *self.asleep.values()))
         self._settled_at = max(self._settled_at, awake_at + SETTLE_TIMEOUTS * self.election_timeout)
 
@@ -253,11 +260,13 @@ class CombinedWorld(LeaseWorld):
             node.member.snapshot_receiver.in_progress and self._is_healthy(node.id) for node in running
         )
         if is_lossy or is_bridged or self.cuts or is_catching_up or not any(map(self._is_healthy, self.nodes)):
-            self._disturb()
+            self.disturb()
         self._check_leases()
         for number in self._watches:
             self._probe_watch(self._open_calls[number])
         for node in running:
+            divergence = node.node.integrity.describe().divergence
+            self.checks.demand("NO_FALSE_ALARM", not divergence, divergence)
             self.coverage.ran(f"medium {node.medium}")
             self.coverage.ran("stalled volume", node.is_stalled)
         self.coverage.ran("long round trip", len(running) > 1 and max(self.setup.latencies.values()) > 1)

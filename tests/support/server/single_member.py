@@ -70,6 +70,8 @@ class Engine:
 class Lone:
     """The only member of a cluster, with a 4 MiB log buffer."""
 
+    integrity = None
+
     checks_for_corruption = False
 
     def __init__(self, folder: Path, disk: FaultyDisk, lines: io.StringIO, *flags: str) -> None:

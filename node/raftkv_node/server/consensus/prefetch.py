@@ -7,7 +7,8 @@ entries may have changed what it needs. Usually nothing is missing, and it is ap
 Otherwise apply pauses at that entry until the worker wakes the event loop. The loop continues to handle heartbeats,
 appends and reads. An entry gets at most two fetches, and the wait is limited. After that the entry is applied anyway,
 and the missing records are read on the event loop thread and counted. An error on the worker also ends the wait. The
-synchronous read then hits the same error, and the store fails closed.
+synchronous read then hits the same error, and the store fails closed. A damaged record is first awaited for the same
+limited time, because a peer usually supplies it.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
 from raftkv_node.store.apply.prefetch import ReadSet, is_plain
-from raftkv_node.store.errors import CommandError
+from raftkv_node.store.errors import CommandError, StoreDamaged
 from raftkv_node.store.store import Store
 
 MAX_PREFETCH_ENTRIES: Final = 64
@@ -42,6 +43,8 @@ FETCH_WAIT_SECONDS: Final = 5.0
 """Maximum time that apply waits for a read that a worker has started. A synchronous read would wait for the same
 disk."""
 _MAX_ROUNDS: Final = 2
+_MAX_DAMAGED_ROUNDS: Final = 20
+"""A fetch stops at the first damaged record, so each of them takes one round."""
 
 
 class _Plan:
@@ -51,6 +54,7 @@ class _Plan:
         "examined",
         "fetching",
         "held_bytes",
+        "is_damaged",
         "needs",
         "prev",
         "records",
@@ -70,13 +74,15 @@ class _Plan:
         self.examined = False
         """Whether the missing records have been determined at least once."""
         self.fetching = False
+        self.is_damaged = False
+        """Whether the last fetch has found a damaged record."""
         self.started = False
         """Whether a worker has started to read. The worker thread sets it."""
         self.waiting_since = 0.0
 
 
 class Prefetcher:
-    """Plans and runs prefetches for each entry. Runs on the event loop thread. Workers set only `_Plan.started`."""
+    """Plans and runs prefetches for each entry. Runs on the event loop thread. Workers only set flags of a plan."""
 
     def __init__(
         self, own_id: int, store: Store, writes: Writes, workers: Workers, clock: Callable[[], float] = monotonic
@@ -128,9 +134,9 @@ class Prefetcher:
             plan = self._plan(entry)
         if plan.needs is None:
             return True
-        if plan.fetching:
+        if plan.fetching or (plan.is_damaged and self._store.backend.damaged_ids()):
             return self._wait_expired(plan)
-        if plan.rounds < _MAX_ROUNDS:
+        if plan.rounds < (_MAX_DAMAGED_ROUNDS if plan.is_damaged else _MAX_ROUNDS):
             self._fetch(plan)
         return not plan.fetching
 
@@ -204,11 +210,12 @@ class Prefetcher:
             plan.started = True
             try:
                 found = store.read_records(ids)
-            except Exception:
+            except Exception as error:
+                plan.is_damaged = isinstance(error, StoreDamaged)
                 found = {}  # apply then reads synchronously and hits the error where the store records the failure
             self._workers.done.append(lambda: self._fetched(plan, found))
 
-        plan.started, plan.waiting_since = False, 0.0
+        plan.started, plan.is_damaged, plan.waiting_since = False, False, 0.0
         try:
             self._workers.submit(fetch)
         except Full:

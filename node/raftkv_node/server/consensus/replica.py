@@ -37,6 +37,7 @@ from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.descriptors import OUT_OF_DESCRIPTORS
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.store import Store
 
 WINDOW_BYTES: Final = 16 << 20
@@ -359,8 +360,8 @@ class Replica:
 def initial_state(recovered: Recovered, log: Log, store: Store, initial_configuration: Configuration) -> InitialState:
     """Builds the core's initial state from the backend's applied configuration and the entries after its applied index.
 
-    Raises :class:`Refused` (*corrupt*) if the log starts after the backend's applied entry, ends before it, or has a
-    different term for it (D15).
+    Raises `StoreDamaged` if the log starts after the backend's applied entry, and `Refused` (*corrupt*) if it ends
+    before that entry or has a different term for it (D15).
     """
     base_index, base_term = store.applied_index, store.applied_term
     last = recovered.last_index
@@ -368,10 +369,10 @@ def initial_state(recovered: Recovered, log: Log, store: Store, initial_configur
     while stored := log.read_entries(base_index + 1 + len(entries), last + 1, READ_CHUNK_BYTES):
         entries += [Entry(item.term, item.index, item.kind, item.payload) for item in stored]
     if base_index > last or [item.index for item in entries] != list(range(base_index + 1, last + 1)):
-        raise Refused(
-            Refusal.CORRUPT,
-            f"the backend has applied entry {base_index}, but the log has entries {recovered.first_index} to {last}",
-        )
+        gap = f"the backend has applied entry {base_index}, but the log has entries {recovered.first_index} to {last}"
+        if base_index + 1 < recovered.first_index:
+            raise StoreDamaged(gap, needs_snapshot=True)
+        raise Refused(Refusal.CORRUPT, gap)
     logged_term = log.term(base_index)
     if logged_term not in (None, 0, base_term):
         raise Refused(

@@ -3,6 +3,7 @@
 A member whose volume stalls still exchanges heartbeats, so no election replaces it. Followers therefore report a stall
 to the leader, and a leader that a stall blocks transfers leadership to a voter that reports none. A report comes
 earlier and lasts longer than the reason for a transfer, so leadership stays in place if all volumes are equally slow.
+A damaged backend counts as a stall until it is repaired.
 """
 
 from __future__ import annotations
@@ -31,17 +32,19 @@ class StorageStall:
         self._pending_since: dict[tuple[str, int], float] = {}
         self._reported_until = 0.0
         self.blocks_writes = False
-        """Whether a lasting stall keeps this member from accepting or applying entries."""
+        """Whether a lasting stall or damage may keep this member from accepting or applying entries."""
 
     def tick(self, now: float) -> None:
         """Updates `blocks_writes`, and the stall that the Raft core reports to the leader."""
         replica = self._replica
         self._pending_since = {work: self._pending_since.get(work, now) for work in self._pending()}
         timeouts = (now - min(self._pending_since.values(), default=now)) / self._timeout_seconds
-        if timeouts >= 1:
+        is_damaged = self._store.backend.damage is not None
+        if timeouts >= 1 or is_damaged:
             self._reported_until = now + RECOVERY_TIMEOUTS * self._timeout_seconds
         replica.raft.storage_stalled = now < self._reported_until
-        self.blocks_writes = timeouts >= TRANSFER_TIMEOUTS and (replica.full or self._store.backpressure)
+        is_blocked = timeouts >= TRANSFER_TIMEOUTS and (replica.full or self._store.backpressure)
+        self.blocks_writes = is_blocked or is_damaged
 
     def _pending(self) -> list[tuple[str, int]]:
         """Returns each writer that has work to do, with the position that it has reached."""

@@ -20,6 +20,18 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as format_id
 
 
+def urls_to_dial(configuration: Configuration, identity: Identity) -> dict[int, str]:
+    """Returns the peer URLs of the members to which this member keeps a link."""
+    own = identity.member_id
+    urls = peer_urls(configuration, own)
+    if own in configuration.ids:
+        return urls
+    # A joining member is not in its own configuration until it hears from the leader. Until then it uses the peers that
+    # it was given when it joined.
+    known = {peer.member_id: peer.peer_url for peer in identity.peers if peer.member_id != own}
+    return {peer: url for peer, url in {**known, **urls}.items() if peer not in configuration.removed}
+
+
 class ConfigurationTracker:
     """Keeps the peer connections and the feature level consistent with the Raft configuration."""
 
@@ -60,16 +72,9 @@ class ConfigurationTracker:
 
     def changed(self, configuration: Configuration, identity: Identity) -> None:
         """Updates the peer connections and the members' disk bindings after a new configuration takes effect."""
-        own = self._own_id
-        urls = peer_urls(configuration, own)
-        if own not in configuration.ids:
-            # A joining member is not in its own configuration until it hears from the leader. Until then it uses the
-            # peers that it was given when it joined.
-            known = {peer.member_id: peer.peer_url for peer in identity.peers if peer.member_id != own}
-            urls = {peer: url for peer, url in {**known, **urls}.items() if peer not in configuration.removed}
         self._check_peer_url(configuration)
         self._admission.configured(configuration)
-        self._peers.set_members(urls)
+        self._peers.set_members(urls_to_dial(configuration, identity))
         if self._raft.is_leader:
             self._peers.disconnect(self._admission.too_old)
 

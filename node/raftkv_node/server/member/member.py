@@ -293,6 +293,11 @@ class Member:
         return self._tracker.feature_level
 
     @property
+    def recorded_feature_level(self) -> int:
+        """The level that the data directory records, and whose formats its files may have (L6)."""
+        return self._level_file.level
+
+    @property
     def opened(self) -> bool:
         """Whether the cluster has been opened to clients, which is permanent (M2).
 

@@ -16,7 +16,7 @@ from raftkv_node.server.fairness.queues import CALL_BYTES
 from raftkv_node.server.node.availability import Availability, requires_leader
 from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.request_logs.observer import RequestLogs
-from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS
+from raftkv_node.server.runtime.faults import REQUEST_FAULTS, error_for
 from raftkv_node.server.services.probes import Probes
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import (
@@ -72,7 +72,7 @@ class EventDispatcher:
             if event[0] == _engine.EV_HTTP:
                 self._node.engine.http_reply(event[1], 500, "text/plain", b"internal error\n")
             else:
-                self._close_streams([event[1]], INTERNAL_FAULT)
+                self._close_streams([event[1]], error_for(error))
 
     def _handle(self, event: tuple[Any, ...], now: float) -> None:
         kind, number = event[0], event[1]
@@ -139,7 +139,7 @@ class EventDispatcher:
             step(stream, *arguments)
         except REQUEST_FAULTS as error:
             self._node.log_fault(error, stream.method)
-            self._close_streams(stream.call_ids, INTERNAL_FAULT)
+            self._close_streams(stream.call_ids, error_for(error))
 
     def _resume_request(self, request: Calls) -> None:
         assert self._node.frontend is not None

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from raftkv_node.server.auth.password_queue import PasswordQueue
-from raftkv_node.server.integrity.scrubber import Scrubber
+from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
@@ -49,8 +49,8 @@ class Services:
         self.cluster = ClusterService(config, member)
         self.maintenance = MaintenanceService(config, member, workers, logger)
         self.snapshot_save = SnapshotService(config.data_dir, member, multi_step_calls, workers, logger)
-        self.scrubber = Scrubber(config, member, workers, logger)
         self.corruption = CorruptionChecks(config, member, workers, logger)
+        self.integrity = Integrity(member, workers, logger, self.maintenance.defragmenter.request)
         keys = partial(KeyAccess, frontend, answers)
         self.elections = ElectionService(multi_step_calls, keys)
         auth, locks = AuthService(config, member, answers, self.passwords, signer), LockService(multi_step_calls, keys)
@@ -64,7 +64,7 @@ class Services:
         self.maintenance.tick(now)
         self.snapshot_save.tick()
         self.corruption.tick(now)
-        self.scrubber.tick(now)
+        self.integrity.tick(now)
         self._metrics.password_queue_calls = self.passwords.waiting
 
 

@@ -11,6 +11,7 @@ from raftkv_node.api.errors import NOT_OPEN, STOPPED
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.fairness.clients import Clients
 from raftkv_node.server.fairness.queues import Queues
+from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import WAS_REMOVED, Member
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.health import HealthService
@@ -27,6 +28,7 @@ from raftkv_node.store.errors import (
     REPLICA_LOADING,
     UNAVAILABLE,
     EtcdError,
+    StoreDamaged,
 )
 
 INITIAL_CHECK_PENDING: Final = EtcdError(
@@ -86,6 +88,11 @@ class NodeState:
         return refusal is INITIAL_CHECK_PENDING
 
     @property
+    def integrity(self) -> Integrity | None:
+        """The member's checks and repairs."""
+        return self.services.integrity if self.services is not None else None
+
+    @property
     def checks_for_corruption(self) -> bool:
         """Whether clients are not served because the member's initial corruption check is running."""
         return self.services is not None and not self.services.corruption.may_serve
@@ -105,6 +112,8 @@ class NodeState:
 
         The request's caller receives INTERNAL, and the node continues to serve other clients.
         """
+        if isinstance(error, StoreDamaged):
+            return  # The repair logs it once.
         frames = traceback.extract_tb(error.__traceback__)[-4:]
         where = " ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
         self.logger.error("internal error while handling a request", error=repr(error), kind=number, where=where)

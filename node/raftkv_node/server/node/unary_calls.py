@@ -8,6 +8,7 @@ from time import monotonic
 from raftkv_node.api.methods import ADMIN_METHODS, BY_NUMBER, KEY_SPACE, Method
 from raftkv_node.server.auth.clients import host_of
 from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.integrity.steps import PEER_METHODS
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import OTHER_STAGES
 from raftkv_node.server.node.availability import Availability
@@ -15,7 +16,7 @@ from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.request_logs.audit_log import AuditLog
 from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS
+from raftkv_node.server.runtime.faults import REQUEST_FAULTS, error_for
 from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.auth_gate import (
     AUTHORIZATION,
@@ -46,7 +47,7 @@ class UnaryDispatcher:
             if calls.method in ADMIN_METHODS:
                 raise  # admin calls change the node's identity or state, and must not be left half done
             self._node.log_fault(error, calls.method)
-            self._node.answers.fail(calls.call_ids, INTERNAL_FAULT)
+            self._node.answers.fail(calls.call_ids, error_for(error))
 
     def _run_stages(self, batch: Calls) -> None:
         """The stages of a unary call, in order. Each stage takes out the calls that it rejects or queues.
@@ -104,6 +105,9 @@ class UnaryDispatcher:
         requests, member.peers.requests = member.peers.requests, []
         for request in requests:
             call = PeerCall(request.connection, request.request_id, request.method, member.peers, request.user)
+            if request.method in PEER_METHODS:
+                services.integrity.handle(call, request.message, now)
+                continue
             if request.method == Method.HASH_KV:
                 services.corruption.handle_hash_request(call, request.message, now)
                 continue

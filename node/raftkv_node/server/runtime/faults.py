@@ -8,13 +8,20 @@ from contextlib import contextmanager
 
 from google.protobuf.message import DecodeError
 
-from raftkv_node.store.errors import INTERNAL, EtcdError
+from raftkv_node.store.errors import INTERNAL, UNAVAILABLE, EtcdError, StoreDamaged
 
 INTERNAL_FAULT = EtcdError(INTERNAL, "raftkv: internal error while handling this request; see the member's log")
-REQUEST_FAULTS = (ArithmeticError, AttributeError, DecodeError, LookupError, TypeError, ValueError)
+DAMAGED = EtcdError(UNAVAILABLE, "raftkv: this member is repairing its damaged database; retry or use another member")
+REQUEST_FAULTS = (ArithmeticError, AttributeError, DecodeError, LookupError, TypeError, ValueError, StoreDamaged)
 """Exception types that indicate a bug in the handling of one request. Before a write is proposed, such a bug affects
 only its caller. It must not stop the node, because the client would retry the request on every other member. A broken
-invariant, log or store raises none of these types, and does stop the node."""
+invariant, log or store raises none of these types, and does stop the node. A read of damaged data also fails only its
+request, and the backend has already recorded the damage for the repair."""
+
+
+def error_for(fault: Exception) -> EtcdError:
+    """Returns the error for the caller whose request has raised one of `REQUEST_FAULTS`."""
+    return DAMAGED if isinstance(fault, StoreDamaged) else INTERNAL_FAULT
 
 
 class RequestFault(Exception):
@@ -30,13 +37,13 @@ class RequestFault(Exception):
 def fault_guard(method: int, respond: Callable[[EtcdError], object]) -> Iterator[None]:
     """Context manager for the code that handles one request on a worker thread.
 
-    On one of `REQUEST_FAULTS`, it passes `INTERNAL_FAULT` to `respond` for the request's caller, and raises
+    On one of `REQUEST_FAULTS`, it passes an error to `respond` for the request's caller, and raises
     `RequestFault`.
     """
     try:
         yield
     except REQUEST_FAULTS as error:
-        respond(INTERNAL_FAULT)
+        respond(error_for(error))
         raise RequestFault(method, error) from error
 
 

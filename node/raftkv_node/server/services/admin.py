@@ -135,6 +135,7 @@ class AdminService(UnaryService):
             uptime_milliseconds=int((monotonic() - host.started) * 1000),
             highest_feature_level=FEATURE_LEVEL,
             oldest_release=FIRST_RELEASE[0],
+            integrity=host.integrity.describe() if host.integrity is not None else None,
             log_buffer_risk=self._log_buffer_risk,
         )
         if host.identity.retired:

@@ -26,6 +26,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import NO_CALL
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, respond_with
+from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as shown
 from raftkv_node.server.runtime.workers import Workers
@@ -306,4 +307,12 @@ class CorruptionChecks:
         except EtcdError as error:
             done(error)
             return
-        self._workers.run_dedicated(lambda: self._workers.done.append(partial(done, cold.run())))
+
+        def finish(result: bytes | EtcdError) -> None:
+            self._workers.done.append(partial(done, result))
+
+        def run() -> None:
+            with fault_guard(Method.HASH_KV, finish):
+                finish(cold.run())
+
+        self._workers.run_dedicated(run)

@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry
 from raftkv_node import _engine
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
@@ -30,6 +31,10 @@ class NodeContext(Protocol):
     metrics: Metrics
     registry: CollectorRegistry
     workers: Workers
+
+    @property
+    def integrity(self) -> Integrity | None:
+        """The member's checks and repairs."""
 
     @property
     def checks_for_corruption(self) -> bool:

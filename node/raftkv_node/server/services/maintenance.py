@@ -57,14 +57,14 @@ class MaintenanceService(MemberService):
 
     def __init__(self, config: NodeConfig, member: Member, workers: Workers, logger: Logger) -> None:
         self._workers = workers
-        self._defragmenter = Defragmenter(config.data_dir, member, logger)
+        self.defragmenter = Defragmenter(config.data_dir, member, logger)
         self._transfers: list[_Transfer] = []
         self._deferred_alarms: list[tuple[Call, rpc_pb2.AlarmRequest, float]] = []
         super().__init__(config, member, (MAINTENANCE,))
 
     def tick(self, now: float) -> None:
         """Advances defragmentation, Alarm calls that wait for the feature level, and leadership transfers."""
-        self._defragmenter.tick(now)
+        self.defragmenter.tick(now)
         deferred, self._deferred_alarms = self._deferred_alarms, []
         for call, request, received_at in deferred:
             self._alarm(call, request, received_at)
@@ -171,7 +171,7 @@ class MaintenanceService(MemberService):
             call.error(self._member.feature_level_error("Alarm", commands.LEVELS[commands.ALARM]))
 
     def _defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, now: float) -> None:
-        self._defragmenter.request(call, now)
+        self.defragmenter.request(call, now)
 
     def _downgrade(self, call: Call, request: rpc_pb2.DowngradeRequest, now: float) -> None:
         """Checks whether members can currently be started with the requested older release.

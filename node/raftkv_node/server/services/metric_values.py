@@ -70,6 +70,8 @@ def metric_values(node: NodeContext) -> Values:
     """Returns the current values of the node's metrics."""
     values = _event_loop(node.metrics) | _snapshots(node.metrics.snapshots) | _grpc(node)
     stats = node.engine.stats()
+    if node.integrity is not None:
+        values |= node.integrity.metric_values()
     values["etcd_server_quota_backend_bytes"] = 0.0
     values["etcd_server_version"] = {(versions.ETCD_VERSION,): 1.0}
     build = (versions.RAFTKV_VERSION, str(versions.COMPILED).lower())

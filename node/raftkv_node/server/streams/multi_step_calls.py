@@ -17,7 +17,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 from raftkv_node.server.fairness.clients import Client, Clients, Shares
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
-from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
+from raftkv_node.server.runtime.faults import REQUEST_FAULTS, RequestFault, error_for
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOURCE_EXHAUSTED, EtcdError
@@ -175,7 +175,7 @@ class MultiStepCalls(ClientStreams[_RunningCall]):
             self._finish(running, error)
         except REQUEST_FAULTS as error:
             self._workers.failures.append(RequestFault(running.call.method, error))
-            self._finish(running, INTERNAL_FAULT)
+            self._finish(running, error_for(error))
         else:
             if running.disconnected:
                 self._cancel(running)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 from queue import Full
+from typing import cast
 
 from google.protobuf.message import DecodeError
 
@@ -21,7 +22,7 @@ from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.rate_limits import LimitRate
 from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.client_streams import ClientStreams, StreamTransport, send_status
-from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
+from raftkv_node.server.runtime.faults import DAMAGED, REQUEST_FAULTS, RequestFault, error_for
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.auth.checks import permissions_of, require_read, user_for_key_access
@@ -32,12 +33,15 @@ from raftkv_node.store.errors import (
     RESOURCE_EXHAUSTED,
     UNAVAILABLE,
     EtcdError,
+    StoreDamaged,
 )
 from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
 from raftkv_node.store.watch.codec import FRAGMENT_OVERHEAD_BYTES
 from raftkv_node.store.watch.hub import DEFAULT_PROGRESS_SECONDS, WatchHub, WatchStream
 from raftkv_node.store.watch.large_revision import HistoryCompacted, PieceJob
+from raftkv_node.store.watch.resync_job import ResyncJob
+from raftkv_node.store.watch.watchers import Watcher
 
 STREAM_QUEUE_HIGH_BYTES = 1 << 20
 """High-water mark of a stream's queue. The engine reports when a queue that exceeded it has drained to half of it."""
@@ -335,13 +339,24 @@ class Watches(ClientStreams[WatchStream]):
 
         def work() -> None:
             job.run()
-            self._workers.done.append(lambda: self.hub.finish_resync(job))
+            self._workers.done.append(lambda: self._finish_catch_up(job))
 
         try:
             self._jobs.submit(REPLAYS, work)
         except Full:
             job.run()
-            self.hub.finish_resync(job)
+            self._finish_catch_up(job)
+
+    def _finish_catch_up(self, job: ResyncJob) -> None:
+        """Delivers a job's events. If it has met a damaged record, its clients must resume their watches instead."""
+        self.hub.finish_resync(job)
+        if not isinstance(job.failed, StoreDamaged):
+            return
+        for stream in dict.fromkeys(cast(Watcher, spec.watcher).stream for spec in job.specs):
+            if stream in self._listeners:
+                self._listener_responses.append((stream, b""))
+            elif stream in self._calls:
+                self.end(self._calls[stream], DAMAGED)
 
     def _send_chunks(self) -> None:
         """Starts worker jobs that read the next chunks of large revisions and pass them to the engine."""
@@ -362,7 +377,7 @@ class Watches(ClientStreams[WatchStream]):
             self._workers.done.append(partial(self._chunk_compacted, stream, call_id))
         except REQUEST_FAULTS as error:  # not raised, because this may run on the event loop thread
             self._workers.failures.append(RequestFault(Method.WATCH, error))
-            self._workers.done.append(partial(self.end, call_id, INTERNAL_FAULT))
+            self._workers.done.append(partial(self.end, call_id, error_for(error)))
         else:
             if message_bytes > MAX_MESSAGE_BYTES:
                 self._workers.done.append(partial(self.end, call_id, REVISION_TOO_LARGE))

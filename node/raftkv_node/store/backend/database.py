@@ -132,7 +132,7 @@ def find(chunks: Chunks, rid: bytes) -> bytes | None:
     return found
 
 
-def _map_bytes(directory: Path, quota_bytes: int) -> int:
+def map_bytes_for(directory: Path, quota_bytes: int) -> int:
     is_limited = resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
     headroom_bytes = MIN_MAP_HEADROOM_BYTES if is_limited else MAP_HEADROOM_BYTES
     return max(2 * quota_bytes, file_bytes(directory / DATA_FILE)) + headroom_bytes
@@ -227,7 +227,7 @@ class Backend:
         """The key below which the stored blocks equal the checksum list."""
         self._digest_request: _DigestRequest | None = None
         try:
-            self.map_bytes = _map_bytes(path, self.quota_bytes)
+            self.map_bytes = map_bytes_for(path, self.quota_bytes)
             """The size of the address range that is reserved for the file."""
             self.database = Database(path, self.map_bytes, readonly=readonly, lock=not readonly)
         except (lmdb.Error, OSError) as error:

@@ -124,7 +124,8 @@ class Database:
                 )
                 on_error.callback(self.env.close)
                 # Reading beyond the end of the file would raise SIGBUS. Only free pages may be there.
-                if not readonly and file_bytes(file) < (self.env.info()["last_pgno"] + 1) * self.env.stat()["psize"]:
+                is_short = file_bytes(file) < (self.env.info()["last_pgno"] + 1) * self.env.stat()["psize"]
+                if is_short and not (readonly and lock):  # The check requires that no other process writes.
                     self._check_structure(file)
                 self.tables = self._open_tables(() if readonly else tables)
             except DAMAGE_ERRORS as error:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-from raftkv_node.store.errors import StoreError
+from raftkv_node.store.errors import StoreDamaged, StoreError
 from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
 from raftkv_node.store.watch.codec import Encoded, ResponsePlan, plan_responses
@@ -164,6 +164,8 @@ class CatchUp:
         waiting, retained = self._in_job, self._retained
         self._job, self._in_job, self._retained = None, [], None
         job.close()
+        if isinstance(job.failed, StoreDamaged):
+            return  # The watchers stay unsynced, and the caller closes their streams.
         if job.failed is not None:
             raise StoreError(f"failed to read past events for a watch: {job.failed}") from job.failed
         # Some watchers may have been cancelled meanwhile. Nothing else changes an unsynced watcher during a job.

@@ -17,7 +17,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
 
-import lmdb
 import pytest
 from raftkv_node._engine import crc32c
 from raftkv_node.adr import (
@@ -51,6 +50,7 @@ from raftkv_node.store import StoreNewer, commands
 from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 from tests.support.server.startup_errors import refused, ring_file
+from tests.support.store.divergence import open_without_checksums
 
 WRITER = "9.8.7"
 RING_HEADER_BYTES = 568
@@ -172,7 +172,7 @@ def later_backend(node: NodeProcess, name: str) -> Path:
     folder = node.data_dir / name
     if name != "backend":
         shutil.copytree(node.data_dir / "backend", folder)
-    with lmdb.open(str(folder), max_dbs=8) as env, env.begin(write=True) as txn:
+    with open_without_checksums(folder) as env, env.begin(write=True) as txn:
         txn.put(b"version", (9).to_bytes(4, "big"), db=env.open_db(b"meta", txn=txn))
     return folder
 
@@ -200,7 +200,7 @@ def level_in_log(node: NodeProcess) -> str:
 
 
 def level_in_backend(node: NodeProcess) -> str:
-    with lmdb.open(str(node.data_dir / "backend"), max_dbs=8) as env, env.begin(write=True) as txn:
+    with open_without_checksums(node.data_dir / "backend") as env, env.begin(write=True) as txn:
         meta = env.open_db(b"meta", txn=txn)
         known = txn.get(b"configuration", db=meta) or bytes(8) + founding(node)
         txn.put(b"configuration", known[:8] + raised(known[8:]), db=meta)

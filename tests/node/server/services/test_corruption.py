@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-import lmdb
 import pytest
 from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.services.corruption import Comparison, Hash, compare
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.store.divergence import open_without_checksums
 
 CORRUPT = rpc_pb2.CORRUPT
 
@@ -65,7 +65,7 @@ def serves_clients(at: NodeProcess) -> bool:
 
 def rot(member: NodeProcess, old: bytes, new: bytes) -> None:
     """What a disk may do: a value is another one."""
-    with lmdb.open(str(member.data_dir / "backend"), max_dbs=8) as env, env.begin(write=True) as txn:
+    with open_without_checksums(member.data_dir / "backend") as env, env.begin(write=True) as txn:
         revisions = env.open_db(b"revisions", txn=txn)
         found = [(bytes(rid), bytes(data)) for rid, data in txn.cursor(revisions) if old in bytes(data)]
         assert len(found) == 1

@@ -1,0 +1,43 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable
+from typing import ClassVar as _ClassVar, Optional as _Optional
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class RecordsRequest(_message.Message):
+    __slots__ = ("ids",)
+    IDS_FIELD_NUMBER: _ClassVar[int]
+    ids: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, ids: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class RecordsResponse(_message.Message):
+    __slots__ = ("records", "damaged", "offline")
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FIELD_NUMBER: _ClassVar[int]
+    OFFLINE_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedScalarFieldContainer[bytes]
+    damaged: bool
+    offline: bool
+    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ...) -> None: ...
+
+class DigestRequest(_message.Message):
+    __slots__ = ("applied_index",)
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    applied_index: int
+    def __init__(self, applied_index: _Optional[int] = ...) -> None: ...
+
+class DigestResponse(_message.Message):
+    __slots__ = ("items", "history", "compacted", "has_checksums", "damaged")
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
+    COMPACTED_FIELD_NUMBER: _ClassVar[int]
+    HAS_CHECKSUMS_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FIELD_NUMBER: _ClassVar[int]
+    items: int
+    history: int
+    compacted: int
+    has_checksums: bool
+    damaged: bool
+    def __init__(self, items: _Optional[int] = ..., history: _Optional[int] = ..., compacted: _Optional[int] = ..., has_checksums: _Optional[bool] = ..., damaged: _Optional[bool] = ...) -> None: ...

@@ -1,0 +1,197 @@
+"""Repairs a backend that is not loaded: rewrites it with fetched records, or replaces it with a peer's snapshot.
+
+The log is open but unused meanwhile. A crash at any point leaves either the damaged backend, whose repair then starts
+again, or the verified replacement (D23).
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from raftkv_node.adr import Files, Log, Newer, Recovered, records
+from raftkv_node.config import NodeConfig
+from raftkv_node.pb.admin_pb2 import ReadSnapshotRequest, ReadSnapshotResponse
+from raftkv_node.raft import Snapshot
+from raftkv_node.server.datadir import damage
+from raftkv_node.server.datadir.damage import DamageMarker
+from raftkv_node.server.integrity.records import (
+    BLOCKED_SECONDS,
+    FAILED_RETRY_SECONDS,
+    RecordExchange,
+    needs_snapshot,
+    retry_seconds,
+)
+from raftkv_node.server.integrity.report import RESTORE, Report, name_revisions, no_copy
+from raftkv_node.server.integrity.steps import SNAPSHOT, Runner, Steps
+from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.snapshots.receiver import FAULTS
+from raftkv_node.store.backend import install
+from raftkv_node.store.backend.database import Backend, map_bytes_for
+from raftkv_node.store.backend.defragment import rewrite
+from raftkv_node.store.backend.snapshot import SnapshotSink
+from raftkv_node.store.errors import StoreCorrupt, StoreError
+from raftkv_node.store.store import Store
+from raftkv_node.store.verify import verify_backend
+
+REPEAT_PAUSE_SECONDS: Final = 10.0
+"""Minimum time between the repairs of a disk that is damaged repeatedly."""
+LAGGING_PEER_SECONDS: Final = 5.0
+"""Time after which a snapshot below this member's commit index is accepted, and the log supplies the difference. The
+peer may be unable to catch up without this member."""
+
+
+def confirm_crash(config: NodeConfig, marker: DamageMarker | None) -> DamageMarker | None:
+    """Verifies the backend after a crash (D24). Records and returns its damage, or None if it is intact."""
+    if marker is not None and marker.has_crashed:  # The repair has crashed too.
+        marker = marker._replace(needs_snapshot=True)
+    elif (verdict := verify_backend(config.data_dir / install.BACKEND)).problems:
+        marker = DamageMarker(verdict.problems[0], verdict.needs_snapshot)
+    if marker is not None:
+        marker = marker._replace(has_crashed=True)
+        damage.write_marker(config.data_dir, marker)
+    return marker
+
+
+def continues_log(log: Log, recovered: Recovered, index: int, term: int) -> bool:
+    """Returns whether the log has all entries after the entry (index, term), up to its own end."""
+    return index == recovered.first_index - 1 or log.term(index) == term
+
+
+def replace_log(log: Log, recovered: Recovered, snapshot: Snapshot) -> int:
+    """Appends the mark of a snapshot that is ahead of the whole log (D15). Returns the LSN that must become durable."""
+    state = recovered.hard_state
+    later_term = [records.hard_state(snapshot.term, 0, state.commit)] if snapshot.term > state.term else []
+    configuration = records.configuration(0, snapshot.configuration_index, snapshot.configuration.encode())
+    return log.append([*later_term, records.snapshot(snapshot.term, snapshot.index), configuration])
+
+
+class OfflineRepair:
+    """One repair. `may_have_source` returns False if no other member can ever supply data."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        cluster_id: int,
+        opened_log: tuple[Log, Recovered],
+        *,
+        runner: Runner,
+        exchange: RecordExchange,
+        report: Report,
+        may_have_source: Callable[[], bool],
+    ) -> None:
+        self._config = config
+        self._directory = config.data_dir / install.BACKEND
+        self._cluster_id = cluster_id
+        self._log, self._recovered = opened_log
+        self._runner = runner
+        self._exchange = exchange
+        self._report = report
+        self._may_have_source = may_have_source
+        self.backend: Backend | None = None
+        """The damaged backend, if it can be opened. Peers may need its intact records."""
+        self._missing: list[bytes] = []
+
+    def run(self, marker: DamageMarker) -> Steps[None]:
+        """Returns once the backend is repaired. Raises `StoreCorrupt` if it never can be."""
+        runner, history = self._runner, self._report.history
+        if not (marker.has_crashed and marker.needs_snapshot):
+            with suppress(StoreError):
+                quota_bytes = self._config.quota_backend_bytes
+                self.backend = yield from runner.work(partial(Backend, self._directory, quota_bytes=quota_bytes))
+        if history.is_repeated(time.time()):
+            yield from runner.sleep(REPEAT_PAUSE_SECONDS - abs(time.time() - history.latest[-1]))
+        # Without stored checksums, the list was computed from the damaged file.
+        backend = self.backend if self.backend and self.backend.has_checksums and not marker.needs_snapshot else None
+        if backend is not None:
+            yield from self._exchange.scan(backend)
+        began = runner.now
+        for pause_seconds in retry_seconds():
+            try:
+                if (yield from self._attempt(backend, runner.now - began)):
+                    break
+            except Newer:
+                raise
+            except FAULTS as error:
+                self._report.blocked(f"cannot write the repaired database: {error}")
+                yield from runner.sleep(FAILED_RETRY_SECONDS)
+                continue
+            if not self._may_have_source():
+                raise StoreCorrupt(
+                    f"{marker.reason}; no other member can supply {name_revisions(self._missing)}: "
+                    f"replace this member or, if it is the only one, {RESTORE}"
+                )
+            if runner.now - began >= BLOCKED_SECONDS:
+                self._report.blocked(no_copy(self._missing))
+            yield from runner.sleep(pause_seconds)
+        yield from runner.work(self._report.repaired)
+
+    def _attempt(self, backend: Backend | None, waited_seconds: float) -> Steps[bool]:
+        """Returns whether the backend was repaired."""
+        states = yield from self._exchange.peer_states()
+        if backend is not None and not needs_snapshot(backend):
+            yield from self._exchange.fetch(backend)
+            self._missing = backend.damaged_ids()
+            if not self._missing:
+                with suppress(StoreCorrupt):  # More damage was found.
+                    yield from self._runner.work(partial(rewrite, backend, self._directory, Files()))
+                    return True
+        min_index = self._recovered.hard_state.commit if waited_seconds < LAGGING_PEER_SECONDS else 0
+        for peer in [peer for peer, state in states.items() if not state.damaged]:
+            if (snapshot := (yield from self._download(peer, min_index))) is not None:
+                yield from self._install(snapshot)
+                return True
+        return False
+
+    def _is_usable(self, index: int, term: int) -> bool:
+        """Returns whether a snapshot leaves the log at least as up to date as this member has acknowledged."""
+        recovered = self._recovered
+        is_ahead = (term, index) > (recovered.last_term, recovered.last_index)
+        return is_ahead or continues_log(self._log, recovered, index, term)
+
+    def _read_piece(self, peer: int, number: int, offset: int) -> Steps[ReadSnapshotResponse | None]:
+        request = ReadSnapshotRequest(number=number, offset=offset)
+        return (yield from self._runner.ask([peer], SNAPSHOT, request, ReadSnapshotResponse)).get(peer)
+
+    def _download(self, peer: int, min_index: int) -> Steps[Snapshot | None]:
+        """Stores and verifies a peer's snapshot. Returns None if it is too old, or if the transfer fails."""
+        piece = yield from self._read_piece(peer, 0, 0)
+        if piece is None or piece.index < max(min_index, 1) or not self._is_usable(piece.index, piece.term):
+            return None
+        directory, work = self._config.data_dir / install.PARTIAL, self._runner.work
+        map_bytes = map_bytes_for(self._directory, self._config.quota_backend_bytes)
+        sink = yield from work(partial(SnapshotSink, directory, self._cluster_id, map_bytes))
+        try:
+            while piece is not None:
+                yield from work(partial(sink.feed, piece.data))
+                if sink.complete:
+                    return (yield from work(partial(self._verify, sink)))
+                piece = None if piece.last else (yield from self._read_piece(peer, piece.number, sink.bytes))
+            return None
+        finally:
+            sink.close()
+            shutil.rmtree(directory, ignore_errors=True)
+
+    def _verify(self, sink: SnapshotSink) -> Snapshot:
+        """Loads a received snapshot as a start would, and makes it durable. Runs on a worker thread."""
+        snapshot, quota_bytes = sink.finish(), self._config.quota_backend_bytes
+        Store.open(sink.directory, quota_backend_bytes=quota_bytes, value_cache_bytes=0, start_thread=False).close(
+            False
+        )
+        install.complete(Files(), self._config.data_dir)
+        return snapshot
+
+    def _install(self, snapshot: Snapshot) -> Steps[None]:
+        """Replaces the backend. An error stops the member, because only a start can resolve a partial swap (D15)."""
+        log = self._log
+        if not continues_log(log, self._recovered, snapshot.index, snapshot.term):
+            lsn = replace_log(log, self._recovered, snapshot)
+            yield lambda: log.durable_lsn >= lsn
+        try:
+            yield from self._runner.work(partial(install.swap, Files(), self._config.data_dir))
+        except OSError as error:
+            raise Failure(f"cannot replace the backend with the snapshot: {error}") from error

@@ -1,0 +1,72 @@
+"""The checks and repairs of a running member, and its responses to those of its peers."""
+
+from __future__ import annotations
+
+from google.protobuf.message import DecodeError
+
+from raftkv_node.pb import admin_pb2, peer_pb2
+from raftkv_node.server.integrity.digests import DigestComparison
+from raftkv_node.server.integrity.online_repair import Defragment, OnlineRepair
+from raftkv_node.server.integrity.records import RecordExchange
+from raftkv_node.server.integrity.report import Report
+from raftkv_node.server.integrity.scrubber import Scrubber
+from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, RECORDS, SNAPSHOT, Runner
+from raftkv_node.server.member.member import Member
+from raftkv_node.server.metrics.collector import Values
+from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.store.errors import MALFORMED_REQUEST
+
+
+class Integrity:
+    """Runs the scrubber, the comparison of digests and the online repair on the event loop thread."""
+
+    def __init__(self, member: Member, workers: Workers, logger: Logger, defragment: Defragment) -> None:
+        self._member = member
+        self._report = report = Report(member.config.data_dir, logger)
+        self._runner = runner = Runner(member.peers, member.pending_requests, workers)
+        self._scrubber = Scrubber(member.config, member, workers, logger)
+        self._exchange = RecordExchange(runner, self._peers, is_offline=False)
+        self._digests = DigestComparison(member, runner, self._peers, report)
+        runner.start(self._digests.run())
+        runner.start(OnlineRepair(member, runner, self._exchange, report, defragment).run())
+
+    def _peers(self) -> list[int]:
+        """Returns the connected members whose release answers `PEER_METHODS`."""
+        member = self._member
+        capable = {peer for peer, release in member.admission.runs.items() if release.level >= CHECKSUMS_LEVEL}
+        return sorted(capable.intersection(member.configuration.ids) - {member.identity.member_id})
+
+    def tick(self, now: float) -> None:
+        """Raises `StoreDamaged` if the member must restart in repair mode."""
+        self._scrubber.tick(now)
+        self._runner.tick(now)
+
+    def handle(self, call: Call, message: bytes, now: float) -> None:
+        """Handles a peer's request for one of `PEER_METHODS`."""
+        try:
+            if call.method == RECORDS:
+                request = peer_pb2.RecordsRequest.FromString(message)
+                self._runner.start(self._exchange.serve(call, request, self._member.store.backend))
+            elif call.method == DIGEST:
+                self._runner.start(self._digests.serve(call, peer_pb2.DigestRequest.FromString(message)))
+            elif call.method == SNAPSHOT:
+                self._member.admin_reads.snapshot(call, admin_pb2.ReadSnapshotRequest.FromString(message), now)
+            else:
+                self._digests.confirm(call)
+        except DecodeError:
+            call.error(MALFORMED_REQUEST)
+
+    def describe(self) -> admin_pb2.Integrity:
+        state = self._report.describe()
+        state.scrubbed_unix_seconds, state.scrub_overdue = int(self._scrubber.completed_at), self._scrubber.is_overdue
+        return state
+
+    def metric_values(self) -> Values:
+        return self._report.metric_values() | {
+            "raftkv_checksums_stored": float(self._member.store.backend.has_checksums),
+            "raftkv_scrub_bytes_total": self._scrubber.bytes_total,
+            "raftkv_scrub_completed_timestamp_seconds": self._scrubber.completed_at,
+            "raftkv_scrub_overdue": float(self._scrubber.is_overdue),
+        }

@@ -1,0 +1,203 @@
+"""The event loop of a member whose backend cannot be loaded.
+
+The member takes no part in consensus and serves no data to clients. It exchanges records with its peers, which needs no
+leader, and answers probes, /metrics and Describe. `integrity/offline_repair.py` does the repair.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from time import monotonic
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+from prometheus_client import CollectorRegistry
+
+from raftkv_node import _engine
+from raftkv_node.adr import Log, Recovered
+from raftkv_node.api import http
+from raftkv_node.api.methods import BY_NUMBER, Method
+from raftkv_node.config import NodeConfig
+from raftkv_node.pb import admin_pb2, peer_pb2
+from raftkv_node.raft import Configuration
+from raftkv_node.server.datadir import damage
+from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash
+from raftkv_node.server.integrity.records import RecordExchange
+from raftkv_node.server.integrity.report import Report
+from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, RECORDS, Runner, Steps
+from raftkv_node.server.member.configuration import urls_to_dial
+from raftkv_node.server.member.failure import Failure
+from raftkv_node.server.membership.members import to_proto
+from raftkv_node.server.metrics.collector import Collector
+from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.peers.forwarded import PeerCall
+from raftkv_node.server.peers.generations import PeerGenerations
+from raftkv_node.server.peers.links import Peers, PeerTls
+from raftkv_node.server.peers.pending_requests import PendingRequests
+from raftkv_node.server.peers.repair_handshake import RepairHandshake
+from raftkv_node.server.peers.resolver import make_resolver
+from raftkv_node.server.runtime import systemd, versions
+from raftkv_node.server.runtime.faults import DAMAGED
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.server.services.admin import TokenFile
+from raftkv_node.server.services.auth_gate import AUTHORIZATION
+from raftkv_node.server.services.probes import render_metrics
+from raftkv_node.server.transport.certificates import Certificates
+from raftkv_node.store.errors import MALFORMED_REQUEST, UNAVAILABLE, EtcdError
+
+POLL_SECONDS: Final = 0.05
+WORKER_THREADS: Final = 2
+"""One worker repairs, and the other reads records for peers."""
+WRITE_NOT_ACCEPTED: Final = EtcdError(UNAVAILABLE, "there is no connection available")
+"""etcd's client retries a write on another member only after an error with this text."""
+_PEER_EVENTS: Final = (
+    _engine.EV_PEER_INBOUND,
+    _engine.EV_PEER_INBOUND_CLOSED,
+    _engine.EV_PEER_UP,
+    _engine.EV_PEER_DOWN,
+    _engine.EV_PEER_REJECTED,
+)
+
+
+class RepairMode:
+    """Runs one repair. `engine` must be listening, and must not be started yet."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        identity: Identity,
+        opened_log: tuple[Log, Recovered],
+        engine: _engine.Engine,
+        certificates: Certificates,
+        logger: Logger,
+    ) -> None:
+        self._config, self._identity, self._engine, self._logger = config, identity, engine, logger
+        self._log, recovered = opened_log
+        self._token = TokenFile(config.admin_token_file)
+        self._workers = workers = Workers(WORKER_THREADS, engine.wake)
+        self._report = Report(config.data_dir, logger)
+        self._registry = CollectorRegistry(auto_describe=False)
+        self._registry.register(Collector(self._report.metric_values))
+        encoded = identity.founding if recovered.configuration is None else recovered.configuration.payload
+        configuration = Configuration.decode(encoded) if encoded else Configuration()
+        generations = PeerGenerations(config.data_dir, workers, lambda: None, lambda _reason: None).known
+        self._handshake = RepairHandshake(config.data_dir, identity, recovered, configuration, generations)
+        self._resolver, metrics = make_resolver(config.resolver), Metrics()
+        files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
+        tls = PeerTls(*files, certificates.peer, config.peer_tls)
+        self._peers = Peers(engine, self._handshake, resolver=self._resolver, tls=tls, metrics=metrics, logger=logger)
+        self._peers.set_members(urls_to_dial(configuration, identity))
+        self._requests = PendingRequests(self._peers)
+        self._runner = Runner(self._peers, self._requests, workers)
+        self._exchange = RecordExchange(self._runner, lambda: self._sources(self._peers.connected), is_offline=True)
+        self._repair = OfflineRepair(
+            config,
+            identity.cluster_id,
+            opened_log,
+            runner=self._runner,
+            exchange=self._exchange,
+            report=self._report,
+            may_have_source=lambda: bool(self._sources(self._peers.known)) and not self._handshake.is_removed,
+        )
+        self._is_finished = False
+        engine.start()
+        certificates.start(engine, logger, metrics)
+
+    def _sources(self, peers: frozenset[int]) -> list[int]:
+        """Returns the `peers` that are not known to run a release without repairs."""
+        return sorted(peer for peer in peers if self._handshake.levels.get(peer, CHECKSUMS_LEVEL) >= CHECKSUMS_LEVEL)
+
+    def run(self, marker: damage.DamageMarker | None, is_stopping: Callable[[], bool]) -> None:
+        """Runs until the backend can be loaded, or until `is_stopping`. Raises `StoreCorrupt` if it never can be."""
+        self._runner.tick(monotonic())
+        self._runner.start(self._verify_and_repair(marker))
+        while not (self._is_finished or is_stopping()):
+            self._turn()
+
+    def _verify_and_repair(self, marker: damage.DamageMarker | None) -> Steps[None]:
+        data_dir = self._config.data_dir
+        if damage.has_crashed(data_dir):
+            self._logger.warn("verifying the database after a crash", crash=damage.describe_crash(data_dir))
+            marker = yield from self._runner.work(partial(confirm_crash, self._config, marker))
+        damage.record_crashes(data_dir)
+        if marker is not None:
+            if self._peers.known:  # The only member finishes or fails without waiting, and reports that instead.
+                self._report.damaged(marker.reason)
+                systemd.notify("READY=1", self._logger)  # The repair may take longer than a start is allowed to.
+            yield from self._repair.run(marker)
+        self._is_finished = True
+
+    def _turn(self) -> None:
+        batch, now = self._engine.poll(POLL_SECONDS), monotonic()
+        if self._log.failed is not None:
+            raise Failure(f"the log failed: {self._log.failed}")
+        for method, call_ids, messages, metadata in batch.unary:
+            for at, call_id in enumerate(call_ids):
+                self._handle_call(method, call_id, messages[at], metadata[at] if metadata else None)
+        for event in batch.events:
+            self._handle_event(event)
+        self._peers.receive(batch.peer, now)  # Raft messages are dropped.
+        self._serve_peers()
+        self._requests.deliver_responses()
+        while self._workers.done:
+            self._workers.done.popleft()()
+        for component in (self._peers, self._requests, self._runner):
+            component.tick(now)
+
+    def _serve_peers(self) -> None:
+        requests, self._peers.requests = self._peers.requests, []
+        for request in requests:
+            call = PeerCall(request.connection, request.request_id, request.method, self._peers)
+            if request.method != RECORDS:
+                call.error(DAMAGED)
+                continue
+            try:
+                wanted = peer_pb2.RecordsRequest.FromString(request.message)
+                self._runner.start(self._exchange.serve(call, wanted, self._repair.backend))
+            except DecodeError:
+                call.error(MALFORMED_REQUEST)
+
+    def _handle_call(self, method: int, call_id: int, message: bytes, metadata: _engine.Metadata) -> None:
+        """Answers Describe. It always requires the admin token, because the users cannot be read."""
+        error = WRITE_NOT_ACCEPTED if BY_NUMBER[method].writes else DAMAGED
+        if method == Method.DESCRIBE and metadata is not None and self._token.has(metadata[AUTHORIZATION]):
+            try:
+                self._engine.reply([call_id], [self._describe(admin_pb2.DescribeRequest.FromString(message))])
+                return
+            except DecodeError:
+                error = MALFORMED_REQUEST
+        self._engine.reply_errors([(call_id, error.grpc_code, error.message)])
+
+    def _describe(self, request: admin_pb2.DescribeRequest) -> bytes:
+        if self._config.operated and request.peer_addresses:
+            self._resolver.set_hints(request.peer_addresses)
+        return admin_pb2.DescribeResponse(
+            identity=to_proto(self._identity), version=versions.RAFTKV_VERSION, integrity=self._report.describe()
+        ).SerializeToString()
+
+    def _handle_event(self, event: tuple[Any, ...]) -> None:
+        if event[0] in _PEER_EVENTS:
+            self._peers.handle(event)
+        elif event[0] == _engine.EV_STREAM_OPEN:
+            self._engine.stream_close(event[1], DAMAGED.grpc_code, DAMAGED.message)
+        elif event[0] == _engine.EV_HTTP:
+            reply = self._respond_to(http.parse(event[2], event[3]))
+            self._engine.http_reply(event[1], reply.status, reply.content_type, reply.body, reply.headers)
+
+    def _respond_to(self, query: http.HttpQuery | http.HttpReply) -> http.HttpReply:
+        """Reports the member as alive but not ready. Liveness probes use the serializable checks."""
+        match query:
+            case http.HttpReply():
+                return query
+            case http.VersionQuery():
+                return http.render_version(versions.ETCD_VERSION, versions.CLUSTER_VERSION)
+            case http.MetricsQuery():
+                return render_metrics(self._registry)
+            case http.HealthQuery():
+                return http.render_health("" if query.serializable else "REPAIRING")
+            case http.ProbeQuery():
+                failures = {check: DAMAGED.message for check in query.checks if check != "serializable_read"}
+                return http.render_probe(query, failures)

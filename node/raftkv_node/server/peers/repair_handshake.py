@@ -1,0 +1,88 @@
+"""The handshake of a member in repair mode, which has a log but no Raft core.
+
+Peers are checked as in `admission.py` (M4, M5). The member confirms no log generations, so it counts as down for every
+decision of its peers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from raftkv_node.adr import Recovered, Refusal, Refused
+from raftkv_node.raft import Configuration
+from raftkv_node.releases import FEATURE_LEVEL, ReleaseInfo
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.membership.members import bindings
+from raftkv_node.server.peers.generations import GenerationId, GenerationReport
+from raftkv_node.server.peers.hello import (
+    OLDER_DISK,
+    REMOVED,
+    RUNS_TWICE,
+    Hello,
+    HelloKind,
+    HelloValidator,
+    with_fragment,
+)
+from raftkv_node.server.runtime.versions import RAFTKV_VERSION
+
+
+class RepairHandshake:
+    """Implements `Handshake` from the log's last configuration, which may not be committed."""
+
+    def __init__(
+        self,
+        data_dir: Path,
+        identity: identities.Identity,
+        recovered: Recovered,
+        configuration: Configuration,
+        generations: Mapping[int, GenerationId],
+    ) -> None:
+        self._data_dir = data_dir
+        self._identity = identity
+        self._recovered = recovered
+        self._leaving = configuration.removed
+        disks = {**identity.bindings, **bindings(configuration)}
+        self._validator = HelloValidator(identity.cluster_id, identity.member_id, (), disks, generations)
+        self.levels: dict[int, int] = {}
+        """The highest feature level of each accepted peer."""
+        self.is_removed = False
+
+    def hello(self, to_id: int) -> Hello:
+        identity, recovered = self._identity, self._recovered
+        return Hello(
+            HelloKind.MEMBER,
+            identity.cluster_id,
+            identity.member_id,
+            to_id,
+            identity.disk_uuid,
+            recovered.generation,
+            int.from_bytes(recovered.nonce[:8], "little"),
+            with_fragment(identity.peer_url, ReleaseInfo(RAFTKV_VERSION, FEATURE_LEVEL)),
+            recovered.hard_state.term,
+            recovered.last_index,
+        )
+
+    def refusal(self, hello: Hello) -> str | None:
+        reason = self._validator.refusal(hello)
+        if reason is None and hello.from_id in self._leaving:  # The usual text would stop the peer permanently.
+            reason = f"member {hello.from_id:x} is not in the configuration of this member, which is in repair mode"
+        if reason is None:
+            self.levels[hello.from_id] = hello.runs.level
+        return reason
+
+    def rejected(self, by: int, reason: str) -> None:
+        if OLDER_DISK in reason or RUNS_TWICE in reason:
+            identities.save(self._data_dir, replace(self._identity, disowned=True))
+            raise Refused(Refusal.MISMATCH, f"{identities.STALE_DISK_MESSAGE} (member {by:x} reports: {reason})")
+        self.is_removed |= REMOVED in reason
+
+    def encode_generations(self) -> bytes:
+        return GenerationReport().encode()
+
+    def handle_generations(self, by: int, data: bytes) -> None:
+        """Ignores the report. The member checks its own generation when it starts after the repair."""
+
+    def members_frame(self) -> None:
+        return None

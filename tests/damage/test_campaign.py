@@ -1,0 +1,13 @@
+"""The short form of `make damage`."""
+
+from collections import Counter
+from pathlib import Path
+
+from tests.damage.campaign import run_cluster
+from tests.support.store.page_faults import KINDS
+
+
+def test_each_kind_of_fault_is_repaired_on_stopped_and_running_members(tmp_path: Path) -> None:
+    counts: Counter[str] = Counter()
+    run_cluster(tmp_path, 1, 2 * len(KINDS), counts)
+    assert any(name.startswith("outcome: repaired") for name in counts), counts

@@ -1,0 +1,159 @@
+"""Real members repair their databases from each other, and report damage that they cannot repair."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.adr import EXIT_CORRUPT
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
+
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.store.divergence import diverge
+from tests.support.store.page_faults import replace_bytes
+
+VALUES = {revision: b"balance=%d000" % revision for revision in (2, 3, 4, 5)}
+"""The values of the key `account`, by revision. Only the last one is cached."""
+
+
+def call(member: NodeProcess, stub: type, rpc: str, request: Any) -> Any:
+    with channel(member.endpoint) as connection:
+        metadata = (("authorization", "Bearer secret"),) if stub is admin_pb2_grpc.AdminStub else ()
+        return getattr(stub(connection), rpc)(request, timeout=30, metadata=metadata, wait_for_ready=True)
+
+
+def put(member: NodeProcess, key: bytes, value: bytes) -> None:
+    call(member, rpc_pb2_grpc.KVStub, "Put", rpc_pb2.PutRequest(key=key, value=value))
+
+
+def can_read(member: NodeProcess, revision: int) -> bool:
+    """Returns whether a read succeeds. It must return either the right value or an error that clients retry."""
+    try:
+        response = call(member, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"account", revision=revision))
+    except grpc.RpcError as error:
+        assert error.code() == grpc.StatusCode.UNAVAILABLE
+        return False
+    assert response.kvs[0].value == VALUES[revision]
+    return True
+
+
+def integrity(member: NodeProcess) -> admin_pb2.Integrity:
+    return call(member, admin_pb2_grpc.AdminStub, "Describe", admin_pb2.DescribeRequest()).integrity
+
+
+def file_of(member: NodeProcess) -> Path:
+    return member.data_dir / "backend" / "data.mdb"
+
+
+def damage(member: NodeProcess, revision: int) -> None:
+    assert replace_bytes(file_of(member), VALUES[revision], b"balance=9999")
+
+
+def await_repair(member: NodeProcess, repairs: int) -> None:
+    wait_until("repair", lambda: member.log_text().count("repaired the database") == repairs and member.healthy())
+    wait_until("reads", lambda: all(can_read(member, revision) for revision in VALUES))
+    assert b"balance=9999" not in file_of(member).read_bytes()
+    assert (integrity(member).damage, integrity(member).repairs) == ("", repairs)
+
+
+@pytest.fixture
+def running(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    (tmp_path / "token").write_text("secret")
+    flags = (f"--admin-token-file={tmp_path / 'token'}", "--scrub-interval=0")
+    with cluster(tmp_path, getattr(request, "param", 3), "disk", flags) as started:
+        members = started.members
+        for value in VALUES.values():
+            put(members[0], b"account", value)
+        wait_until("checksums", lambda: all(member.metric("raftkv_checksums_stored") for member in members))
+        wait_until("commits", lambda: all(VALUES[5] in file_of(member).read_bytes() for member in members))
+        yield started
+
+
+def test_a_different_damaged_record_on_each_member_is_repaired(running: Cluster) -> None:
+    victims = dict(zip(VALUES, running.members, strict=False))
+    for revision, member in victims.items():
+        damage(member, revision)
+    assert not any(can_read(member, revision) for revision, member in victims.items())
+    for member in running.members:
+        await_repair(member, 1)
+        assert "repair mode" not in member.log_text()
+
+    running.kill_all()
+    for revision, member in victims.items():
+        damage(member, revision)
+    running.start()
+    for member in running.members:
+        await_repair(member, 2)
+        assert not integrity(member).repeated_damage
+
+    leader = running.leader()
+    damage(leader, 2)
+    assert not can_read(leader, 2)
+    await_repair(leader, 3)
+    assert integrity(leader).repeated_damage
+    assert not leader.leads()
+
+
+def test_a_snapshot_from_a_lagging_member_keeps_the_acknowledged_entries(running: Cluster) -> None:
+    leader = running.leader()
+    victim, lagging = (member for member in running.members if member is not leader)
+    lagging.stop()
+    put(leader, b"late", b"acknowledged")
+    leader.kill()
+    victim.kill()
+    os.truncate(file_of(victim), 8192)
+    victim.start()
+    wait_until("repair mode", lambda: bool(integrity(victim).damage))
+    assert [victim.get(path)[0] for path in ("/livez", "/readyz", "/health")] == [200, 503, 503]
+    assert victim.metric("raftkv_database_damaged") == 1
+    assert not can_read(victim, 5)
+    with pytest.raises(grpc.RpcError, match=WRITE_NOT_ACCEPTED.message):
+        put(victim, b"late", b"rejected")
+    assert victim.stop() == 0
+    assert file_of(victim).stat().st_size == 8192
+
+    victim.start()
+    lagging.start()
+    await_repair(victim, 1)
+    assert call(victim, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"late")).kvs[0].value == b"acknowledged"
+
+
+@pytest.mark.parametrize("running", [1], indirect=True)
+def test_the_only_member_names_the_lost_revision_and_keeps_its_file(running: Cluster) -> None:
+    (member,) = running.members
+    member.signal(signal.SIGABRT)
+    member.wait()
+    running.start()
+    assert "verifying the database after a crash" in member.log_text()
+    assert (integrity(member).damage, integrity(member).repairs) == ("", 0), "a crash alone is no evidence"
+
+    damage(member, 3)
+    assert not can_read(member, 3)
+    wait_until("report", lambda: "intact copy of revision 3:" in integrity(member).repair_error)
+    assert can_read(member, 2)
+    put(member, b"other", b"accepted")
+    assert member.stop() == 0
+    before = file_of(member).read_bytes()
+    member.start()
+    assert member.wait() == EXIT_CORRUPT
+    assert all(text in member.log_text().splitlines()[-1] for text in ("supply revision 3:", "restore the cluster"))
+    assert file_of(member).read_bytes() == before
+
+
+def test_different_data_with_valid_checksums_is_reported_and_kept(running: Cluster) -> None:
+    leader = running.leader()
+    member = next(member for member in running.members if member is not leader)
+    member.stop()
+    diverge(file_of(member).parent)
+    member.start()
+    wait_until("report", lambda: "hold different" in integrity(running.leader()).divergence)
+    assert running.leader().metric("raftkv_digest_mismatch") == 1
+    put(leader, b"other", b"accepted")
+    assert call(member, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"bug")).count == 1
+    assert not any(integrity(other).damage or integrity(other).repairs for other in running.members)
