@@ -18,6 +18,7 @@ from tests.support.engine.certificates import Authority
 from tests.support.fixed_seeds import choose_seed
 from tests.support.histories.checker import check
 from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.support.store.page_faults import replace_bytes
 from tests.support.values import incompressible
 from tests.upgrade.members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
 
@@ -44,6 +45,7 @@ def test_an_upgrade_can_be_taken_back_until_it_is_final_and_loses_nothing(
             journey.make_final()
             if is_outgrown(released):
                 journey.is_refused(released)
+            wait_until("stored checksums", lambda: all(one.metric("raftkv_checksums_stored") for one in made.members))
             witnesses.settle()
         _agree(made)
         print(check(record.history))
@@ -76,3 +78,34 @@ def test_members_of_two_releases_replicate_over_tls(tmp_path: Path, released: st
             # One link suffices for a quorum, so a handshake that fails in the other direction shows only in the log.
             wait_until(f"link from {member.name}", lambda one=member: "peer link is up" in one.log_text())
         _agree(made)
+
+
+def test_d21_checksums_are_stored_only_after_finalization_and_never_certify_old_damage(tmp_path: Path) -> None:
+    def restart(member: Member, version: str, old: bytes = b"", new: bytes = b"") -> None:
+        member.end(kill=False)
+        assert not old or replace_bytes(member.data_dir / "backend" / "data.mdb", old, new)
+        member.version = version
+        member.start()
+        made.wait_healthy()
+
+    def total(metric: str) -> float:
+        return sum(member.metric(metric) for member in made.members)
+
+    program("0.3.0")
+    with cluster(tmp_path, 3, "disk", (), lambda *place: Member(*place, version="0.3.0")) as made:
+        first = made.members[0]
+        with first.line() as line:
+            rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=b"balance=1000"), timeout=30)
+        for member in made.members:
+            restart(member, PRESENT)
+        wait_until("a comparison", lambda: total("raftkv_digest_comparisons_total") > 0)
+        assert total("raftkv_checksums_stored") == total("raftkv_digest_mismatch") == 0
+        restart(first, "0.3.0", b"balance=1000", b"balance=9000")
+        first.version = PRESENT
+        Journey(made, Record(), "").make_final()
+        before = total("raftkv_digest_comparisons_total")
+        wait_until("two comparisons", lambda: total("raftkv_digest_comparisons_total") >= before + 2)
+        assert (total("raftkv_digest_mismatch"), total("raftkv_checksums_stored")) == (1, 0)
+        restart(first, PRESENT, b"balance=9000", b"balance=1000")
+        wait_until("stored checksums", lambda: total("raftkv_checksums_stored") == 3)
+        assert total("raftkv_digest_mismatch") == 0
