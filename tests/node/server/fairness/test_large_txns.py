@@ -149,6 +149,7 @@ def test_a_worker_validates_a_large_nested_transaction(clients: Clients) -> None
     assert kv.admit_txns([1], queue.messages[1:], 1 << 20, 0).writes.errors == [(1, DUPLICATE_KEY)]
 
 
+@pytest.mark.interpreted("replaces the validation")
 def test_a_fault_in_the_validation_fails_only_its_call(clients: Clients, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_txns, "checked", lambda *_: 1 / 0)
     queue = Queue(clients, 1 << 20)
