@@ -32,7 +32,7 @@ from typing import BinaryIO
 
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_scan
 from raftkv_node.adr.decision_table import Owner
-from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, check_record_format
+from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, Unusable, check_record_format
 from raftkv_node.adr.files import Files, is_directory, may_retry
 from raftkv_node.adr.manifest import seed_of
 from raftkv_node.adr.os_errors import is_repairable, with_path
@@ -322,9 +322,12 @@ class Segments:
             _absorb(file, segment, index)
             file.seek(segment.offset(segment.end_lsn))
             # Unless the file is damaged, the rest holds only zeros and the write that was interrupted.
-            _, _, reason, dropped = log_scan(file.read(), segment.end_lsn, generation.number, generation.seed)
+            _, count, reason, dropped = log_scan(file.read(), segment.end_lsn, generation.number, generation.seed)
         if reason is not None:
             raise _corrupt(segment.path, reason)
+        if count:
+            # These records were invalid in the first read. They may be acknowledged, so they must not be dropped (D2).
+            raise Unusable(f"segment {segment.path} changed during recovery: check its device, and start again")
         return dropped
 
     def settle(self, later: list[tuple[Path, int, int]], proven_lsn: int) -> None:

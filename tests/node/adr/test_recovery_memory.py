@@ -6,9 +6,12 @@ import random
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import pytest
-from raftkv_node.adr import records, segments
+from raftkv_node.adr import records, recovery, segments
+from raftkv_node.adr.errors import Unusable
 
 from tests.support.adr.harness import LOCAL_DISK, Machine, Member, durably
 
@@ -59,3 +62,32 @@ def test_records_of_any_size_survive_chunk_boundaries(tmp_path: Path, has_ring: 
         log, recovered = member.open()
         log.close(clean=False)
         assert [entry.payload for entry in recovered.entries] == payloads
+
+
+def flip_a_bit(path: Path, offset: int) -> None:
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+
+
+@both_modes
+def test_a_record_that_reads_wrong_only_once_is_not_dropped(tmp_path: Path, has_ring: bool) -> None:
+    payloads = [b"first" * 50_000, b"misread", b"last" * 50_000]  # Python buffers smaller reads.
+    member = crashed(tmp_path, has_ring, payloads, 16 * MIB)
+    (path,) = (path for path in tmp_path.rglob("*") if path.is_file() and b"misread" in path.read_bytes())
+    offset = path.read_bytes().index(b"misread")
+    module, name = (recovery, "_replay") if has_ring else (segments, "_absorb")
+    read = getattr(module, name)
+
+    def misread(*arguments: Any) -> None:
+        flip_a_bit(path, offset)
+        try:
+            read(*arguments)
+        finally:
+            flip_a_bit(path, offset)
+
+    with patch.object(module, name, misread), pytest.raises(Unusable, match="changed during recovery"):
+        member.open()
+    log, recovered = member.open()
+    log.close(clean=False)
+    assert [entry.payload for entry in recovered.entries] == payloads
