@@ -27,7 +27,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store.errors import AUTH_NOT_ENABLED
 
 from tests.chaos.certificates import Certificates
-from tests.chaos.configuration import Epoch, Medium, MemberSetup
+from tests.chaos.configuration import OPTIONAL_FLAGS, Epoch, Medium, MemberSetup
 from tests.chaos.disks import Disk
 from tests.chaos.links import Links, link_host, listen_host
 from tests.support.server.processes import NodeProcess, channel, free_ports
@@ -136,6 +136,11 @@ class ChaosMember(NodeProcess):
         if self.certificates is not None:
             command += self.certificates.arguments(self.name)
             command += ["--listen-metrics-urls", f"http://127.0.0.1:{self.metrics_port}"]
+        release = PREVIOUS if self.setup.previous_release else self.reverted_fix
+        if release in RELEASES:
+            known = json.loads((Path(__file__).parents[1] / "compat/surface" / f"{release}.json").read_text())["flag"]
+            newer = {flag for group in OPTIONAL_FLAGS for flag in group if flag.partition("=")[0] not in known}
+            command = [part for part in command if part not in newer]
         return [*LIMITED, *self._program(), *command[1:]]
 
     def line(self) -> grpc.Channel:

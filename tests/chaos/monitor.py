@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -47,13 +48,13 @@ def monitored(cluster: ChaosCluster, record: Record, coverage: Coverage) -> Iter
                     _check_memory(member, record)
             close_window()
 
-    thread = threading.Thread(target=sample, daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
+    with ThreadPoolExecutor(1) as pool:
+        sampling = pool.submit(sample)
+        try:
+            yield
+        finally:
+            done.set()
+        sampling.result()  # A sampler that has failed no longer checks the memory.
 
 
 def _check_memory(member: ChaosMember, record: Record) -> None:

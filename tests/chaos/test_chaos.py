@@ -12,6 +12,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 from grpc import StatusCode
@@ -148,6 +150,18 @@ def test_a_seed_draws_the_same_configurations_and_soon_uses_every_feature() -> N
     assert epochs[3] == draw_epoch(1, 3, True) != draw_epoch(2, 3, True)
     assert {name for epoch in epochs for name, used in epoch.features().items() if used} == set(Epoch().features())
     assert not any(draw_epoch(1, number, False).features()["previous release"] for number in range(6))
+
+
+def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
+    def command(**options: Any) -> set[str]:
+        return set(ChaosMember("n1", Path(), 0, 0, list(flags), **options).command())
+
+    flags = {"--corrupt-check-time=7s", "--scrub-interval=3s"}
+    with patch("tests.chaos.members.program", lambda _release: ["raftkv"]):
+        assert flags <= command()
+        assert flags - command(reverted_fix="0.3.0") == {"--scrub-interval=3s"}
+        with patch("tests.chaos.members.PREVIOUS", "0.3.0"):
+            assert flags - command(setup=MemberSetup(previous_release=True)) == {"--scrub-interval=3s"}
 
 
 @pytest.mark.parametrize(
