@@ -148,6 +148,10 @@ def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
         cases.append(_case({**_ILL[alert], "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
     unreachable = {f"up{{{_BY_HAND}": "1+0x56 0+0x3", 'etcd_server_has_leader{job="mine"': "1+0x56 stale"}
     cases.append(_case(unreachable, "RaftKVNoLeader"))
+    # The operator's gauges keep their last values while it cannot reach the API server or parse the spec.
+    killed = {f"up{{{_MEMBER}": "1+0x56 0+0x3", f"etcd_server_has_leader{{{_MEMBER}": "1+0x56 stale"}
+    cases.append(_case(killed, "RaftKVNoLeader"))
+    cases.append(_case({**killed, "raftkv_operator_cluster_quorum_expected": "0+0x60"}, ""))
     restarted = {"raftkv_archive_drill_last_success": "-200000+0x30 stale _x8 -200000+0x20"}
     cases.append(_case(restarted, "RaftKVRestoreDrillOverdue"))
     file = tmp_path / "test.yaml"

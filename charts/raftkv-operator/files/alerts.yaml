@@ -4,10 +4,10 @@ groups:
   - name: raftkv
     rules:
       - alert: RaftKVNoLeader
-        # A standalone member that cannot be scraped counts as having no leader. RaftKVQuorumLost covers pods.
+        # A member that cannot be scraped counts as having no leader, because an outage may stop the operator too.
         expr: >-
           max by (job, namespace, cluster) (
-          (etcd_server_has_leader or up{pod=""} == 0) and on (job, instance) last_over_time(raftkv_build_info[1d])) == 0
+          (etcd_server_has_leader or up == 0) and on (job, instance) last_over_time(raftkv_build_info[1d])) == 0
           unless on (namespace, cluster)
           label_replace(raftkv_operator_cluster_quorum_expected == 0, "namespace", "$1", "exported_namespace", "(.+)")
         for: 1m
