@@ -48,6 +48,7 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, EntryType
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.damage import read_marker
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import encode_attributes, encode_settings, peer_url, settings
@@ -133,6 +134,8 @@ def force(config: NodeConfig, identity: Identity, report: Callable[[str], None])
 
 
 def _accept(config: NodeConfig, identity: Identity, accepted: str, report: Callable[[str], None]) -> Identity:
+    if (marker := read_marker(config.data_dir)) is not None:
+        raise ForceError(f"--force-new-cluster: {marker.reason}; use another member, or restore a backup")
     lost = noted_loss(config.data_dir, identity.member_id) or ""
     estimate = replace(estimate_loss(config, identity), noted_loss=lost)
     own = f"{identity.cluster_id:x}"

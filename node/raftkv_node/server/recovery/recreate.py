@@ -44,6 +44,7 @@ from raftkv_node.raft import Configuration
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.damage import read_marker
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
 from raftkv_node.server.peers import generations
@@ -105,6 +106,8 @@ def _check(config: NodeConfig, identity: Identity, given_up: int) -> None:
             f"--found-anew: this disk belongs to member number {identity.number}, not {config.number}; "
             "nothing was changed"
         )
+    if (marker := read_marker(config.data_dir)) is not None:
+        raise RecreateError(f"--found-anew: {marker.reason}; use another member, or restore a backup")
 
 
 def _finish(config: NodeConfig, identity: Identity) -> Identity:

@@ -143,6 +143,9 @@ def test_the_only_member_names_the_lost_revision_and_keeps_its_file(running: Clu
     member.start()
     assert member.wait() == EXIT_CORRUPT
     assert all(text in member.log_text().splitlines()[-1] for text in ("supply revision 3:", "restore the cluster"))
+    member.arguments.append("--force-new-cluster")
+    member.start()
+    assert member.wait() != 0 and "use another member, or restore a backup" in member.log_text()
     assert file_of(member).read_bytes() == before
 
 
