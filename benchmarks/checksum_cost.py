@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import time
-from contextlib import closing
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -19,10 +18,10 @@ from statistics import median
 from raftkv_node.adr.files import Files, write_document
 from raftkv_node.bench import workloads
 from raftkv_node.server.integrity import scrubber
-from raftkv_node.store.backend.database import Backend
 
 from benchmarks.clusters import Cluster, RaftKVCluster, interrupt_on_sigterm
 from benchmarks.load_generator import run_plan
+from tests.support.server.processes import wait_until
 from tools.releases import release
 
 TMPFS = Path("/dev/shm")
@@ -67,16 +66,6 @@ def p99_us(cluster: Cluster, keys: int, scrubs: bool) -> float:
     return result.p99_us
 
 
-def store_checksums(cluster: Cluster) -> None:
-    """Makes sure that the member stores its checksums from its first write on."""
-    (member,) = cluster.members
-    member.stop()
-    with closing(Backend(member.data_dir / "backend")) as backend:
-        backend.store_checksums()
-        backend.commit_now()
-    cluster.start()
-
-
 def main() -> None:
     """Runs the benchmark and prints a Markdown table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -90,7 +79,7 @@ def main() -> None:
         with RaftKVCluster(1, TMPFS, TMPFS, binary=release("0.3.0").raftkv) as cluster:
             old = costs(cluster, args.keys, args.value_bytes)
         with RaftKVCluster(1, TMPFS, TMPFS) as cluster:
-            store_checksums(cluster)
+            wait_until("stored checksums", lambda: bool(cluster.members[0].metric("raftkv_checksums_stored")))
             new = costs(cluster, args.keys, args.value_bytes)
             for found in (old, new):
                 found["p99 of puts without and with a scrub, µs"] = p99_us(cluster, args.keys, found is new)

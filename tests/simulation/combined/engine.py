@@ -214,7 +214,7 @@ class LoopWorkers:
     def submit(self, job: Callable[[], None]) -> None:
         self._node.world.later(self._node, 0, 2, self._node.work, job)
 
-    def run_dedicated(self, job: Callable[[], None]) -> None:
+    def run_dedicated(self, job: Callable[[], None], nice: int = 0) -> None:
         self._node.world.later(self._node, 10, 100, self._node.work, job)
 
     submit_long = submit

@@ -1,12 +1,13 @@
 """The scrubber, which reads the backend and the log's segments once per interval to find damage that no request meets.
 
-A pass consists of jobs on a low-priority thread. Each job verifies a part of the backend or one segment, and then saves
+A pass consists of jobs on a separate thread. Each job verifies a part of the backend or one segment, and then saves
 the progress. The backend records its own damage for the repair. A member with a damaged log must be replaced.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
@@ -15,7 +16,6 @@ from typing import Final
 from raftkv_node.adr import Files, Refused
 from raftkv_node.adr.files import read_document, write_document
 from raftkv_node.config import NodeConfig
-from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
@@ -55,7 +55,15 @@ class Progress:
 class Scrubber:
     """Schedules the passes. Runs on the event loop thread, except for `_work` and the methods below it."""
 
-    def __init__(self, config: NodeConfig, member: Member, workers: Workers, logger: Logger) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        member: Member,
+        workers: Workers,
+        logger: Logger,
+        on_damaged_log: Callable[[Refused], None],
+    ) -> None:
+        self._on_damaged_log = on_damaged_log
         self._interval_seconds = config.scrub_interval
         self._path = config.data_dir / BACKEND / FILE_NAME
         self._member = member
@@ -104,7 +112,8 @@ class Scrubber:
             )
         self._is_working = True
         try:
-            self._workers.run_dedicated(self._work)
+            # The pauses limit its CPU time. At a low priority it would wait for a CPU while it holds the GIL.
+            self._workers.run_dedicated(self._work, nice=0)
         except RuntimeError as error:  # No thread can be started.
             self._failed(error)
 
@@ -114,19 +123,12 @@ class Scrubber:
             self._logger.info("finished a scrub", seconds=round(progress.completed_at - progress.started_at, 3))
 
     def _failed(self, error: Exception) -> None:
-        """Raises `Refused` for a damaged log, unless the cluster needs this member. Otherwise retries the job later."""
+        """Retries the job later. A damaged segment may have been released by then."""
         self._is_working, self._retry_at = False, time.monotonic() + RETRY_SECONDS
-        if not isinstance(error, Refused):
+        if isinstance(error, Refused):
+            self._on_damaged_log(error)
+        else:
             self._logger.warn("cannot continue the scrub, retrying", reason=str(error))
-            return
-        member = self._member
-        if not member.configuration.joint and has_majority(member.configuration.voters, member.peers.connected):
-            raise error
-        self._logger.error(
-            "the log is damaged, but the cluster needs this member for its quorum",
-            reason=str(error),
-            remedy="save a snapshot now, because this member cannot restart",
-        )
 
     def _work(self) -> None:
         progress, self._step_started_at = self._progress, time.monotonic()

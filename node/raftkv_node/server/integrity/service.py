@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from google.protobuf.message import DecodeError
 
+from raftkv_node.adr import Refused
 from raftkv_node.pb import admin_pb2, peer_pb2
+from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.integrity.digests import DigestComparison
 from raftkv_node.server.integrity.online_repair import Defragment, OnlineRepair
 from raftkv_node.server.integrity.records import RecordExchange
 from raftkv_node.server.integrity.report import Report
 from raftkv_node.server.integrity.scrubber import Scrubber
-from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, RECORDS, SNAPSHOT, Runner
+from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, RECORDS, SNAPSHOT, Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.runtime.calls import Call
@@ -24,9 +26,12 @@ class Integrity:
 
     def __init__(self, member: Member, workers: Workers, logger: Logger, defragment: Defragment) -> None:
         self._member = member
+        self._logger = logger
         self._report = report = Report(member.config.data_dir, logger)
         self._runner = runner = Runner(member.peers, member.pending_requests, workers)
-        self._scrubber = Scrubber(member.config, member, workers, logger)
+        self._scrubber = Scrubber(
+            member.config, member, workers, logger, lambda error: runner.start(self._leave(error))
+        )
         self._exchange = RecordExchange(runner, self._peers, is_offline=False)
         self._digests = DigestComparison(member, runner, self._peers, report)
         runner.start(self._digests.run())
@@ -37,6 +42,21 @@ class Integrity:
         member = self._member
         capable = {peer for peer, release in member.admission.runs.items() if release.level >= CHECKSUMS_LEVEL}
         return sorted(capable.intersection(member.configuration.ids) - {member.identity.member_id})
+
+    def _leave(self, log_damage: Refused) -> Steps[None]:
+        """Raises `log_damage`, which stops the member for good, if the undamaged members have a quorum without it."""
+        states = yield from self._exchange.peer_states()
+        intact, configuration = (
+            [peer for peer, state in states.items() if not state.damaged],
+            self._member.configuration,
+        )
+        if not configuration.joint and has_majority(configuration.voters, intact):
+            raise log_damage
+        self._logger.error(
+            "the log is damaged, but the cluster needs this member for its quorum",
+            reason=log_damage.finding,
+            remedy="save a snapshot now, because this member cannot restart",
+        )
 
     def tick(self, now: float) -> None:
         """Raises `StoreDamaged` if the member must restart in repair mode."""

@@ -17,7 +17,7 @@ from functools import partial
 from queue import Full, SimpleQueue
 from threading import Event, Thread
 
-from raftkv_node.util.threads import daemon, lower_priority
+from raftkv_node.util.threads import NICE, daemon, lower_priority
 
 MAX_QUEUED_JOBS = 10_000
 """Maximum number of queued jobs. Submitting another one raises ``queue.Full``."""
@@ -69,11 +69,11 @@ class Workers:
             self._long_thread.start()
         self._long_queue.put(job)
 
-    def run_dedicated(self, job: Job) -> None:
-        """Runs a job that may take minutes on its own low-priority thread. The job must call `pause` often."""
+    def run_dedicated(self, job: Job, nice: int = NICE) -> None:
+        """Runs a job that may take minutes on its own thread. The job must call `pause` often."""
 
         def run() -> None:
-            lower_priority()
+            lower_priority(nice)
             try:
                 job()
             except Exception as error:

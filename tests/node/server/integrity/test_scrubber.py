@@ -10,11 +10,10 @@ from types import SimpleNamespace
 
 import pytest
 from raftkv_node import cli
-from raftkv_node.adr import Log, Refused
+from raftkv_node.adr import Log
 from raftkv_node.adr.commands import _options
 from raftkv_node.adr.manifest import read_manifest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.raft.configuration import initial_configuration
 from raftkv_node.server.integrity import scrubber
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import Store
@@ -22,18 +21,22 @@ from raftkv_node.store.backend import scrub
 from raftkv_node.store.encoding import record_id
 
 from tests.support.server.processes import channel, cluster, wait_until
+from tests.support.store.page_faults import replace_bytes
 
 DAY = 86_400
+
+
+def put(member, value):
+    with channel(member.endpoint) as opened:
+        opened.unary_unary("/etcdserverpb.KV/Put")(rpc_pb2.PutRequest(key=b"k", value=value).SerializeToString())
 
 
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory):
     with cluster(tmp_path_factory.mktemp("member"), 1, "disk", ("--scrub-interval=1s",)) as members:
         member = members.leader()
-        with channel(member.endpoint) as opened:
-            for i in range(2, 10):
-                request = rpc_pb2.PutRequest(key=b"k", value=b"revision %d" % i)
-                opened.unary_unary("/etcdserverpb.KV/Put")(request.SerializeToString())
+        for i in range(2, 10):
+            put(member, b"revision %d" % i)
         wait_until("a scrub", lambda: "finished a scrub" in member.log_text())
         assert cli.main(["verify", str(member.data_dir)]) not in (0, 67)  # The directory is in use.
         assert member.stop() == 0
@@ -50,24 +53,22 @@ def data_dir(stopped, tmp_path):
 
 
 def spoil(data_dir, pattern):
-    for path in data_dir.rglob(pattern):
-        with path.open("r+b") as file:
-            file.write(path.read_bytes().replace(b"revision 7", b"revision 6"))
+    return sum(replace_bytes(path, b"revision 7", b"revision 6") for path in data_dir.rglob(pattern))
 
 
 class Harness:
     """Runs a scrubber's jobs synchronously, by a manual clock."""
 
     def __init__(self, data_dir, store, log):
-        self.now, self.done, self.output = 1e9, [], io.StringIO()
+        self.now, self.done, self.log_damage = 1e9, [], []
         self.config = SimpleNamespace(data_dir=data_dir, scrub_interval=DAY)
-        self.member = SimpleNamespace(
-            store=store, log=log, configuration=initial_configuration([1, 2, 3]), peers=SimpleNamespace(connected=[2])
-        )
+        self.member = SimpleNamespace(store=store, log=log)
 
     def restart(self):
-        workers = SimpleNamespace(run_dedicated=lambda job: job(), pause=lambda _: None, done=self.done)
-        self.scrubber = scrubber.Scrubber(self.config, self.member, workers, Logger("info", stream=self.output))
+        workers = SimpleNamespace(run_dedicated=lambda job, nice: job(), pause=lambda _: None, done=self.done)
+        self.scrubber = scrubber.Scrubber(
+            self.config, self.member, workers, Logger("info", stream=io.StringIO()), self.log_damage.append
+        )
 
     def run(self, after_seconds=0, ticks=30):
         """Returns the bytes that were verified."""
@@ -115,14 +116,22 @@ def test_a_pass_finds_damaged_history(harness, data_dir):
     assert harness.member.store.backend.damaged_ids() == [record_id(7)]
 
 
-def test_a_damaged_log_stops_the_member_once_the_others_have_a_quorum(harness, data_dir):
+def test_a_damaged_log_is_reported_at_each_retry_and_makes_the_scrub_overdue(harness, data_dir):
     spoil(data_dir, "*.seg")
     harness.run(3 * DAY)
-    assert harness.output.getvalue().count("the log is damaged") == 1 and harness.scrubber.is_overdue
-    harness.member.peers.connected.append(3)
-    with pytest.raises(Refused) as raised:
-        harness.run(scrubber.RETRY_SECONDS)
-    assert raised.value.exit_code == 67
+    harness.run(scrubber.RETRY_SECONDS)
+    assert len(harness.log_damage) == 2 and harness.scrubber.is_overdue
+
+
+def test_a_damaged_log_stops_a_member_only_if_the_others_have_a_quorum(tmp_path):
+    with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
+        first, second, _ = running.members
+        put(first, b"revision 7")
+        wait_until("damage", lambda: spoil(first.data_dir, "*.seg"))
+        assert first.wait() == 67
+        wait_until("damage", lambda: spoil(second.data_dir, "*.seg"))
+        wait_until("report", lambda: "the log is damaged" in second.log_text())
+        wait_until("health", second.healthy)
 
 
 def test_verify_names_damaged_revisions_and_changes_nothing(data_dir, capsys):
