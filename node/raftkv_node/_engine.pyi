@@ -310,6 +310,9 @@ class Engine:
     def reply(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
         """Sends successful responses to unary calls. Raises ValueError if the lists differ in length."""
 
+    def reply_joined(self, call_id: int, parts: Sequence[bytes]) -> None:
+        """Sends the concatenation of `parts` as the response to a unary call. Copies them without the GIL."""
+
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None:
         """Fails unary or streaming calls. Each error is (call_id, gRPC status code, message)."""
 

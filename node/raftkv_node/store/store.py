@@ -383,7 +383,7 @@ class Store(StateMachine):
         if total is not None and (revision >= mvcc.read_revision or not request.range_end):
             try:
                 if total <= INLINE_KEYS or request.count_only or 0 < scan_limit(request) <= INLINE_KEYS:
-                    return read_range(CachedView(mvcc), request, header, revision, total)
+                    return b"".join(read_range(CachedView(mvcc), request, header, revision, total))
             except AllowanceExceeded:
                 pass
         view = PinnedView(mvcc)
@@ -438,7 +438,7 @@ class Store(StateMachine):
     def start_deferred(self, response: DeferredRange | DeferredMessage) -> ColdRead:
         """Returns a worker job that completes a deferred result of `apply`. Call it before `background` runs again."""
         view = PinnedView(self.mvcc)
-        return ColdRead(self._pins, oldest_revision(response), lambda: b"".join(read_deferred(view, response)), view)
+        return ColdRead(self._pins, oldest_revision(response), partial(read_deferred, view, response), view)
 
     def start_hash(self, revision: int = 0, rest: Callable[[float], object] = no_pause) -> ColdRead:
         """Returns a worker job that computes HashKV at `revision` (0 means the current revision).

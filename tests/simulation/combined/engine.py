@@ -135,6 +135,9 @@ class LoopEngine:
         self.stream_send(list(zip(call_ids, messages, strict=True)))
         self.reply_errors([(call_id, 0, "") for call_id in call_ids])
 
+    def reply_joined(self, call_id: int, parts: Sequence[bytes]) -> None:
+        self.reply([call_id], [b"".join(parts)])
+
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None:
         for error in errors:
             self.stream_close(*error)

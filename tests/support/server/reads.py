@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,9 @@ class Engine(Connections):
     def reply(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
         self.responses.update(zip(call_ids, messages, strict=True))
 
+    def reply_joined(self, call_id: int, parts: Sequence[bytes]) -> None:
+        self.reply([call_id], [b"".join(parts)])
+
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None:
         self.errors.update({call_id: text for call_id, _, text in errors})
 
@@ -69,7 +73,7 @@ class Server:
         workers: Any = Workers()
         self.engine, self.workers, self.answers, self.metrics = engine, workers, Responses(engine), Metrics()
         self.queues = Queues(Clients(engine, self.metrics, {}, ()))
-        jobs = ClientJobs(workers.submit, self.queues, lambda: self.now)
+        jobs = ClientJobs(workers.submit, self.queues, count().__next__)  # Each job takes one second.
         self.chunked = ChunkedRanges(self.store, engine, workers, jobs, memory, chunk_bytes, lambda: self.now)
         self.worker_reads = WorkerReads(memory, jobs, workers, self.answers, self.chunked, lambda: self.now, lambda: 0)
         self.reads = ReadService(self.store, self.queues, self.worker_reads, self.answers)

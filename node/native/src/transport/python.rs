@@ -382,11 +382,8 @@ impl Engine {
             replies.push((id.extract::<u64>()?, message.cast_into::<PyBytes>()?));
         }
         if let [(call, bytes)] = &replies[..] {
-            let (call, bytes) = (*call, bytes.as_bytes());
-            if bytes.len() >= DETACHED_REPLY_BYTES {
-                let message = call_ids.py().detach(|| Message::framed(bytes));
-                let command = Command::Reply { call, message };
-                self.shared.submit(|outbox| outbox.commands.push(command));
+            if bytes.as_bytes().len() >= DETACHED_REPLY_BYTES {
+                self.reply_joined(call_ids.py(), *call, vec![bytes.clone()]);
                 return Ok(());
             }
         }
@@ -400,6 +397,15 @@ impl Engine {
             }
         });
         Ok(())
+    }
+
+    fn reply_joined(&self, py: Python<'_>, call_id: u64, parts: Vec<Bound<'_, PyBytes>>) {
+        let parts: Vec<&[u8]> = parts.iter().map(|part| part.as_bytes()).collect();
+        let command = Command::Reply {
+            call: call_id,
+            message: py.detach(|| Message::framed(&parts)),
+        };
+        self.shared.submit(|outbox| outbox.commands.push(command));
     }
 
     fn reply_errors(&self, errors: Vec<(u64, u32, String)>) {

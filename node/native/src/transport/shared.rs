@@ -77,11 +77,14 @@ pub enum Message {
 }
 
 impl Message {
-    /// Copies a message for a client to a buffer of its own, after the gRPC prefix.
-    pub fn framed(bytes: &[u8]) -> Message {
-        let mut buf = Vec::with_capacity(grpc::PREFIX_BYTES + bytes.len());
-        buf.extend_from_slice(&grpc::prefix(bytes.len()));
-        buf.extend_from_slice(bytes);
+    /// Copies the parts of a message for a client to a buffer of its own, after the gRPC prefix.
+    pub fn framed(parts: &[&[u8]]) -> Message {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let mut buf = Vec::with_capacity(grpc::PREFIX_BYTES + len);
+        buf.extend_from_slice(&grpc::prefix(len));
+        for part in parts {
+            buf.extend_from_slice(part);
+        }
         Message::Framed(buf)
     }
     pub fn len(&self) -> usize {
@@ -129,7 +132,7 @@ impl Arena {
         if bytes.len() < FRAMED_MESSAGE_BYTES {
             return self.put(bytes);
         }
-        Message::framed(bytes)
+        Message::framed(&[bytes])
     }
     /// Stores `buf[start..]` as a message, and leaves `buf` empty. A large message takes over the buffer instead of
     /// being copied.

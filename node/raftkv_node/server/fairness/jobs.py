@@ -53,6 +53,11 @@ class ClientJobs:
         self._running: Counter[Client] = Counter()
         self._busy_seconds = 0.0
 
+    @property
+    def waiting(self) -> int:
+        """Number of calls that wait for a thread."""
+        return self._queue.length
+
     def submit(
         self,
         client: Client,

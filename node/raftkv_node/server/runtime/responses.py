@@ -17,11 +17,15 @@ Done = Callable[[Result], None]
 Fail = Callable[[list[int], EtcdError], None]
 """Responds to the calls with these IDs with an error."""
 
+JOINED_BY_ENGINE_BYTES: Final = 1 << 20
+"""From this size on, the engine joins the parts of a response, which saves a copy."""
+
 
 class ResponseTransport(Protocol):
     """The part of the engine that answers calls."""
 
     def reply(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None: ...
+    def reply_joined(self, call_id: int, parts: Sequence[bytes]) -> None: ...
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None: ...
 
 
@@ -60,12 +64,14 @@ class Responses:
         """Queues error responses for several calls."""
         self._errors += [(call_id, error.grpc_code, error.message) for call_id, error in errors]
 
-    def ok_now(self, call_id: int, message: bytes) -> None:
-        """Sends a successful response without waiting for :meth:`flush`. Safe to call from any thread."""
+    def ok_now(self, call_id: int, parts: list[bytes]) -> None:
+        """Sends the joined `parts` as a response without waiting for :meth:`flush`. Safe to call from any thread."""
         if call_id < 0:
-            self._from_workers.append((call_id, message))
+            self._from_workers.append((call_id, b"".join(parts)))
+        elif sum(map(len, parts)) < JOINED_BY_ENGINE_BYTES:
+            self._engine.reply((call_id,), (b"".join(parts),))
         else:
-            self._engine.reply((call_id,), (message,))
+            self._engine.reply_joined(call_id, parts)
 
     def many_ok_now(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
         """Sends several successful responses without waiting for :meth:`flush`. Safe to call from any thread."""
@@ -73,7 +79,7 @@ class Responses:
             self._engine.reply(call_ids, messages)
             return
         for call_id, message in zip(call_ids, messages, strict=True):
-            self.ok_now(call_id, message)
+            self.ok_now(call_id, [message])
 
     def error_now(self, call_id: int, error: EtcdError) -> None:
         """Sends an error response without waiting for :meth:`flush`. Safe to call from any thread."""

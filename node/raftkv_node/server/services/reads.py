@@ -23,6 +23,8 @@ from raftkv_node.store.store import Store
 
 READS_PER_SLICE: Final = 64
 """Number of reads that are answered between two checks of the time budget."""
+KEYS_PER_JOB: Final = 256
+"""Maximum number of uncached keys that share a worker job."""
 YIELDING_RANGE_SECONDS: Final = 0.00025
 """Time budget for ranges in one turn while reads yield to writes."""
 MAX_DEFERRED_BYTES: Final = 64 << 20
@@ -59,6 +61,10 @@ class ReadService:
         """The reads of this turn, in their order of arrival. Their clients are not identified unless they must wait."""
         self.deferred: FairQueue[_Reads] = FairQueue(queues, "reads", MAX_DEFERRED_BYTES, self._fail)
         """The reads that did not fit in their turn. Clients are charged with the time that their reads take."""
+        self._cold_ids: list[int] = []
+        self._cold_entries: list[Entry] = []
+        self._cold_user = ""
+        """The uncached keys for the next job. `serve` submits them before anything else is applied."""
 
     def add(self, calls: Calls, reads: Sequence[Read], error: EtcdError | None) -> None:
         """Queues reads that are serializable or whose read index is applied, or fails them if `error` is set."""
@@ -79,9 +85,9 @@ class ReadService:
 
         Deferring a read is safe, because a later state satisfies it as well as the state at which it was admitted.
         """
-        now, has_time = monotonic(), True
+        now, has_time, has_backlog = monotonic(), True, self._worker_reads.has_backlog()
         range_deadline = min(deadline, now + YIELDING_RANGE_SECONDS) if must_yield else deadline
-        while has_time and self._arrived and not self.deferred.length:
+        while has_time and self._arrived and not (self.deferred.length or has_backlog):
             first = self._arrived.popleft()
             has_time = self._respond(first, range_deadline) and monotonic() < deadline
             if first.call_ids:
@@ -92,9 +98,12 @@ class ReadService:
             has_time = self._respond(batch, range_deadline)
             if batch.call_ids:
                 self.deferred.push_front(batch)
+            if has_backlog:
+                self._submit_keys()
             started, now = now, monotonic()
             self.deferred.charge(batch.client, now - started)
             has_time = has_time and now < deadline
+        self._submit_keys()
         return self.deferred.length > 0
 
     def _defer(self, batch: _Reads) -> None:
@@ -110,8 +119,6 @@ class ReadService:
         user, started, has_time = calls.user, 0, True
         ids: list[int] = []
         messages: list[bytes] = []
-        cold_ids: list[int] = []
-        cold_entries: list[Entry] = []
         for call_id, request in batch.reads[:READS_PER_SLICE]:
             if not has_time:
                 break
@@ -142,13 +149,19 @@ class ReadService:
             elif store.mvcc.index.live_bytes(result) > SMALL_RESPONSE_BYTES:
                 workers.submit(calls.method, call_id, store.start_keys([result]), request, user)
             else:
-                cold_ids.append(call_id)
-                cold_entries.append(result)
+                if user != self._cold_user or len(self._cold_ids) >= KEYS_PER_JOB:
+                    self._submit_keys()
+                    self._cold_user = user
+                self._cold_ids.append(call_id)
+                self._cold_entries.append(result)
         self._answers.ok(ids, messages)
-        if cold_ids:
-            workers.submit_keys(cold_ids, store.start_keys(cold_entries), user)
         batch.call_ids, batch.reads = batch.call_ids[started:], batch.reads[started:]
         return has_time
+
+    def _submit_keys(self) -> None:
+        if self._cold_ids:
+            self._worker_reads.submit_keys(self._cold_ids, self._store.start_keys(self._cold_entries), self._cold_user)
+            self._cold_ids, self._cold_entries = [], []
 
     def _fail(self, batch: _Reads, error: EtcdError) -> None:
         self._answers.fail(batch.call_ids, error)

@@ -35,10 +35,11 @@ from raftkv_node.store.reads.cold import ColdKeys, ColdRead
 SMALL_RESPONSE_BYTES = 64 << 10
 """A response up to this size is sent even if unread responses have used up their memory budget."""
 COPIES: Final = 3
-"""A response needs this multiple of its size: for the records, the encoded message and the engine's copy."""
+"""A response needs up to this multiple of its size: for the records, the encoded message and the engine's copy."""
 MAX_WAITING_BYTES: Final = 4 << 20
 MAX_WAIT_SECONDS: Final = 30.0
 """Limits for the reads that wait for memory. A read beyond either limit fails with "too many requests"."""
+BACKLOG_CALLS: Final = 1000
 MAX_CANCELLED_CALLS: Final = 4096
 """Number of cancelled calls that are remembered, because their reads may still be waiting for the read index."""
 EXCEEDS_MEMORY: Final = EtcdError(
@@ -92,6 +93,10 @@ class WorkerReads:
         self._alone: int | None = None
         """The call that ran alone last. It is still running while it is in `_open`."""
 
+    def has_backlog(self) -> bool:
+        """Whether so many calls wait for a worker that a job should not mix clients."""
+        return self._jobs.waiting >= BACKLOG_CALLS
+
     def submit_keys(self, call_ids: list[int], cold: ColdKeys, user: str) -> None:
         """Hands reads of single keys with small values to a worker, as one job."""
         remaining = list(call_ids)
@@ -108,7 +113,9 @@ class WorkerReads:
                     del remaining[: len(messages)]
                 cold.close()
 
-        self._jobs.submit(self._jobs.clients.of(call_ids[0], user), job, call_ids, fail=fail)
+        # The keys of several connections must not wait behind the ranges of the first one. No connection has number 0.
+        runs = self._jobs.clients.runs(call_ids, user)
+        self._jobs.submit(runs[0][0] if len(runs) == 1 else 0, job, call_ids, fail=fail)
 
     def submit(self, method: int, call_id: int, cold: ColdRead, request: ReadRequest = None, user: str = "") -> None:
         """Hands any other read to a worker."""
@@ -165,11 +172,11 @@ class WorkerReads:
 
     def _run(self, read: _Read, allowance_bytes: int, on_exceeded: Callable[[_Read], None]) -> None:
         with read_guard(read.method, partial(self._fail, read)):
-            message = read.cold.run_within(allowance_bytes)
-            if message is None:
+            parts = read.cold.parts_within(allowance_bytes)
+            if parts is None:
                 self._on_event_loop(partial(on_exceeded, read))
             else:
-                self._answers.ok_now(read.call_id, message)
+                self._answers.ok_now(read.call_id, parts)
                 self._close(read)
 
     def _postpone(self, read: _Read) -> None:

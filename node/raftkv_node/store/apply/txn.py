@@ -222,4 +222,4 @@ def _read_or_defer(request: rpc_pb2.RangeRequest, mvcc: Mvcc, view: View, budget
 def range_in_path(request: rpc_pb2.RangeRequest, view: View) -> bytes:
     """Returns the encoded RangeResponse for a range inside a transaction that has passed `check_revisions`."""
     current = view.read_revision
-    return read_range(view, request, inner_header(current), request.revision or current)
+    return b"".join(read_range(view, request, inner_header(current), request.revision or current))

@@ -197,10 +197,10 @@ def read_records(view: View, start: bytes, end: bytes | None) -> list[bytes]:
 
 def read_range(
     view: View, request: rpc_pb2.RangeRequest, header: bytes, revision: int, total: int | None = None, changes: int = 0
-) -> bytes:
-    """Reads a whole range, and returns the encoded RangeResponse. `Cursor` describes the last three arguments."""
+) -> list[bytes]:
+    """Reads a range, and returns the parts of its RangeResponse. `Cursor` describes the last three arguments."""
     key, response = request.key, ResponseBuilder(request)
     cursor = Cursor(key, interval_end(request.range_end, key), revision, response.scan_limit, total, changes)
     if not request.count_only:
         cursor.read(view, response.add)
-    return b"".join(response.finish(header, cursor.count(view)))
+    return response.finish(header, cursor.count(view))

@@ -22,11 +22,13 @@ from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES
 from raftkv_node.store.mvcc.cursor import NO_LOCK, AllowanceExceeded, Cursor, View, read_range, read_records
 from raftkv_node.store.mvcc.pins import Pins
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.ranges import UNLIMITED
+from raftkv_node.store.ranges import LARGE_RECORD_BYTES, UNLIMITED
 from raftkv_node.store.yielding import LONG_READS
 
 PART_BYTES = 1 << 20
 """After `ColdKeys` has read this many bytes, it returns the responses before it reads more."""
+SCAN_BYTES = 256 << 10
+"""A range does not cache large records that it reads in this amount. New memory costs more than reading them again."""
 
 
 class PinnedView(View):
@@ -50,7 +52,7 @@ class PinnedView(View):
             return kv.create_revision, kv.mod_revision, kv.version
         return None
 
-    def fetch(self, rids: list[bytes], limit_bytes: int) -> list[bytes]:
+    def fetch(self, rids: list[bytes], limit_bytes: int, is_range: bool = True) -> list[bytes]:
         """Reads records, and caches them if there is space. No other function reads the backend for a client's read."""
         mvcc = self.mvcc
         self.check()
@@ -59,7 +61,8 @@ class PinnedView(View):
         except StoreError:
             self._check_drops()  # A dropped record is missing, but the store is not damaged.
             raise
-        if mvcc.cache.has_space(records[0]):
+        is_scan = is_range and sum(map(len, records)) >= max(SCAN_BYTES, LARGE_RECORD_BYTES * len(records))
+        if not is_scan and mvcc.cache.has_space(records[0]):
             with mvcc.lock:
                 mvcc.refill(rids, records)
         return records
@@ -91,7 +94,9 @@ class ColdRead:
 
     __slots__ = ("_view", "_work", "close")
 
-    def __init__(self, pins: Pins, revision: int, work: Callable[[], bytes], view: PinnedView | None = None) -> None:
+    def __init__(
+        self, pins: Pins, revision: int, work: Callable[[], bytes | list[bytes]], view: PinnedView | None = None
+    ) -> None:
         """`view` is the view from which `work` reads. Without it, the read can be neither limited nor cancelled."""
         self._view = view
         self._work = work
@@ -110,6 +115,11 @@ class ColdRead:
 
         The revision then stays pinned, and the read must be run again or closed.
         """
+        parts = self.parts_within(allowance_bytes)
+        return None if parts is None else b"".join(parts)
+
+    def parts_within(self, allowance_bytes: int) -> list[bytes] | None:
+        """Runs the read like `run_within`, but does not join the parts of the response."""
         view = self._view
         if view is not None:
             view.allowance_bytes = allowance_bytes
@@ -123,7 +133,7 @@ class ColdRead:
             self.close()
             raise
         self.close()
-        return response
+        return [response] if isinstance(response, bytes) else response
 
     def cancel(self) -> None:
         """Makes the read fail within one slice, even if it is already running."""
@@ -143,7 +153,7 @@ class ColdKeys(ColdRead):
         def responses() -> Iterator[list[bytes]]:
             remaining = rids
             while remaining:
-                records = view.fetch(remaining, PART_BYTES)
+                records = view.fetch(remaining, PART_BYTES, is_range=False)
                 view.charge(len(records), sum(map(len, records)))
                 remaining = remaining[len(records) :]
                 yield [one_record_response(header, record) for record in records]
@@ -179,8 +189,8 @@ def read_deferred(view: PinnedView, part: Part) -> list[bytes]:
     request = part.request
     if isinstance(request, rpc_pb2.RangeRequest):
         if request.revision:
-            return [read_range(view, request, part.head, request.revision)]
-        return [read_range(view, request, part.head, part.revision, part.total, part.changes)]
+            return read_range(view, request, part.head, request.revision)
+        return read_range(view, request, part.head, part.revision, part.total, part.changes)
     tag, pieces = b"\x12" if isinstance(request, rpc_pb2.PutRequest) else b"\x1a", [part.head]
     previous = Cursor(request.key, part.end, part.revision, 0, part.total, part.changes)
     previous.read(view, lambda records: pieces.append(b"".join([field(tag, record) for record in records])))

@@ -88,7 +88,7 @@ class Recorder(Listener):
 
     def respond_later(self, method: int, call_id: int, response: Any, user: str) -> None:
         read = self._rig.store.start_deferred(response)
-        self._rig.pool.submit(lambda: self._rig.answers.ok_now(call_id, read.run()))
+        self._rig.pool.submit(lambda: self._rig.answers.ok_now(call_id, [read.run()]))
 
 
 class Bench:

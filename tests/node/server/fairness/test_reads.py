@@ -271,3 +271,25 @@ def test_a_bug_on_a_worker_fails_the_unanswered_calls_of_its_job(
     server.finish()
     assert server.engine.errors == dict.fromkeys(failed, INTERNAL_FAULT.message)
     assert set(server.engine.responses) == {1, 2, 3} - failed
+
+
+@uncached
+def test_the_uncached_keys_of_a_turn_share_a_job_that_waits_for_no_range(server: Server) -> None:
+    server.send(FLOOD, range_of(limit=1), calls=10)
+    server.send(FLOOD + 10, GET, calls=100)
+    server.send(OTHER, GET)
+    server.turn()
+    server.workers.jobs.pop()()
+    assert list(server.engine.responses) == [*range(FLOOD + 10, FLOOD + 110), OTHER]
+    server.finish()
+
+
+@uncached
+def test_an_uncached_key_overtakes_a_backlog_of_keys(server: Server) -> None:
+    for number in range(2000):
+        server.send(FLOOD + number + number % 2 * OTHER, GET)
+    server.turn()
+    server.send(FLOOD + 2000, GET, calls=100)
+    server.send(OTHER, GET)
+    server.finish()
+    assert list(server.engine.responses).index(OTHER) < 1000

@@ -11,7 +11,7 @@ from raftkv_node.store.mvcc.cache import (
     ValueCache,
 )
 from raftkv_node.store.mvcc.entry import Entry
-from raftkv_node.store.reads.cold import PART_BYTES, ColdRead
+from raftkv_node.store.reads.cold import PART_BYTES, SCAN_BYTES, ColdRead
 
 Get, Put, Op = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.RequestOp
 VALUE = b"v" * (64 << 10)
@@ -29,6 +29,11 @@ def stream_all(driver):
     cursor = driver.store.open_range(Get(key=b"k", range_end=b"l"))
     while not cursor.finished:
         driver.store.start_piece(cursor, 1 << 20).run()
+
+
+def read_in_short_pages(driver):
+    for key in KEYS[::3]:
+        driver.range(key, b"l", limit=3)
 
 
 def cached(driver):
@@ -57,20 +62,24 @@ def test_small_records_grow_a_full_cache_without_a_miss(limit_bytes) -> None:
     "read",
     [
         lambda driver: [driver.range(key) for key in KEYS],
-        lambda driver: driver.range(b"k", b"l"),
-        lambda driver: driver.read_txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"k", range_end=b"l"))])),
+        read_in_short_pages,
         lambda driver: driver.txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"k", range_end=b"l"))])),
         lambda driver: [driver.put(key, key + VALUE, prev_kv=True) for key in KEYS],
         write_all,
-        stream_all,
     ],
-    ids=["keys", "range", "txn", "txn-in-the-log", "prev_kv", "written-again", "stream"],
+    ids=["keys", "short-pages", "txn-in-the-log", "prev_kv", "written-again"],
 )
 def test_what_was_missed_stays(driver, read) -> None:
     read(write_all(driver))
     driver.put(KEYS[-1], KEYS[-1] + VALUE)
     assert cached(driver) == KEYS
     assert all(driver.range(key).kvs[0].value == key + VALUE for key in KEYS)
+
+
+@pytest.mark.parametrize("read", [lambda driver: driver.range(b"k", b"l"), stream_all], ids=["range", "stream"])
+def test_a_long_range_of_large_values_does_not_grow_the_cache(driver, read) -> None:
+    read(write_all(driver))
+    assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES + SCAN_BYTES
 
 
 def test_watchers_of_previous_records_miss_each_once(driver) -> None:
@@ -84,7 +93,7 @@ def test_watchers_of_previous_records_miss_each_once(driver) -> None:
 def test_a_list_drives_nothing_out_and_keeps_the_limit(make_driver) -> None:
     driver = write_all(make_driver(value_cache_bytes=2 * INITIAL_CAPACITY_BYTES))
     written_last = cached(driver)
-    assert driver.range(b"k", b"l").count == len(KEYS)
+    read_in_short_pages(driver)
     assert 1.9 * INITIAL_CAPACITY_BYTES < driver.store.metrics()["cache_bytes"] <= 2 * INITIAL_CAPACITY_BYTES
     driver.apply(rpc_pb2.DeleteRangeRequest(key=b"none"))
     assert set(written_last) < set(cached(driver))
