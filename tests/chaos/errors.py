@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from grpc import StatusCode
+from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.locks import SESSION_EXPIRED
@@ -25,6 +26,7 @@ REFUSALS = (
     QUOTA_EXCEEDED,
     NEVER_SENT,
     WRITE_NOT_ACCEPTED.message,
+    COPIES_EXCEED_MEMORY.message,
 )
 """Beginnings of the errors after which a write must never take effect."""
 MIN_WAIT_SECONDS = 1.0
@@ -54,7 +56,7 @@ def explanation(failure: Failure, epoch: Epoch, during_faults: bool) -> str | No
     """Returns the cause of a failure, or None if the cluster should have served the call."""
     message, setup = failure.message, failure.member.setup
     overloaded, no_space = message == errors.TOO_MANY_REQUESTS.message, message == errors.NO_SPACE.message
-    too_large = message in (EXCEEDS_MEMORY.message, APPLIED_BUT_EXCEEDS_MEMORY.message)
+    too_large = message in (EXCEEDS_MEMORY.message, COPIES_EXCEED_MEMORY.message, APPLIED_BUT_EXCEEDS_MEMORY.message)
     timed_out = failure.code is StatusCode.DEADLINE_EXCEEDED
     premature = (
         message.startswith("raftkv:") and failure.seconds < MIN_WAIT_SECONDS and failure.rpc not in _NEED_NO_WAIT
