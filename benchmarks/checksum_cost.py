@@ -9,6 +9,7 @@ other processes affect less than elapsed time. A ratio is the median of the roun
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from dataclasses import asdict
 from functools import partial
@@ -84,6 +85,7 @@ def main() -> None:
             for found in (old, new):
                 found["p99 of puts without and with a scrub, µs"] = p99_us(cluster, args.keys, found is new)
         rounds.append((old, new))
+        print({title: round(new[title] / old[title], 2) for title in old}, file=sys.stderr)
     print("| | without | with | ratio | range |\n| --- | ---: | ---: | ---: | ---: |")
     for title in rounds[0][0]:
         ratios = [new[title] / old[title] for old, new in rounds]
