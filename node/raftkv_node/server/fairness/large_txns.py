@@ -93,8 +93,9 @@ class LargeTxns:
         deadline = now + TURN_SECONDS
         while now >= self.resume_at and (txn := self.queue.pop()) is not None:
             if is_slow_to_check(txn.messages[0], self._config.max_request_bytes):
-                self.queue.shares.add(txn.client, txn.bytes_per_call)  # It keeps its space until it returns.
-                self._jobs.submit(txn.client, partial(self._check, txn), txn.call_ids, 0, partial(self._return, txn))
+                self.queue.hold(txn)
+                call_id = txn.call_ids[0]  # The job has only the ID, so that a failed call frees its memory at once.
+                self._jobs.submit(txn.client, partial(self._check, call_id), None, 0, partial(self._return, call_id))
             else:
                 txn.is_paced = True
                 dispatch(txn)
@@ -104,20 +105,22 @@ class LargeTxns:
                 self.resume_at = now + min(now - deadline, MAX_BACKOFF_SECONDS)
                 break
 
-    def _check(self, txn: Calls) -> None:
-        """Validates a transaction on a worker thread."""
-        with fault_guard(Method.TXN, partial(self._return, txn)):
-            txn.messages = [checked(txn.messages[0], self._config.max_txn_ops)]
-        self._return(txn, None)
+    def _check(self, call_id: int) -> None:
+        """Validates a transaction on a worker thread, unless it has expired or was cancelled."""
+        if (txn := self.queue.held.get(call_id)) is not None:
+            with fault_guard(Method.TXN, partial(self._return, call_id)):
+                txn.messages = [checked(txn.messages[0], self._config.max_txn_ops)]
+            self._return(call_id, None)
 
-    def _return(self, txn: Calls, error: EtcdError | None) -> None:
+    def _return(self, call_id: int, error: EtcdError | None) -> None:
         """Hands a transaction back to the event loop, which queues it again or fails it."""
 
         def returned() -> None:
-            self.queue.shares.add(txn.client, -txn.bytes_per_call)
+            if call_id not in self.queue.held:
+                return
             if error is None:
-                self.queue.push_front(txn)
+                self.queue.push_front(self.queue.take_held(call_id))
             else:
-                self._fail(txn.call_ids, error)
+                self._fail(self.queue.take_held(call_id).call_ids, error)
 
         self._on_event_loop(returned)

@@ -65,7 +65,7 @@ class Queues:
         """Ensures that no queue returns these calls, which their clients have cancelled."""
         with self.lock:
             for queue in self.all:
-                if queue.length:
+                if queue.length or queue.held:
                     queue.cancelled |= call_ids
 
     def tick(self, now: float) -> None:
@@ -74,7 +74,7 @@ class Queues:
         with self.lock:
             for queue in self.all:
                 queue.tick(now)
-                waiting[queue.name] += queue.length
+                waiting[queue.name] += queue.length + len(queue.held)
         self.clients.metrics.waiting_requests = waiting
 
     def abandon(self, error: EtcdError) -> None:
@@ -113,6 +113,8 @@ class FairQueue(Generic[Item]):
         """The usage of the client that was served last, before it was charged. It never decreases."""
         self.length = 0
         """Number of waiting calls."""
+        self.held: dict[int, Item] = {}
+        """The items that were passed to `hold`, by call ID. `length` does not include them."""
         self.cancelled: set[int] = set()
         """The calls that were cancelled since the last tick. A scan for them in every turn would cost too much."""
         queues.all.append(self)
@@ -134,6 +136,17 @@ class FairQueue(Generic[Item]):
         self._items_of(item.client).appendleft(item)
         self._count(item, len(item.call_ids))
 
+    def hold(self, item: Item) -> None:
+        """Keeps the space of a single call that `pop` has returned. The call can still expire or be cancelled."""
+        self.held[item.call_ids[0]] = item
+        self.shares.add(item.client, item.bytes_per_call)
+
+    def take_held(self, call_id: int) -> Item:
+        """Removes and returns a call that is in `held`."""
+        item = self.held.pop(call_id)
+        self.shares.add(item.client, -item.bytes_per_call)
+        return item
+
     def pop(self, excluded: Container[Client] = ()) -> Item | None:
         """Removes and returns the next item, or returns None if only `excluded` clients are waiting."""
         while (item := self._next(excluded)) is not None:
@@ -154,7 +167,7 @@ class FairQueue(Generic[Item]):
 
     def tick(self, now: float) -> None:
         """Removes the expired and the cancelled calls, and forgets the clients that neither wait nor owe anything."""
-        if self.cancelled or (self.length and self._timeout_seconds < math.inf):
+        if self.cancelled or self.held or (self.length and self._timeout_seconds < math.inf):
             self.remove(now - self._timeout_seconds, TIMEOUT)
         if self.length:
             served = self._served_usage
@@ -166,6 +179,9 @@ class FairQueue(Generic[Item]):
 
     def remove(self, received_until: float, error: EtcdError) -> None:
         """Removes the cancelled calls, and fails the calls that were received up to a time with `error`."""
+        for call_id, item in list(self.held.items()):
+            if call_id in self.cancelled or item.received_at <= received_until:
+                self.push_front(self.take_held(call_id))
         failed: list[tuple[Item, EtcdError]] = []
         for items in self._items.values():
             for _ in range(len(items)):

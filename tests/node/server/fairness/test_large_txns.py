@@ -167,9 +167,20 @@ def test_a_transaction_counts_as_waiting_and_expires_during_its_validation(clien
     queue.serve()
     queue.txns.admit(Calls(Method.TXN, [2], [message], queue.now, user="flood"))
     queue.now += TIMEOUT_SECONDS
-    queue.jobs.pop()()
     queue.queues.tick(queue.now)
+    queue.jobs.pop()()
     assert (queue.serve(), queue.dispatched, queue.errors) == (None, [], {1: TIMEOUT, 2: TOO_MANY_REQUESTS})
+
+
+@pytest.mark.parametrize("ticks", [0, 1])
+def test_a_transaction_that_is_cancelled_during_its_validation_is_not_dispatched(queue: Queue, ticks: int) -> None:
+    queue.txns.admit(Calls(Method.TXN, [1], [nested_txn(b"a", b"b").SerializeToString()], queue.now, user="other"))
+    queue.serve()
+    queue.queues.cancel({1})
+    if ticks:
+        queue.queues.tick(queue.now)
+    queue.jobs.pop()()
+    assert (queue.serve(), queue.dispatched, queue.txns.queue.shares.total_bytes) == (None, [], 0)
 
 
 def test_a_member_applies_or_rejects_large_nested_transactions(tmp_path: Path) -> None:
