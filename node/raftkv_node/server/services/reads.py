@@ -12,12 +12,13 @@ from typing import Final, final
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import MEMORY
 from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting
 from raftkv_node.server.metrics.counters import READ_STAGES
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.worker_reads import SMALL_RESPONSE_BYTES, WorkerReads
 from raftkv_node.store.auth.checks import authorize_read
-from raftkv_node.store.errors import REPLICA_LOADING, EtcdError
+from raftkv_node.store.errors import REPLICA_LOADING, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.store import Store
 
@@ -70,6 +71,8 @@ class ReadService:
         """Queues reads that are serializable or whose read index is applied, or fails them if `error` is set."""
         batch = _Reads(calls, reads)
         if error is not None:
+            if error is TOO_MANY_REQUESTS:  # The queue for the read index does not know its clients.
+                self._clients.count_rejected(calls.user, MEMORY, len(reads))
             self._fail(batch, error)
         else:
             self._clients.metrics.stage_times.note(batch.call_ids, READ_STAGES, [calls.received_at, monotonic()])
