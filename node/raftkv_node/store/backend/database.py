@@ -449,17 +449,19 @@ class Backend:
             except DAMAGE_ERRORS:  # The transaction is unusable after the error.
                 found.append(None)
                 remaining = rids[len(found) :]
+        damage = database.damage
+        del database  # A traceback that refers to it would keep the repair from releasing the file.
         for i in listed.mismatches(rids, found):
             rid = rids[i]
-            found[i] = find(chunks, rid) or database.damage.supplied.get(rid)
+            found[i] = find(chunks, rid) or damage.supplied.get(rid)
             if found[i] is not None or rid not in listed:
                 continue
             if not is_retry:  # The record may have been queued and listed only after this read began.
                 found[i] = self._read([rid], sys.maxsize, must_be_intact, is_retry=True)[0]
             elif must_be_intact:
-                raise database.damage.found_record(rid)
+                raise damage.found_record(rid)
             else:
-                database.damage.found_record(rid)
+                damage.found_record(rid)
         return found
 
     def scan(self, start: bytes, end: bytes, limit: int, limit_bytes: int = sys.maxsize) -> list[tuple[bytes, bytes]]:

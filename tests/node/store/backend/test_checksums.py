@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import weakref
 import zlib
 from collections.abc import Callable
 
@@ -17,8 +18,10 @@ from raftkv_node.store.backend.schema import CHECKSUMS_TABLE, FIRST_VERSION
 from raftkv_node.store.backend.scrub import find_damage
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.encoding import MASK64, record_id
+from raftkv_node.store.errors import StoreDamaged
 
 from tests.support.store.driver import CLUSTER, Driver, Request
+from tests.support.store.page_faults import replace_bytes
 
 MakeDriver = Callable[..., Driver]
 
@@ -179,3 +182,14 @@ def test_d22_the_backend_thread_ends_a_commit_at_the_requested_index(make_driver
     assert (superseded.result(0), requested.result(30)) == (None, digest(behind))
     assert ahead.store.request_digest(2).result(30) is not None
     assert ahead.store.request_digest(1).result(30) is None
+
+
+def test_the_error_of_a_read_does_not_keep_the_damaged_file_open(driver: Driver) -> None:
+    backend, rid = fill(driver).store.backend, record_id(300)
+    record, damaged_file = backend.read(rid), weakref.ref(backend.database)
+    assert replace_bytes(driver.path / "data.mdb", record, bytes(len(record)))
+    with pytest.raises(StoreDamaged) as kept:
+        backend.read(rid)
+    backend.supply({rid: record})
+    rewrite(backend, driver.path, Files())
+    assert kept.tb is not None and damaged_file() is None
