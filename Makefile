@@ -288,7 +288,7 @@ chaos: compiled
 ## Damage the databases of real members, and check their responses and repairs.
 ## FAULTS=2000 SEED=N
 damage: venv
-	$(BIN)/python -m tests.damage.campaign --faults $(FAULTS) $(if $(SEED),--seed $(SEED))
+	$(BIN)/python -m tests.damage --faults $(FAULTS) $(if $(SEED),--seed $(SEED))
 
 ## Recover and check the log from the states that a power cut can leave.
 ## CRASH_SECONDS=240 CRASH_SEED=N CRASH_STATES=512 CRASH_ONLY=TEXT

@@ -8,10 +8,10 @@ damage. A seed reproduces the workload and the draws, but not the timing that de
 from __future__ import annotations
 
 import argparse
+import math
 import random
 import shutil
 import signal
-import sys
 import tempfile
 import time
 import traceback
@@ -26,7 +26,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.lifecycle import EXIT_FAILED
 from raftkv_node.store.verify import CRASH_SIGNALS
 
-from tests.damage.members import BAD_STRUCTURE, INTACT, Forked, run_member, verify_copy
+from tests.damage.members import BAD_STRUCTURE, INTACT, NEXT_DAY, Forked, run_member, verify_copy
 from tests.damage.workload import Workload
 from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster, wait_until
 from tests.support.store import page_faults
@@ -35,7 +35,9 @@ FAULTS_PER_CLUSTER = 50
 MAX_RESTARTS_PER_FAULT = 6
 BACKUP_SHARE = 0.3
 """Share of the faults after which a backup is the first request. A backup costs as much CPU as the rest of a fault."""
-FLAGS = ("--heartbeat-interval=50", "--election-timeout=500", "--scrub-interval=1s", "--minimum-durability=process")
+KILL_SHARE = 0.2
+"""Share of the faults after which the member is killed, if it is still busy at a random time within one second."""
+FLAGS = ("--heartbeat-interval=50", "--election-timeout=500", "--minimum-durability=process")
 RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
@@ -79,6 +81,7 @@ class Campaign:
         self._channels = channels
         self._rng = random.Random(seed)
         self._victim, self._restarts = self._members[0], 0
+        self._kill_at, self._was_killed = math.inf, False
         self._workload = Workload(self._rng, lambda call: self._retry(self._others()[0], call))
         self.fault = "no fault"
         self._workload.populate()
@@ -93,6 +96,10 @@ class Campaign:
             code, self._restarts = self._victim.wait(), self._restarts + 1
             assert code == EXIT_FAILED or -code in CRASH_SIGNALS, f"the member has exited with {code}"
             assert self._restarts <= MAX_RESTARTS_PER_FAULT, "the member is in a crash loop"
+            self._victim.start()
+        elif time.monotonic() >= self._kill_at:
+            self._kill_at, self._was_killed = math.inf, True
+            self._victim.kill()
             self._victim.start()
 
     def _retry(self, member: ForkedMember, call: Callable[[grpc.Channel], Any]) -> Any:
@@ -130,7 +137,9 @@ class Campaign:
             while (state := self._victim.file_state()) not in (INTACT, BAD_STRUCTURE):
                 assert time.monotonic() < deadline, "the member has not repaired its file"
                 self._supervise()
-                time.sleep(0.05 if state is None else 0.3)
+                if state is not None and self._victim.get("/livez")[0]:
+                    self._victim.signal(NEXT_DAY)
+                time.sleep(0.1 if state is None else 0.3)
             if self._victim.running and self._victim.get("/health")[0] == 200:
                 assert state is not None
                 return state
@@ -142,6 +151,8 @@ class Campaign:
         offsets = {member.name: len(member.log_text()) for member in self._members}
         self._inject(kind, is_running)
         counted = ["faults", f"faults: {kind}", f"faults: member {'running' if is_running else 'stopped'}"]
+        if self._rng.random() < KILL_SHARE:
+            self._kill_at = time.monotonic() + self._rng.random()
         if self._rng.random() < BACKUP_SHARE:
             if not is_running:
                 self._retry(victim, lambda to: rpc_pb2_grpc.MaintenanceStub(to).Status(rpc_pb2.StatusRequest()))
@@ -151,9 +162,10 @@ class Campaign:
             self._retry(victim, self._rng.choice(self._workload.checks()))
         self._workload.write()
         is_latent = self._await_repair() == BAD_STRUCTURE
+        counted += ["faults: followed by SIGKILL"] * self._was_killed
+        self._kill_at, self._was_killed = math.inf, False
         if is_latent:  # The next fault needs an intact file. Otherwise a later report would look like a false alarm.
             self._retry(victim, lambda to: rpc_pb2_grpc.MaintenanceStub(to).Defragment(rpc_pb2.DefragmentRequest()))
-        self._workload.write()
         assert self._await_repair() == INTACT
         logs = {member.name: member.log_text()[offsets[member.name] :] for member in self._members}
         assert not any("digests differ" in text for text in logs.values()), "the members have diverged"
@@ -200,7 +212,3 @@ def main() -> int:
         seed += 1
     print("\n".join(f"{count:6} {name}" for name, count in sorted(counts.items())))
     return int(counts["violations"] > 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -8,14 +8,18 @@ from __future__ import annotations
 import multiprocessing
 import os
 import resource
+import signal
 import sys
+import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 from raftkv_node.server import lifecycle
-from raftkv_node.server.integrity import offline_repair
+from raftkv_node.server.integrity import offline_repair, scrubber
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.environment import structure_problems
@@ -25,6 +29,8 @@ from raftkv_node.store.errors import StoreError
 _FORKS = multiprocessing.get_context("forkserver")
 _FORKS.set_forkserver_preload([__name__, "lmdb.verify", "tests.damage.campaign"])
 INTACT, BAD_CONTENTS, BAD_STRUCTURE = 0, 3, 4
+NEXT_DAY = signal.SIGUSR2
+"""Advances the clock of a member's scrubber by one day."""
 
 
 class Forked:
@@ -56,7 +62,11 @@ def run_member(arguments: list[str], log: Path) -> None:
             os.dup2(file.fileno(), descriptor)
     DEFAULT_BUDGET.value_cache_bytes = 2048
     offline_repair.REPEAT_PAUSE_SECONDS = 0.0  # type: ignore[misc]
-    sys.exit(lifecycle.main(arguments))
+    days: list[int] = []
+    signal.signal(NEXT_DAY, lambda *_: days.append(86400))
+    clock = SimpleNamespace(time=lambda: time.time() + sum(days), monotonic=time.monotonic)
+    with patch.multiple(scrubber, time=clock, PAUSE_RATIO=0.0):
+        sys.exit(lifecycle.main(arguments))
 
 
 def verify_copy(directory: Path) -> None:

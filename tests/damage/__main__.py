@@ -1,0 +1,7 @@
+"""`make damage`."""
+
+import sys
+
+from tests.damage.campaign import main
+
+sys.exit(main())
