@@ -143,6 +143,7 @@ class Campaign:
             if self._victim.running and self._victim.get("/health")[0] == 200:
                 assert state is not None
                 return state
+            assert time.monotonic() < deadline, "the member has not become healthy"
 
     def run_fault(self, number: int) -> list[str]:
         """Injects a fault and checks its consequences. Returns the names under which it is counted."""
