@@ -214,11 +214,27 @@ def test_a_stalled_client_is_disconnected(monkeypatch: pytest.MonkeyPatch, tmp_p
     assert answers == [CLIENT_STALLED]
 
 
+def test_d24_a_backup_waits_until_an_installed_snapshot_has_replaced_the_directory(tmp_path: Path) -> None:
+    member = Mock(store=Mock(applied_index=9, committed_index=9, db_size_bytes=0))
+    service = snapshot_save.SnapshotService(tmp_path, member, Mock(), Mock(), Mock())
+    steps: Any = service._save(Mock(), lambda: None)
+    _request, _read_index, wait_for_commit = next(steps), next(steps), next(steps)
+    wait_for_commit(resume := Mock())
+    for is_renaming in (True, False):
+        member.snapshot_receiver.renaming = is_renaming
+        service.tick()
+        assert resume.called != is_renaming
+
+
+@pytest.mark.parametrize("is_finalized", [False, True], ids=["checksums in memory", "stored checksums"])
 @pytest.mark.parametrize("zeroes_page", [False, True], ids=["changed value", "page that crashes LMDB"])
-def test_d19_a_backup_of_damaged_data_fails_and_the_member_records_the_damage(tmp_path, monkeypatch, zeroes_page):
+def test_d19_a_backup_of_damaged_data_fails_and_the_member_records_the_damage(
+    tmp_path, monkeypatch, zeroes_page, is_finalized
+):
     monkeypatch.chdir(tmp_path)  # The subprocess may dump core.
     with closing(Driver(tmp_path / "backend")) as driver, closing(snapshot_save._Builder(driver.path)) as builder:
-        driver.store.backend.store_checksums()
+        if is_finalized:
+            driver.store.backend.store_checksums()
         for i in range(100):
             driver.put(b"k", b"value %d" % i + bytes(mmap.PAGESIZE // 8))
         driver.commit()

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from time import monotonic
+from time import monotonic, sleep
 from typing import Final
 
 import lmdb
@@ -35,7 +35,7 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.damage import Damage
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.install import BACKEND
-from raftkv_node.store.backend.scrub import find_damage
+from raftkv_node.store.backend.scrub import scrub_step
 from raftkv_node.store.backend.snapshot import max_backend_bytes
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError, StoreDamaged
 from raftkv_node.store.verify import CRASH_SIGNALS
@@ -127,7 +127,7 @@ class SnapshotService:
             if (denied := authorize()) is not None:
                 raise denied
             index = self._member.store.applied_index
-            yield partial(self._poll_until, lambda: b"" if self._member.store.committed_index >= index else None)
+            yield partial(self._poll_until, lambda: b"" if self._is_on_disk(index) else None)
             store = self._member.store
             yield partial(self._run_job, submit, partial(builder.start, store.backend))
             yield partial(self._run_job, submit, builder.read_size)
@@ -150,6 +150,10 @@ class SnapshotService:
             builder.kill()  # This ends a job that waits for the subprocess.
             submit(partial(self._clean_up, builder))
             submit(None)
+
+    def _is_on_disk(self, index: int) -> bool:
+        """Returns whether the subprocess would find `index`. It would report an older file as damaged (D24)."""
+        return self._member.store.committed_index >= index and not self._member.snapshot_receiver.renaming
 
     def _clean_up(self, builder: _Builder) -> None:
         builder.close()
@@ -249,10 +253,13 @@ class _Builder:
         self._process: subprocess.Popen[bytes] | None = None
         self._source: Backend | None = None
         self._damage: Damage | None = None
+        self._has_checksums = False
+        self._is_killed = False
 
     def start(self, backend: Backend) -> bytes:
         self.max_backend_bytes = max_backend_bytes(backend)
         self._source, self._damage = backend, backend.database.damage
+        self._has_checksums = backend.has_checksums
         command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(backend.committed_index)]
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self._process = process
@@ -267,8 +274,24 @@ class _Builder:
         line = self._process.stdout.readline()
         if not line.rstrip().isdigit():
             raise self._failure()
+        if not self._has_checksums:  # The checksums are only in this process, so the subprocess has verified nothing.
+            self._find_damage()
+            if self._damage is not None and self._damage.error is not None:
+                raise EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {self._damage.error}")
         self.size = int(line)
         return b""
+
+    def _find_damage(self) -> None:
+        """Verifies the backend in this process, until the call is cancelled. The backend records the findings."""
+        assert self._source is not None
+        position: bytes | None = b""
+        while position is not None and not self._is_killed:
+            began = monotonic()
+            try:
+                position, _ = scrub_step(self._source, position)
+            except lmdb.Error as error:  # For example, the backend is already closed.
+                raise EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {error}") from error
+            sleep(monotonic() - began)  # The event loop needs the GIL for its clients.
 
     def read(self, size_bytes: int) -> bytes:
         """Returns the next bytes of the snapshot. Raises `EtcdError` with the reason if the subprocess has failed."""
@@ -285,13 +308,13 @@ class _Builder:
         reason = lines[-1] if lines else f"its process exited with code {self._process.wait()}"
         if self._process.wait() == EXIT_CORRUPT and self._damage is not None:
             self._damage.report(StoreDamaged(reason))
-        elif -self._process.wait() in CRASH_SIGNALS and self._source is not None:
-            with suppress(lmdb.Error):  # the backend is already closed
-                find_damage(self._source)  # A crash is no evidence (D24), but backups must not fail until a scrub.
+        elif -self._process.wait() in CRASH_SIGNALS:
+            self._find_damage()  # A crash is no evidence (D24), but backups must not fail until a scrub.
         return EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {reason}")
 
     def kill(self) -> None:
         """Kills the subprocess if it is running. Does not wait for it."""
+        self._is_killed = True
         if self._process is not None:
             self._process.kill()
 
