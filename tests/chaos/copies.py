@@ -53,6 +53,7 @@ class SingleMember(NodeProcess):
     """A cluster of one member, which holds a copy of the data."""
 
     life: int = 0
+    is_damaged: bool = False
 
     def line(self) -> grpc.Channel:
         return channel(self.endpoint, ("grpc.max_receive_message_length", -1))

@@ -414,10 +414,12 @@ class Injector:
                     with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
                         earlier = file.read_bytes()
                         self._stand(planned)
+                        member.is_damaged = True
                         rng.choice((member.kill, member.freeze))()
                         struck.detail += f", {kind} in {page_faults.inject(file, kind, rng, earlier)}"
                     (member.thaw if member.running else member.start)()
                     Patience(f"repair of {member.name}").until(partial(self._is_rewritten, member), 0.5)
+                    member.life, member.is_damaged = member.life + 1, False
 
     def _is_rewritten(self, member: ChaosMember) -> bool:
         """Defragments a member, which succeeds only once all of its data is intact."""

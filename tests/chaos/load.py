@@ -207,7 +207,7 @@ class Session:
             operation.response = _send(self._line, rpc, request, stall_seconds, timeout=seconds, metadata=token)
             operation.outcome = Outcome.OK
             operation.returned = time.monotonic()
-            if self.member.life == life:
+            if self.member.life == life and not self.member.is_damaged:
                 operation.session = f"{self.name}/{self.member.name}/{life}"
         except grpc.RpcError as error:
             operation.error, now = str(error.details()), time.monotonic()

@@ -94,6 +94,8 @@ class ChaosMember(NodeProcess):
     certificates: Certificates | None = None
     metrics_port: int = 0
     life: int = 0
+    #: Whether the process may replace itself for a repair, which `life` does not count.
+    is_damaged: bool = False
     stopped: bool = False
     #: Held by faults that must not overlap on the same member.
     busy: threading.Lock = field(default_factory=threading.Lock)

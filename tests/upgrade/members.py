@@ -49,6 +49,7 @@ class Member(NodeProcess):
 
     version: str = PRESENT
     life: int = 0
+    is_damaged: bool = False
 
     def command(self) -> list[str]:
         return [*program(self.version), *super().command()[1:]]
