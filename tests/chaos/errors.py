@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from grpc import StatusCode
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
+from raftkv_node.server.metrics.counters import GRPC_CODES
 from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.locks import SESSION_EXPIRED
@@ -33,6 +34,15 @@ MIN_WAIT_SECONDS = 1.0
 """etcd's client does not retry a write after an error that only RaftKV has, so a member must hold the call first."""
 _NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Defragment")
 """Streams, which clients reopen after any error, and the RPC that reports the errors of a disk."""
+CLIENT_CODES = ("Canceled", "DeadlineExceeded")
+"""A client decides on these statuses itself, possibly while the response is on its way."""
+NO_RESPONSE = "no response"
+
+
+def received_status(code: StatusCode, message: str) -> str:
+    """Returns the name of a failed call's status, or `NO_RESPONSE` if the gRPC library may have created the error."""
+    name = GRPC_CODES[code.value[0]]
+    return name if message.startswith(("etcdserver:", "raftkv:")) and name not in CLIENT_CODES else NO_RESPONSE
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ import random
 import threading
 import time
 from bisect import bisect_right
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -29,7 +29,7 @@ from google.protobuf.message_factory import GetMessageClass
 from raftkv_node.pb import admin_pb2, lock_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store import EtcdError
 
-from tests.chaos.errors import LOGIN_REQUIRED, NEVER_SENT, REFUSALS, Failure
+from tests.chaos.errors import LOGIN_REQUIRED, NEVER_SENT, REFUSALS, Failure, received_status
 from tests.chaos.members import ChaosCluster, ChaosMember, Metadata, NotHealed, Patience, log_in
 from tests.support.histories.leases import LEASE_REQUESTS
 from tests.support.histories.records import History, Operation, Outcome, Watch
@@ -85,6 +85,8 @@ class Record:
     """Raises the timeout of all calls while no fault is injected."""
     failures: list[Failure] = field(default_factory=list)
     """Failed calls that are not yet explained."""
+    responses: Counter[tuple[str, str, str]] = field(default_factory=Counter)
+    """The calls of all sessions, by member name, RPC and status. Logins are omitted, because watchers also log in."""
     mechanisms: deque[str] = field(default_factory=deque)
     """Mechanisms that clients have used and that the coverage does not include yet."""
     problems: list[Exception] = field(default_factory=list)
@@ -198,7 +200,7 @@ class Session:
         life, login, tokens = self.member.life, (self.member.name, self._user), self._record.tokens
         seconds = max(seconds, self._record.min_call_seconds)
         operation = Operation(self.name, request, time.monotonic())
-        sent = "Authenticate"
+        sent, status = "Authenticate", "OK"
         try:
             token = tokens.get(login, ())
             if self._record.auth and not token:
@@ -211,12 +213,16 @@ class Session:
                 operation.session = f"{self.name}/{self.member.name}/{life}"
         except grpc.RpcError as error:
             operation.error, now = str(error.details()), time.monotonic()
+            status = received_status(error.code(), operation.error)
             if sent != rpc or operation.error.startswith(REFUSALS):
                 operation.outcome, operation.returned = Outcome.FAILED, now
             if operation.error in LOGIN_REQUIRED:
                 tokens.pop(login, None)
             timing = operation.invoked, now - operation.invoked
             self._record.failures.append(Failure(self.member, self._user, sent, *timing, error.code(), operation.error))
+        if sent != "Authenticate":
+            with self._record.lock:
+                self._record.responses[self.member.name, rpc, status] += 1
         self._keep(operation)
         return operation
 
@@ -250,6 +256,8 @@ class Client(threading.Thread):
         self._record, self._cluster, self._rng = record, cluster, random.Random(seed)
         self._session = session(name, record)
         self._ending = threading.Event()
+        self.stepping = threading.Lock()
+        """Held during each step. Another thread pauses the client by holding it."""
         self._counter = b"c/" + name.encode()
         self._values = 0
         self._newest = 1
@@ -263,7 +271,8 @@ class Client(threading.Thread):
             while not self._ending.is_set():
                 if self._session.member is None or self._rng.random() < 1 / STAY_CALLS:
                     self._session.go_to(self._rng.choice(self._cluster.members))
-                self._step()
+                with self.stepping:
+                    self._step()
                 self._ending.wait(self._rng.random() * 2 * self.pause_seconds)
         except Exception as error:
             self._record.problems.append(error)

@@ -13,7 +13,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from types import TracebackType
 
 from raftkv_node.pb import rpc_pb2
@@ -68,6 +69,14 @@ class Witnesses:
             one.join(STOP_SECONDS)
         assert not any(one.is_alive() for one in everyone), "a client hangs"
         self._record.raise_problems()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Waits until no client has a call in flight, and pauses the clients for the duration of the block."""
+        with ExitStack() as stack:
+            for client in self._clients:
+                stack.enter_context(client.stepping)
+            yield
 
     def settle(self) -> None:
         """Runs the checks that must pass once all faults are healed."""

@@ -29,8 +29,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.chaos.response_counters import check_response_counters
-
 if __name__ == "__main__":
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC logs each refused connection
 
@@ -48,6 +46,7 @@ from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port
 from tests.chaos.monitor import monitored
 from tests.chaos.observers import Witnesses
 from tests.chaos.report import MECHANISMS, Totals, table
+from tests.chaos.response_counters import check_response_counters
 from tests.chaos.schedule import Deck, Kind, plan_round, usable_kinds
 from tests.support.combined import coverage
 from tests.support.histories.checker import Checked, Contradiction, Undecided, check
@@ -123,14 +122,14 @@ class Round:
             if self._settings.sabotage is not None:
                 self._settings.sabotage(self._cluster)
             self._run_without_faults()
+            self._copies.kill()  # The members would count their calls too.
+            check_response_counters(self._cluster, self._record, self._witnesses)
             self._witnesses.settle()
             self.recovered = self._record.first_after(self.injector.last_healed(self.began))
         self._raise_problems()
-        self._copies.kill()
         checked = check(self._record.history)
         check_prefix_quota(checked.timeline, self._cluster.epoch.prefix_quota_keys)
         self._explain_failures()
-        check_response_counters(self._cluster, self._record)
         self.checked = checked
 
     def _run_without_faults(self) -> None:

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -22,17 +23,19 @@ from raftkv_node.pb import rpc_pb2
 from tests.chaos import disks
 from tests.chaos.configuration import Epoch, Medium, MemberSetup, draw_epoch
 from tests.chaos.disks import Disk, Trouble
-from tests.chaos.errors import Failure, explanation
+from tests.chaos.errors import NO_RESPONSE, Failure, explanation
 from tests.chaos.faults import closed, together
 from tests.chaos.injected_bugs import PLANTS
 from tests.chaos.links import FREE, Links, Rule, link_host, listen_host
 from tests.chaos.load import LARGE_BYTES, Client, lean
 from tests.chaos.members import LIMITED, ChaosMember, build_clock, free_peer_port
 from tests.chaos.report import table
+from tests.chaos.response_counters import compare
 from tests.chaos.run import Settings, run
 from tests.chaos.schedule import SECONDS, Deck, Kind, plan_round, usable_kinds
 from tests.support.combined import thresholds
 from tests.support.combined.coverage import never_ran
+from tests.support.histories.checker import Contradiction
 from tools.releases import PREVIOUS, release
 
 NO_DISKS = disks.usable()
@@ -68,6 +71,7 @@ def test_chaos_for_a_minute_loses_nothing_and_lies_never() -> None:
     assert totals.writes > 50 and totals.linearizable_reads > 20 and totals.watch_events > 100, table(totals)
     assert totals.bookmarks > 5, table(totals)
     assert not never_ran(totals.coverage.counts, ("paused entry", "authorized call", "archive restored", "cutover"))
+    assert not never_ran(totals.coverage.counts, ("response counters",))
 
 
 @pytest.mark.slow
@@ -119,6 +123,19 @@ def test_chaos_finds_the_planted_bug(name: str) -> None:
     totals = run(settings)
     assert totals.findings, f"seed {settings.seed}: {name} was not found\n{table(totals)}"
     assert sum(totals.count(one) for one in FOUND_BY[name].split()) == 1, totals.findings
+
+
+def test_response_counters_may_differ_only_by_the_calls_without_a_response() -> None:
+    def txns(*statuses: str) -> Counter[tuple[str, str, str]]:
+        return Counter(("n1", "Txn", status) for status in statuses)
+
+    before, after = txns("OK"), txns("OK", "OK", "Unavailable")
+    assert compare(before, after, txns("OK", "Unavailable")) == 1
+    assert compare(before, after, txns("OK", NO_RESPONSE)) == 0
+    assert compare(after, before, txns("OK")) == 0, "the member has restarted"
+    for seen in (txns("OK"), txns("OK", "OK"), txns(NO_RESPONSE), txns("NotFound", NO_RESPONSE, NO_RESPONSE)):
+        with pytest.raises(Contradiction):
+            compare(before, after, seen)
 
 
 # -- the plan --------------------------------------------------------------------------------------------------------
