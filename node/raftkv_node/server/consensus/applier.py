@@ -76,6 +76,10 @@ class Listener:
     def store_replaced(self, old_revision: int) -> None:
         """Reports that a snapshot has replaced the store's contents."""
 
+    def is_congested(self, call_ids: list[int]) -> bool:
+        """Whether the client of any of these calls leaves so much unread that its large responses must wait."""
+        return False
+
     def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage, user: str) -> None:
         """Hands over the response to an applied write, whose large ranges a worker must read."""
 
@@ -117,6 +121,8 @@ class Applier:
         self._compactions: list[tuple[PendingCompaction, int]] = []
         self._first_seq = 0
         """The first sequence number of the entry that is being applied."""
+        self._has_read = False
+        """Whether the response to any write has contained records. Until then, entries skip `is_congested`."""
         self._deadline = 0.0
         self._must_pause: Callable[[], bool] = self._is_past_deadline
 
@@ -187,7 +193,11 @@ class Applier:
         else:
             batch = commands.Batch(origin, first_seq, proposal.kinds, proposal.payloads)
         self._first_seq = first_seq
-        applied = store.apply(entry.index, entry.term, batch, decoded, proposal is not None, fetched, self._must_pause)
+        self._has_read = self._has_read or store.budget.response_bytes > 0
+        defer_reads = self._has_read and proposal is not None and listener.is_congested(proposal.call_ids)
+        applied = store.apply(
+            entry.index, entry.term, batch, decoded, proposal is not None, fetched, self._must_pause, defer_reads
+        )
         self._count_origin(origin, len(batch.kinds))
         listener.entry_applied(origin, len(batch.kinds))
         self._handle_result(applied, committed_at, listener)

@@ -136,6 +136,9 @@ class Frontend(Listener):
     def store_replaced(self, old_revision: int) -> None:
         self.watches.hub.restored(old_revision)
 
+    def is_congested(self, call_ids: list[int]) -> bool:
+        return self._worker_reads.unread.any_congested(call_ids)
+
     def respond_later(self, method: int, call_id: int, response: DeferredRange | DeferredMessage, user: str) -> None:
         self._worker_reads.submit(method, call_id, self._member.store.start_deferred(response), user=user)
 

@@ -82,7 +82,7 @@ class WorkerReads:
         self._on_event_loop = workers.done.append
         self._answers = answers
         self._chunked = chunked_ranges
-        self._unread = UnreadResponses(jobs.clients, budget)
+        self.unread = UnreadResponses(jobs.clients, budget)
         self._clock = clock
         self._used_bytes = used_bytes
         self._open: dict[int, ColdRead] = {}
@@ -127,7 +127,7 @@ class WorkerReads:
 
     def divert(self, call_id: int, request: rpc_pb2.RangeRequest, user: str) -> bool:
         """Answers a large cached range in parts if too much is unread. Returns True if it does."""
-        return self._unread.is_congested(call_id, user) and self._chunked.add(call_id, request, user)
+        return self.unread.is_congested(call_id, user) and self._chunked.add(call_id, request, user)
 
     def cancel(self, call_id: int) -> None:
         """Stops the read of a call that its client has cancelled, even if a worker is running it."""
@@ -141,7 +141,7 @@ class WorkerReads:
         """Starts the next read that must run alone, unless one is running. Skips clients that leave too much unread."""
         skipped: dict[Client, _Read] = {}
         while self._alone not in self._open and (read := self.waiting.pop(skipped)) is not None:
-            if self._unread.is_congested(read.call_id, read.user):
+            if self.unread.is_congested(read.call_id, read.user):
                 skipped[read.client] = read
             else:
                 self._alone = read.call_id
@@ -159,7 +159,7 @@ class WorkerReads:
     def _run_shared(self, read: _Read) -> None:
         """Runs a read on a worker, with the allowance that all client threads can use at the same time."""
         shared_bytes = self._budget.read_bytes // (CLIENT_THREADS * COPIES)
-        is_congested = self._unread.is_congested(read.call_id, read.user)
+        is_congested = self.unread.is_congested(read.call_id, read.user)
         self._run(read, SMALL_RESPONSE_BYTES if is_congested else shared_bytes, self._postpone)
 
     def _run_alone(self, read: _Read) -> None:

@@ -202,6 +202,7 @@ class StateMachine:
         want_results: bool = True,
         fetched: dict[bytes, bytes] | None = None,
         must_pause: Callable[[], bool] | None = None,
+        defer_reads: bool = False,
     ) -> ApplyResult:
         """Applies the requests of one log entry.
 
@@ -209,7 +210,7 @@ class StateMachine:
         `fetched` holds prefetched records by id.
 
         If `must_pause` is given, it is called after each slice of work, and the entry pauses when it returns True (see
-        `paused`). Results may then also be deferred (see `Store.start_deferred`).
+        `paused`). Results may then also be deferred (see `Store.start_deferred`). `defer_reads` defers even small ones.
 
         Raises `UnknownCommand` before any change if this release does not know a command, and the member must then
         stop. Raises `StoreError` if the store has failed.
@@ -221,7 +222,8 @@ class StateMachine:
             self._open_chunk(index, term)
             if fetched:
                 mvcc.fetched = fetched
-            budget.must_pause, budget.spent_keys, budget.response_bytes = must_pause, 0, 0
+            budget.must_pause, budget.spent_keys = must_pause, 0
+            budget.response_bytes = MAX_INLINE_BYTES if defer_reads else 0
             # Equivalent to None. With a literal None, the compiler would treat the attribute as constant.
             self._caller = decode_caller(b"")
             try:

@@ -155,6 +155,28 @@ def test_a_user_that_does_not_read_blocks_no_transaction_of_another(tmp_path: Pa
             connection.sock.close()
 
 
+def test_unread_responses_to_writes_leave_memory_for_another_user(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk", ("--memory-limit=256Mi", "--bcrypt-cost=4")) as members:
+        member = members.members[0]
+        root = enable(member)
+        add_user(root, "stalled", (READWRITE, b"k", b"l"))
+        for key in (b"k1", b"k2", b"k3"):
+            root.kv.Put(rpc_pb2.PutRequest(key=key, value=bytes(1_000_000)))
+        read = {"request_range": {"key": b"k1", "range_end": b"l"}}
+        txn = message(rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"k"}}, read]).SerializeToString())
+        headers, connections = root.log_in("stalled").metadata, [Raw(member.client_port) for _ in range(80)]
+        for connection in connections:
+            connection.request("/etcdserverpb.KV/Txn", txn, headers=headers)
+            # Waiting for this write gives each transaction its own entry.
+            root.kv.Put(rpc_pb2.PutRequest(key=b"other"))
+        stub = rpc_pb2_grpc.KVStub(channel(member.endpoint, ("grpc.max_receive_message_length", -1)))
+        response = stub.Txn(rpc_pb2.TxnRequest(success=[read] * 3), timeout=SECONDS, metadata=root.metadata)
+        assert response.ByteSize() > 9_000_000
+        assert member.metric("raftkv_memory_used_bytes") < LIMIT_BYTES
+        for connection in connections:
+            connection.sock.close()
+
+
 def outcome_of(responses: Iterable[object]) -> str:
     """Reads a stream to its end. Returns its error message, or "" if it succeeded."""
     try:
