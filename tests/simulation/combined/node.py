@@ -109,7 +109,7 @@ class CombinedNode(LeaseNode):
         """Receives a client's call."""
         self.engine.begin(call, token)
         self.wake_after(0)
-        if self.engine.request_bytes() > self.member.memory.waiting_write_bytes // 2:
+        if self.engine.request_bytes() > self.member.memory.write_queue_bytes // 2:
             self.crowded_at = self.world.now
 
     def turn(self) -> None:

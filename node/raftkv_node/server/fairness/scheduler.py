@@ -34,8 +34,8 @@ class Scheduler:
         self.queues = queues
         self.clients = queues.clients
         self.jobs = ClientJobs(workers.submit, queues, clock)
-        self.large_txns = LargeTxns(config, self.jobs, workers.done.append, fail, memory.waiting_write_bytes, clock)
-        self.writes = FairWrites(writes, queues, fail, config.request_timeout_seconds)
+        self.large_txns = LargeTxns(config, self.jobs, workers.done.append, fail, memory.write_queue_bytes, clock)
+        self.writes = FairWrites(writes, queues, fail, memory.write_queue_bytes, config.request_timeout_seconds)
         self.reads_yield = False
         """Whether reads are done in shorter slices, because the cluster has writes that are otherwise served at once.
         Under a heavy write load, turns are long anyway and short slices would starve the reads."""

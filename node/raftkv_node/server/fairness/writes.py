@@ -61,16 +61,12 @@ def _cost(call_ids: list[int], payloads: list[bytes], first: int, end: int, extr
 class FairWrites:
     """The client writes that wait for their share of the log."""
 
-    def __init__(self, writes: Writes, queues: Queues, fail: Fail, timeout_seconds: float) -> None:
+    def __init__(self, writes: Writes, queues: Queues, fail: Fail, max_bytes: int, timeout_seconds: float) -> None:
         self._writes = writes
         self._clients = queues.clients
         self._fail = fail
         self.queue: FairQueue[_Run] = FairQueue(
-            queues,
-            "writes",
-            writes.limits.max_waiting_bytes,
-            lambda run, error: fail(run.call_ids, error),
-            timeout_seconds,
+            queues, "writes", max_bytes, lambda run, error: fail(run.call_ids, error), timeout_seconds
         )
         self.load = WriteLoad(queues.clients.weights)
         self._released_for_entry = -1

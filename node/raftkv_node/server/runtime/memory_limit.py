@@ -43,6 +43,8 @@ class MemoryBudget:
     backend_buffer_bytes: int = DEFAULT_BUFFER_LIMIT_BYTES
     """Applied changes that are not committed to the backend yet."""
     waiting_write_bytes: int = 128 << 20
+    write_queue_bytes: int = 128 << 20
+    """The limit of a fair queue of writes. With its reserve for light clients, the queue holds twice as much."""
     inbox_bytes: int = 128 << 20
     """Requests that the engine has received and the event loop has not taken yet."""
     connection_bytes: int = 64 << 20
@@ -75,6 +77,7 @@ class MemoryBudget:
             value_cache_bytes=min(spare // 8, default.value_cache_bytes),
             backend_buffer_bytes=min(spare // 16, default.backend_buffer_bytes),
             waiting_write_bytes=min(spare // 8, default.waiting_write_bytes),
+            write_queue_bytes=min(spare // 16, default.write_queue_bytes),
             inbox_bytes=min(spare // 16, default.inbox_bytes),
             # The engine signals a full stream with this value, so it must exceed the watch hub's limit per stream.
             connection_bytes=min(max(spare // 8, 16 << 20), default.connection_bytes),

@@ -18,7 +18,7 @@ from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.fairness.write_cost import MAX_COST, MAX_COUNTED_RANGES, txn_cost
 from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
 from raftkv_node.server.metrics.counters import Metrics
-from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
+from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET, MemoryBudget
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.kv import KVService
 from raftkv_node.store import Store, commands
@@ -94,3 +94,12 @@ def test_a_transaction_with_too_many_ranges_to_count_gets_the_maximum_cost(store
 
     assert txn_cost(store, nested(MAX_COUNTED_RANGES)) == 1 + MAX_COUNTED_RANGES // 2
     assert txn_cost(store, nested(MAX_COUNTED_RANGES + 2)) == MAX_COST
+
+
+def test_the_write_queue_and_its_reserve_fit_in_the_memory_budget() -> None:
+    memory, writes, payload = MemoryBudget.for_limit(256 << 20), Writes(1, WriteLimits(), 1), bytes(100_000)
+    workers: Any = Workers()
+    fair = Scheduler(parse_arguments([], {}), writes, new_queues(), memory, lambda *_: None, workers, float).writes
+    for number in range(1, 500):
+        fair.accept(commands.PUT, [number], [payload], len(payload), 1.0, user=f"user-{number}")
+    assert 0.9 * memory.waiting_write_bytes < fair.queue.shares.total_bytes <= memory.waiting_write_bytes

@@ -37,7 +37,7 @@ class Pipeline:
         limits = limits or WriteLimits()
         self.writes = Writes(1, limits, TIMEOUT_SECONDS)
         self.queues = Queues(clients)
-        self.fair = FairWrites(self.writes, self.queues, self._fail, TIMEOUT_SECONDS)
+        self.fair = FairWrites(self.writes, self.queues, self._fail, limits.max_waiting_bytes, TIMEOUT_SECONDS)
         self.in_flight: deque[Proposal] = deque()
         self.errors: Errors = []
         self.now = 1.0
