@@ -39,7 +39,10 @@ class _Host:
 class PasswordQueue:
     """The calls that wait for bcrypt. All methods run on the event loop thread."""
 
-    def __init__(self, workers: Workers, max_waiting_calls: int = MAX_WAITING_CALLS) -> None:
+    def __init__(
+        self, workers: Workers, count_rejected: Callable[[str], None], max_waiting_calls: int = MAX_WAITING_CALLS
+    ) -> None:
+        self._count_rejected = count_rejected
         self._workers = workers
         self._max_waiting_calls = max_waiting_calls
         self._hosts: dict[str, _Host] = {}
@@ -69,11 +72,16 @@ class PasswordQueue:
             for call_id in self._places.keys() & call_ids:
                 self._remove(call_id)
 
+    def reject(self, call: ClientCall) -> None:
+        """Fails and counts a call that cannot wait."""
+        self._count_rejected(call.user)
+        call.error(TOO_MANY_REQUESTS)
+
     def _reject_from_longest_queue(self) -> None:
         host = max(self._hosts.values(), key=lambda candidate: candidate.waiting)
         calls = max(host.users.values(), key=len)
         call, _ = self._remove(next(reversed(calls.keys())))
-        call.error(TOO_MANY_REQUESTS)
+        self.reject(call)
 
     def _remove(self, call_id: int) -> tuple[ClientCall, Prepare]:
         address, user = self._places.pop(call_id)

@@ -136,6 +136,8 @@ class Writes:
         self._in_flight: dict[int, Proposal] = {}
         self.pending = 0
         """Number of requests that are proposed but not answered."""
+        self.rejected: dict[bytes, int] = {}
+        """The calls that found the queue full or expired in it, by caller. `FairWrites` moves them to the metrics."""
         self.passed_index = 0
         """Index of the last entry that this member applied."""
         self.entries_taken = 0
@@ -168,12 +170,16 @@ class Writes:
         if len(call_ids) > capacity or self._waiting_bytes > self.limits.max_waiting_bytes:
             capacity = 0 if self._waiting_bytes > self.limits.max_waiting_bytes else max(0, capacity)
             refused = [(call_id, TOO_MANY_REQUESTS) for call_id in call_ids[capacity:]]
+            self._count_rejected(call_ids[capacity:], caller)
             call_ids, payloads = call_ids[:capacity], payloads[:capacity]
         if call_ids:
             self._queue.append((kind, call_ids, payloads, now, caller))
             self.waiting += len(call_ids)
             self._waiting_bytes += bytes_of(payloads)
         return refused
+
+    def _count_rejected(self, call_ids: list[int], caller: bytes) -> None:
+        self.rejected[caller] = self.rejected.get(caller, 0) + len(call_ids) - call_ids.count(NO_CALL)
 
     def cancel(self, call_ids: Collection[int]) -> None:
         """Drops the writes of cancelled calls, unless they are already proposed."""
@@ -331,7 +337,8 @@ class Writes:
         """Removes the writes that have exceeded the request timeout, and returns their errors."""
         errors: Errors = []
         while self._queue and self._queue[0][3] + self._timeout <= now:
-            _, call_ids, payloads, _, _ = self._queue.popleft()
+            _, call_ids, payloads, _, caller = self._queue.popleft()
+            self._count_rejected(call_ids, caller)
             self.waiting -= len(call_ids)
             self._waiting_bytes -= bytes_of(payloads)
             errors += [(call_id, TIMEOUT if has_leader else TIMEOUT_LEADER_FAILURE) for call_id in call_ids]

@@ -48,6 +48,6 @@ class Scheduler:
         """Runs the periodic work, given the store's revision."""
         if revision != self._revision:
             self._revision, self._written_until = revision, now + RECENT_WRITE_SECONDS
-        self.writes.load.tick(now, self.writes.in_progress)
+        self.writes.tick(now)
         self.reads_yield = now < self._written_until and not self.writes.load.is_busy
         self.jobs_yield = self.jobs.tick() and self.reads_yield

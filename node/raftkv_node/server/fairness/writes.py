@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, final
 
 from raftkv_node.server.consensus.writes import Writes, bytes_of
-from raftkv_node.server.fairness.clients import Client
+from raftkv_node.server.fairness.clients import FAIR_SHARE, Client
 from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting
 from raftkv_node.server.fairness.write_load import (
     BYTES_PER_COST,
@@ -19,6 +19,7 @@ from raftkv_node.server.fairness.write_load import (
     WriteLoad,
 )
 from raftkv_node.server.runtime.responses import Fail
+from raftkv_node.store.auth.checks import decode_caller
 
 SLICE_COST: Final = 16
 """The cost that a client may add to an entry before the next client is chosen. At least one write is added."""
@@ -143,6 +144,14 @@ class FairWrites:
         self._known_cost = self._known_cost * known // self._known_writes + (earlier - known) + cost
         self._known_writes = earlier + count
         return self._known_cost
+
+    def tick(self, now: float) -> None:
+        """Updates the load, and counts the calls that `Writes` has rejected."""
+        self.load.tick(now, self.in_progress)
+        while self._writes.rejected:
+            encoded, calls = self._writes.rejected.popitem()
+            caller = decode_caller(encoded)
+            self._clients.count_rejected(caller.user if caller else "", FAIR_SHARE, calls)
 
     def may_release(self, now: float) -> bool:
         """Whether writes are held, and the next entry can be proposed and has not received its share of them yet."""

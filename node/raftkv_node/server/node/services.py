@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from raftkv_node.server.auth.password_queue import PasswordQueue
+from raftkv_node.server.fairness.clients import FAIR_SHARE
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.log import Logger
@@ -45,7 +46,7 @@ class Services:
         config, multi_step_calls = member.config, frontend.multi_step_calls
         self._metrics = member.metrics
         self.auth_gate = AuthGate(member, admin_token, answers.fail, signer)
-        self.passwords = PasswordQueue(workers)
+        self.passwords = PasswordQueue(workers, partial(frontend.scheduler.clients.count_rejected, reason=FAIR_SHARE))
         self.cluster = ClusterService(config, member)
         self.maintenance = MaintenanceService(config, member, workers, logger)
         self.snapshot_save = SnapshotService(config.data_dir, member, multi_step_calls, workers, logger)

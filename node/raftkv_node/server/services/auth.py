@@ -132,7 +132,7 @@ class AuthService(MemberService):
             call.error(PASSWORD_TOO_LONG)
             return
         if request.ByteSize() > LARGE_REQUEST_BYTES and self._passwords.waiting >= MAX_CALLS_AHEAD_OF_LARGE_REQUEST:
-            call.error(TOO_MANY_REQUESTS)
+            self._passwords.reject(call)
             return
 
         def job() -> Callable[[], None]:

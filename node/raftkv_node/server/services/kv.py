@@ -19,6 +19,7 @@ from raftkv_node.api.leases import admit_grants, admit_revocations
 from raftkv_node.api.methods import Method
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.batch import Calls
+from raftkv_node.server.fairness.clients import FAIR_SHARE
 from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_cost
 from raftkv_node.server.member.member import Member
@@ -75,6 +76,7 @@ class KVService:
         now, user = calls.received_at, calls.user
         self._answers.errors(admitted.errors)
         if self._member.overloaded:
+            self._scheduler.clients.count_rejected(user, FAIR_SHARE, len(admitted.call_ids))
             self._answers.errors([(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
             return
         if admitted.has_copies:

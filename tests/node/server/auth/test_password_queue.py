@@ -29,7 +29,8 @@ class Logins:
 
     def __init__(self, max_waiting_calls: int = 100) -> None:
         stand_in: Any = self
-        self.queue = PasswordQueue(stand_in, max_waiting_calls)
+        self.rejected: list[str] = []
+        self.queue = PasswordQueue(stand_in, self.rejected.append, max_waiting_calls)
         self.done: deque[Callable[[], None]] = deque()
         self.jobs: deque[Callable[[], None]] = deque()
         self.checked: list[str] = []
@@ -84,7 +85,7 @@ def test_a_full_queue_rejects_the_newest_call_of_the_longest_queue() -> None:
     flood = [logins.log_in("a", "eve") for _ in range(6)]
     logins.log_in("a", "ann")
     logins.log_in("b", "eve")
-    assert logins.queue.waiting == 4
+    assert (logins.queue.waiting, len(logins.rejected)) == (4, 3)
     logins.run()
     assert logins.errors == dict.fromkeys(flood[3:], TOO_MANY_REQUESTS.message)
     assert sorted(logins.checked) == ["ann@a", "eve@a", "eve@a", "eve@a", "eve@b"]

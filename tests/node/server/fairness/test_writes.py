@@ -66,7 +66,7 @@ class Pipeline:
         self.propose()
         self.now += TURN_SECONDS
         self.queues.turn += 1
-        self.fair.load.tick(self.now, self.fair.in_progress)
+        self.fair.tick(self.now)
         if not self.in_flight:
             return []
         proposal = self.in_flight.popleft()
@@ -239,3 +239,11 @@ def test_one_expensive_write_does_not_suspend_fair_sharing(pipeline: Pipeline) -
 def test_a_light_client_stays_light_while_the_usage_is_not_settled(pipeline: Pipeline) -> None:
     pipeline.send(FLOOD, 1000)
     assert all(pipeline.fair.load.record(OTHER, 1, pipeline.now + number / 100) for number in range(100))
+
+
+def test_writes_that_cannot_wait_for_a_proposal_are_counted_as_rejected(clients: Clients) -> None:
+    pipeline = Pipeline(clients, WriteLimits(max_waiting_requests=2))
+    pipeline.send(FLOOD, 5)
+    expired = pipeline.writes.expire(pipeline.now + TIMEOUT_SECONDS, True)
+    pipeline.applied(2)
+    assert (len(pipeline.errors), len(expired), clients.metrics.rejected_requests) == (3, 2, {("", "fair_share"): 5})
