@@ -15,6 +15,7 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Final
 
@@ -26,8 +27,8 @@ Resume = Callable[[EtcdError | None], None]
 
 MAX_ATTEMPTS_IN_FLIGHT: Final = 4
 MAX_WAITING_READS: Final = 50_000
-SMALL_REQUEST_BYTES: Final = 16 << 10
-"""Requests up to this size may use twice the memory limit, so that large requests do not cause their rejection."""
+RESERVE_DIVISOR: Final = 100
+"""A full queue has a reserve of its own size, for clients that hold less than this fraction of it."""
 RETRY_SECONDS: Final = 0.5
 SHARED_SECONDS: Final = 0.5
 """Reads that arrive within this interval share one attempt and one deadline."""
@@ -53,6 +54,8 @@ class Reads:
     def __init__(self, timeout_seconds: float, max_waiting_bytes: int = 128 << 20) -> None:
         self._max_waiting_bytes = max_waiting_bytes
         self._waiting_bytes = 0
+        self._reserved_bytes: dict[str | int, int] = {}
+        """The part of the reserve that each client holds."""
         self._timeout = timeout_seconds
         self._number = 0
         self._gathering: list[Resume] = []
@@ -68,12 +71,18 @@ class Reads:
         self.failures = 0
         self.slow = 0
 
-    def add(self, resume: Resume, now: float, request_bytes: int = 0) -> None:
-        """Queues a read that holds requests of `request_bytes`. Fails it immediately if the queue is full."""
-        max_bytes = self._max_waiting_bytes * (2 if request_bytes <= SMALL_REQUEST_BYTES else 1)
-        if self.waiting >= MAX_WAITING_READS or (request_bytes and self._waiting_bytes >= max_bytes):
+    def needs_reserve(self, request_bytes: int) -> bool:
+        """Whether requests of this size exceed the queue's limit, so that `add` needs to know their client."""
+        return self._waiting_bytes > 0 and self._waiting_bytes + request_bytes > self._max_waiting_bytes
+
+    def add(self, resume: Resume, now: float, request_bytes: int = 0, client: str | int = "") -> None:
+        """Queues a read that holds requests of `request_bytes`. Fails it immediately if its client has no space."""
+        needs_reserve = request_bytes > 0 and self.needs_reserve(request_bytes)
+        if self.waiting >= MAX_WAITING_READS or (needs_reserve and not self._reserve(client, request_bytes)):
             resume(TOO_MANY_REQUESTS)
             return
+        if needs_reserve:
+            resume = partial(self._release, client, request_bytes, resume)
         if self._gathering and self._gathering_since + SHARED_SECONDS <= now:
             # Reads accumulate while there is no leader. Start a new group, so that a new read does not inherit the
             # deadline of a much older one.
@@ -84,6 +93,19 @@ class Reads:
         self.waiting += 1
         self._gathering_bytes += request_bytes
         self._waiting_bytes += request_bytes
+
+    def _reserve(self, client: str | int, size_bytes: int) -> bool:
+        """Takes space from the reserve if possible. Only a known client may exceed its share, by one request."""
+        own, limit = self._reserved_bytes.get(client, 0), self._max_waiting_bytes
+        if (own if client else own + size_bytes) * RESERVE_DIVISOR >= limit or self._waiting_bytes >= 2 * limit:
+            return False
+        self._reserved_bytes[client] = own + size_bytes
+        return True
+
+    def _release(self, client: str | int, size_bytes: int, resume: Resume, error: EtcdError | None) -> None:
+        if own := self._reserved_bytes.pop(client) - size_bytes:
+            self._reserved_bytes[client] = own
+        resume(error)
 
     def _take_gathered(self) -> _Group:
         group = _Group(self._gathering, self._gathering_since, self._gathering_bytes)

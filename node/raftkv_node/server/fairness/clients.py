@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, Protocol
 
+from raftkv_node.server.consensus.reads import RESERVE_DIVISOR
 from raftkv_node.server.metrics.counters import Metrics
 
 Client = str | int
@@ -15,7 +16,6 @@ RATE_LIMIT: Final = "rate_limit"
 MEMORY: Final = "memory"
 START: Final = "start"
 """The values of the metric label `reason`."""
-RESERVE_DIVISOR: Final = 100
 
 
 class Connections(Protocol):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from raftkv_node.server.fairness.clients import RESERVE_DIVISOR, Client, Clients
+from raftkv_node.server.consensus.reads import RESERVE_DIVISOR
+from raftkv_node.server.fairness.clients import Client, Clients
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 
 

@@ -20,6 +20,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import FAIR_SHARE
+from raftkv_node.server.fairness.queues import CALL_BYTES
 from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_cost
 from raftkv_node.server.member.member import Member
@@ -109,6 +110,15 @@ class KVService:
     def _read(self, calls: Calls, serializable: Sequence[Read], linearizable: Sequence[Read]) -> None:
         if serializable:
             self._reads.add(calls, serializable, None)
-        if linearizable:
-            resume = partial(self._reads.add, calls, linearizable)
-            self._member.reads.add(resume, calls.received_at, bytes_of(calls.messages))
+        if not linearizable:
+            return
+        queue, size_bytes = self._member.reads, bytes_of(calls.messages)
+        if not queue.needs_reserve(size_bytes):
+            queue.add(partial(self._reads.add, calls, linearizable), calls.received_at, size_bytes)
+            return
+        positions = {call_id: at for at, call_id in enumerate(calls.call_ids)}
+        for read in linearizable:
+            call = calls.part([positions[read[0]]])  # A waiting read must not keep the rejected requests in memory.
+            call.current_user_of = calls.current_user_of
+            client, size_bytes = self._scheduler.clients.of(read[0], calls.user), CALL_BYTES + len(call.messages[0])
+            queue.add(partial(self._reads.add, call, [read]), calls.received_at, size_bytes, client)

@@ -71,7 +71,7 @@ class ReadService:
         """Queues reads that are serializable or whose read index is applied, or fails them if `error` is set."""
         batch = _Reads(calls, reads)
         if error is not None:
-            if error is TOO_MANY_REQUESTS:  # The queue for the read index does not know its clients.
+            if error is TOO_MANY_REQUESTS:  # The queue for the read index has no metrics.
                 self._clients.count_rejected(calls.user, MEMORY, len(reads))
             self._fail(batch, error)
         else:

@@ -294,7 +294,7 @@ class RangeStreams(RangeSender):
         elif request.serializable:
             self._enqueue(stream, request, None)
         else:
-            self._reads.add(partial(self._enqueue, stream, request), now, len(message))
+            self._reads.add(partial(self._enqueue, stream, request), now, len(message), stream.client)
 
     def half_closed(self, call_id: int) -> None:
         """Handles a half-close by the client, which is an error if it has not sent a request."""

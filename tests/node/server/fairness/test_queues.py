@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from raftkv_node.api.errors import STOPPED, TIMEOUT
+from raftkv_node.api.methods import Method
+from raftkv_node.config import parse_arguments
+from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
+from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import Client, Clients
 from raftkv_node.server.fairness.queues import CALL_BYTES, FairQueue, Queues, Waiting
 from raftkv_node.server.metrics.counters import Metrics
+from raftkv_node.server.services.kv import KVService
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
-from tests.support.server.connections import Connections
+from tests.support.server.connections import CALLS_PER_CONNECTION, Connections
 
 
 def new_queue(weights: dict[str, int]) -> FairQueue[Waiting]:
@@ -145,3 +152,18 @@ def test_reads_that_wait_for_the_quorum_are_limited_in_bytes_with_a_reserve_for_
         reads.confirmed(reads.next_attempt(0.0, True) or b"", 1, 0.0)
         reads.serve(1)
     assert outcomes == [TOO_MANY_REQUESTS, None, None] * 2
+
+
+@pytest.mark.interpreted("passes a fake member to compiled code")
+def test_a_flood_of_reads_that_wait_for_the_quorum_leaves_space_for_another_client(clients: Clients) -> None:
+    reads, outcomes = Reads(7.0, max_waiting_bytes=1 << 20), dict[int, EtcdError | None]()
+    fake: Any = SimpleNamespace(config=parse_arguments([], {}), random=random, reads=reads, clients=clients, errors=len)
+    fake.add = lambda calls, _reads, error: outcomes.update(dict.fromkeys(calls.call_ids, error))
+    service, flood, other = KVService(fake, fake, fake, fake), CALLS_PER_CONNECTION, 2 * CALLS_PER_CONNECTION
+    request = rpc_pb2.RangeRequest(key=bytes(15_000)).SerializeToString()
+    for _ in range(2):  # The second pass needs the reserve that the first has released.
+        for call_ids in [*([flood + number] for number in range(1, 200)), [flood, other]]:
+            service.handle(Calls(Method.RANGE, call_ids, [request] * len(call_ids), 0.0))
+        reads.confirmed(reads.next_attempt(0.0, True) or b"", 1, 0.0)
+        reads.serve(1)
+        assert (outcomes.pop(flood), outcomes.pop(other)) == (TOO_MANY_REQUESTS, None)

@@ -85,7 +85,9 @@ def test_cancelled_reads_do_not_delay_their_retries(server: Server) -> None:
 
 def test_reads_that_cannot_wait_for_the_read_index_are_counted_as_rejected(server: Server) -> None:
     calls = Calls(Method.RANGE, [1, 2], [SORTED.SerializeToString()] * 2, 0.0)
-    Reads(1.0, max_waiting_bytes=0).add(partial(server.reads.add, calls, [(1, SORTED), (2, SORTED)]), 0.0, 1)
+    queue = Reads(1.0, max_waiting_bytes=1)
+    queue.add(lambda _: None, 0.0, 1)
+    queue.add(partial(server.reads.add, calls, [(1, SORTED), (2, SORTED)]), 0.0, 1)
     server.finish()
     assert (list(server.engine.errors), server.metrics.rejected_requests) == ([1, 2], {("", "memory"): 2})
 
