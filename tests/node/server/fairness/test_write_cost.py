@@ -15,7 +15,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.scheduler import Scheduler
-from raftkv_node.server.fairness.write_cost import MAX_COST, MAX_COUNTED_RANGES, txn_cost
+from raftkv_node.server.fairness.write_cost import MAX_COST, MAX_COUNTED_RANGES, txn_cost, written_bytes
 from raftkv_node.server.fairness.write_load import FULL_ENTRY_COST
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET, MemoryBudget
@@ -103,3 +103,23 @@ def test_the_write_queue_and_its_reserve_fit_in_the_memory_budget() -> None:
     for number in range(1, 500):
         fair.accept(commands.PUT, [number], [payload], len(payload), 1.0, user=f"user-{number}")
     assert 0.9 * memory.waiting_write_bytes < fair.queue.shares.total_bytes <= memory.waiting_write_bytes
+
+
+@pytest.mark.parametrize("key_bytes", [8, 1400, 2100])
+@pytest.mark.parametrize("kind", [commands.DELETE_RANGE, commands.LEASE_REVOKE])
+def test_puts_and_their_tombstones_need_at_most_four_times_the_charged_bytes(
+    tmp_path: Path, kind: int, key_bytes: int
+) -> None:
+    """The sizing rule for write limits in docs/tenants.md relies on this factor."""
+    store, config = Store.open(tmp_path, cluster_id=1, member_id=2, start_thread=False), parse_arguments([], {})
+    puts = [rpc_pb2.PutRequest(key=b"k%0*d" % (key_bytes, n), lease=LEASE).SerializeToString() for n in range(KEYS)]
+    charged = sum(written_bytes(store, config, Calls(Method.PUT, [1], [put], 0.0), 0) for put in puts)
+    grant = rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=60)
+    deletion = DELETE_ALL if kind == commands.DELETE_RANGE else rpc_pb2.LeaseRevokeRequest(ID=LEASE)
+    kinds, empty_bytes = bytes((commands.LEASE_GRANT_WITH_ID, *[commands.PUT] * KEYS, kind)), store.db_size_in_use_bytes
+    store.set_durable_index(1)
+    store.apply(1, 1, commands.Batch(1, 1, kinds, [grant.SerializeToString(), *puts, deletion.SerializeToString()]))
+    store.close()
+    store = Store.open(tmp_path, cluster_id=1, member_id=2, start_thread=False)
+    assert 2 * KEYS * key_bytes < store.db_size_in_use_bytes - empty_bytes <= 4 * charged
+    store.close()
