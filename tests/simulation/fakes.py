@@ -109,6 +109,9 @@ class SimEngine:
         """All calls share one connection."""
         return [(1, len(call_ids))]
 
+    def answers_queued_bytes(self) -> int:
+        return 0
+
     def streams_queued_bytes(self) -> int:
         return 0
 

@@ -54,6 +54,9 @@ class Engine:
     def connection_runs(self, call_ids: Sequence[int]) -> list[tuple[int, int]]:
         return [(1, len(call_ids))]
 
+    def answers_queued_bytes(self) -> int:
+        return 0
+
     def handled_calls(self) -> list[tuple[int, int, int]]:
         return []
 
