@@ -30,7 +30,8 @@ def test_every_test_path_and_module_in_the_makefile_exists() -> None:
     paths = set(re.findall(r"(?<![\w/.-])tests/[\w/.-]+", commands))
     modules = set(re.findall(r"-m ((?:tests|tools|benchmarks)\.[\w.]+)", commands))
     assert paths and modules
-    paths |= {f"{module.replace('.', '/')}.py" for module in modules}
+    stems = {module.replace(".", "/") for module in modules}
+    paths |= {f"{stem}/__main__.py" if (ROOT / stem).is_dir() else f"{stem}.py" for stem in stems}
     assert [path for path in sorted(paths) if not (ROOT / path).exists()] == []
 
 
