@@ -13,20 +13,28 @@ class RecordsRequest(_message.Message):
     def __init__(self, ids: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class RecordsResponse(_message.Message):
-    __slots__ = ("records", "damaged", "offline")
+    __slots__ = ("records", "damaged", "offline", "disputed", "has_checksums", "snapshot_index")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
     OFFLINE_FIELD_NUMBER: _ClassVar[int]
+    DISPUTED_FIELD_NUMBER: _ClassVar[int]
+    HAS_CHECKSUMS_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_INDEX_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedScalarFieldContainer[bytes]
     damaged: bool
     offline: bool
-    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ...) -> None: ...
+    disputed: bool
+    has_checksums: bool
+    snapshot_index: int
+    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ..., disputed: _Optional[bool] = ..., has_checksums: _Optional[bool] = ..., snapshot_index: _Optional[int] = ...) -> None: ...
 
 class DigestRequest(_message.Message):
-    __slots__ = ("applied_index",)
+    __slots__ = ("applied_index", "disputed")
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    DISPUTED_FIELD_NUMBER: _ClassVar[int]
     applied_index: int
-    def __init__(self, applied_index: _Optional[int] = ...) -> None: ...
+    disputed: bool
+    def __init__(self, applied_index: _Optional[int] = ..., disputed: _Optional[bool] = ...) -> None: ...
 
 class DigestResponse(_message.Message):
     __slots__ = ("items", "history", "compacted", "has_checksums", "damaged")

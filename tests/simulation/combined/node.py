@@ -156,7 +156,7 @@ class CombinedNode(LeaseNode):
 
     def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes, user: str) -> None:
         connection: Any = (sender, life)
-        self.member.peers.requests.append(ForwardedRequest(connection, request_id, method, message, user))
+        self.member.peers.requests.append(ForwardedRequest(connection, request_id, method, message, user, sender))
         self.turn()
 
     # -- the other threads ---------------------------------------------------------------------------------------------

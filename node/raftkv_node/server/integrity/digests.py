@@ -64,6 +64,8 @@ class DigestComparison:
         self._peers = peers
         self._report = report
         self._has_responded = False
+        self.is_disputed = False
+        """Whether the last known comparison has found a mismatch among the members that took part."""
         self._disputed: set[int] = set()
         """The members that took part in a comparison with a mismatch. All must match before the report is cleared."""
 
@@ -91,14 +93,17 @@ class DigestComparison:
         members = frozenset(member.configuration.ids)
         if members == {own_id}:
             self.store_checksums()
-        request = DigestRequest(applied_index=member.raft.last_index)
+        request = DigestRequest(applied_index=member.raft.last_index, disputed=self.is_disputed)
         requested = member.store.request_digest(request.applied_index)
         digests = yield from self._runner.ask(self._peers(), DIGEST, request, DigestResponse)
         if (own := (yield from self._await_digest(requested))) is not None:
             digests[own_id] = own
-        self._report.comparisons += len(digests) > 1
+        mismatch = describe_mismatch(digests)
+        if len(digests) > 1:
+            self._report.comparisons += 1
+            self.is_disputed = bool(mismatch)
         self._report.verified_ids = sorted(matching(digests, own_id))
-        if mismatch := describe_mismatch(digests):
+        if mismatch:
             self._disputed.update(digests)
             self._report.diverged(mismatch)
         elif self._disputed & members <= matching(digests, own_id):
@@ -127,6 +132,7 @@ class DigestComparison:
 
     def serve(self, call: Call, request: DigestRequest) -> Steps[None]:
         """Responds with this member's digest. A newer request cancels the previous one."""
+        self.is_disputed = request.disputed
         digest = yield from self._await_digest(self._member.store.request_digest(request.applied_index))
         self._has_responded = digest is not None
         respond_with(call, TIMEOUT if digest is None else digest.SerializeToString())

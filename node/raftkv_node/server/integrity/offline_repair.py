@@ -25,6 +25,7 @@ from raftkv_node.server.integrity.records import (
     RecordExchange,
     needs_snapshot,
     retry_seconds,
+    snapshot_sources,
 )
 from raftkv_node.server.integrity.report import RESTORE, Report, name_revisions, no_copy
 from raftkv_node.server.integrity.steps import SNAPSHOT, Runner, Steps
@@ -141,8 +142,8 @@ class OfflineRepair:
                     yield from self._runner.work(partial(rewrite, backend, self._directory, Files()))
                     return True
         min_index = self._recovered.hard_state.commit if waited_seconds < LAGGING_PEER_SECONDS else 0
-        for peer in [peer for peer, state in states.items() if not state.damaged]:
-            if (snapshot := (yield from self._download(peer, min_index))) is not None:
+        for peer in snapshot_sources(states, max(min_index, self._recovered.first_index - 1, 1)):
+            if (snapshot := (yield from self._download(peer))) is not None:
                 yield from self._install(snapshot)
                 return True
         return False
@@ -157,10 +158,10 @@ class OfflineRepair:
         request = ReadSnapshotRequest(number=number, offset=offset)
         return (yield from self._runner.ask([peer], SNAPSHOT, request, ReadSnapshotResponse)).get(peer)
 
-    def _download(self, peer: int, min_index: int) -> Steps[Snapshot | None]:
+    def _download(self, peer: int) -> Steps[Snapshot | None]:
         """Stores and verifies a peer's snapshot. Returns None if it is too old, or if the transfer fails."""
         piece = yield from self._read_piece(peer, 0, 0)
-        if piece is None or piece.index < max(min_index, 1) or not self._is_usable(piece.index, piece.term):
+        if piece is None or not self._is_usable(piece.index, piece.term):
             return None
         directory, work = self._config.data_dir / install.PARTIAL, self._runner.work
         map_bytes = map_bytes_for(self._directory, self._config.quota_backend_bytes)

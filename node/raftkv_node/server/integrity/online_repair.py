@@ -21,6 +21,7 @@ from raftkv_node.server.integrity.records import (
     RecordExchange,
     needs_snapshot,
     retry_seconds,
+    snapshot_sources,
 )
 from raftkv_node.server.integrity.report import Report, no_copy
 from raftkv_node.server.integrity.steps import Runner, Steps
@@ -95,7 +96,7 @@ class OnlineRepair:
             if not self._lacks_data():
                 return
             backend, waited_seconds = self._store.backend, self._runner.now - began
-            if all(state.damaged for state in states.values()):
+            if not snapshot_sources(states):
                 # The state in memory may be the last intact copy, so the member keeps running.
                 if waited_seconds >= BLOCKED_SECONDS or len(states) + 1 == len(self._member.configuration.ids):
                     self._report.blocked(no_copy([] if needs_snapshot(backend) else backend.damaged_ids()))

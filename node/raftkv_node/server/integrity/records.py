@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -49,14 +49,18 @@ class RecordExchange:
         self._is_offline = is_offline
         self._serving = 0
 
-    def serve(self, call: Call, request: RecordsRequest, backend: Backend | None) -> Steps[None]:
+    def serve(
+        self, call: Call, request: RecordsRequest, backend: Backend | None, is_disputed: bool = False
+    ) -> Steps[None]:
         """Responds with the intact records of `backend`, which is None if the file cannot be opened."""
         ids = list(request.ids)
         if len(ids) > MAX_REQUEST_IDS or any(len(rid) != len(record_id(0)) for rid in ids):
             return call.error(MALFORMED_REQUEST)
         if self._serving >= MAX_SERVED_REQUESTS:
             return call.error(TOO_MANY_REQUESTS)
-        response = RecordsResponse(offline=self._is_offline)
+        response = RecordsResponse(offline=self._is_offline, disputed=is_disputed)
+        if backend is not None:
+            response.has_checksums, response.snapshot_index = backend.has_checksums, backend.committed_index
         if backend is not None and ids:
             self._serving += 1
             try:
@@ -106,6 +110,15 @@ class RecordExchange:
                 with suppress(ShuttingDown):
                     self._runner.workers.pause(time.monotonic() - began)
         return position
+
+
+def snapshot_sources(states: Mapping[int, RecordsResponse], min_index: int = 0) -> list[int]:
+    """Returns the peers whose snapshot may replace this member's data. None may while their digests differ (D22)."""
+    if any(state.disputed for state in states.values()):
+        return []
+    intact = [peer for peer, state in states.items() if not state.damaged]
+    trusted = [peer for peer in intact if states[peer].has_checksums] or intact
+    return [peer for peer in trusted if states[peer].snapshot_index >= min_index]
 
 
 def needs_snapshot(backend: Backend) -> bool:

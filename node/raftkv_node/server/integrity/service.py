@@ -18,7 +18,7 @@ from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.store.errors import MALFORMED_REQUEST
+from raftkv_node.store.errors import MALFORMED_REQUEST, PERMISSION
 
 
 class Integrity:
@@ -63,12 +63,16 @@ class Integrity:
         self._scrubber.tick(now)
         self._runner.tick(now)
 
-    def handle(self, call: Call, message: bytes, now: float) -> None:
+    def handle(self, call: Call, sender: int, message: bytes, now: float) -> None:
         """Handles a peer's request for one of `PEER_METHODS`."""
         try:
-            if call.method == RECORDS:
+            if sender not in self._member.configuration.ids:  # A link also admits unknown IDs (M4).
+                call.error(PERMISSION)
+            elif call.method == RECORDS:
                 request = peer_pb2.RecordsRequest.FromString(message)
-                self._runner.start(self._exchange.serve(call, request, self._member.store.backend))
+                self._runner.start(
+                    self._exchange.serve(call, request, self._member.store.backend, self._digests.is_disputed)
+                )
             elif call.method == DIGEST:
                 self._runner.start(self._digests.serve(call, peer_pb2.DigestRequest.FromString(message)))
             elif call.method == SNAPSHOT:

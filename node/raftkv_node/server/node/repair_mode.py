@@ -151,7 +151,7 @@ class RepairMode:
         requests, self._peers.requests = self._peers.requests, []
         for request in requests:
             call = PeerCall(request.connection, request.request_id, request.method, self._peers)
-            if request.method != RECORDS:
+            if request.method != RECORDS or request.sender not in self._peers.known:
                 call.error(DAMAGED)
                 continue
             try:

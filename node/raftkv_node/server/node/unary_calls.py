@@ -106,7 +106,7 @@ class UnaryDispatcher:
         for request in requests:
             call = PeerCall(request.connection, request.request_id, request.method, member.peers, request.user)
             if request.method in PEER_METHODS:
-                services.integrity.handle(call, request.message, now)
+                services.integrity.handle(call, request.sender, request.message, now)
                 continue
             if request.method == Method.HASH_KV:
                 services.corruption.handle_hash_request(call, request.message, now)

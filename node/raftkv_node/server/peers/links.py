@@ -82,6 +82,7 @@ class ForwardedRequest(NamedTuple):
     method: int
     message: bytes
     user: str = ""
+    sender: int = 0
 
 
 class ForwardedResponse(NamedTuple):
@@ -529,12 +530,16 @@ class Peers:
         kind = frame[0]
         if kind == FrameKind.REQUEST:
             request_id, method = _REQUEST.unpack_from(frame, 1)
-            self.requests.append(ForwardedRequest(connection, request_id, method, frame[1 + _REQUEST.size :]))
+            self.requests.append(
+                ForwardedRequest(connection, request_id, method, frame[1 + _REQUEST.size :], "", sender)
+            )
         elif kind == FrameKind.USERS:
             at = 1 + _NAME.size + _NAME.unpack_from(frame, 1)[0]
             user = frame[1 + _NAME.size : at].decode(errors="replace")
             request_id, method = _REQUEST.unpack_from(frame, at)
-            self.requests.append(ForwardedRequest(connection, request_id, method, frame[at + _REQUEST.size :], user))
+            self.requests.append(
+                ForwardedRequest(connection, request_id, method, frame[at + _REQUEST.size :], user, sender)
+            )
         elif kind == FrameKind.RESPONSE:
             request_id, status = _RESPONSE.unpack_from(frame, 1)
             self.responses.append(ForwardedResponse(request_id, status, frame[1 + _RESPONSE.size :]))
