@@ -115,12 +115,7 @@ class CombinedNode(LeaseNode):
     def turn(self) -> None:
         """Runs a turn, and schedules the next one for the time at which the node's poll would time out."""
         self.world.starting = self
-        try:
-            self.node.turn()
-        except (Failure, StoreDamaged):
-            if not self._has_found_damage():
-                raise
-            raise CrashError from None
+        self.node.turn()
         if self._has_found_damage():
             self.world.disturb()
         self.schedule_flush()
@@ -229,6 +224,15 @@ class CombinedNode(LeaseNode):
             self._damaged_record = record = backend.read(self.rng.choice(ids)) or b""
             self.world.note(f"{self.id} has a damaged record")
             replace_bytes(self._config.data_dir / BACKEND / DATA_FILE, record, _flipped(record))
+
+    def run_or_restart(self, action: Callable[..., None], *arguments: Any) -> None:
+        """Runs an action. A restart in repair mode becomes a crash."""
+        try:
+            action(*arguments)
+        except (Failure, StoreDamaged):
+            if not (self.up and self._has_found_damage()):
+                raise
+            raise CrashError from None
 
     def _has_found_damage(self) -> bool:
         damage = self.member.store.backend.damage

@@ -13,7 +13,7 @@ excuses errors at healthy members only for `SETTLE_TIMEOUTS` after it begins or 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -29,6 +29,7 @@ from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.snapshots import receiver, sender
 from raftkv_node.store import Store
 from raftkv_node.store.backend import snapshot
+from raftkv_node.store.backend.scrub import find_damage
 
 from tests.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call
 from tests.simulation.combined.configuration import MEDIA, Features
@@ -212,6 +213,9 @@ class CombinedWorld(LeaseWorld):
             self.rng.choice(running).damage_record()
         super().faults()
 
+    def guard(self, node: Any, action: Callable[..., None], *arguments: Any) -> None:
+        super().guard(node, node.run_or_restart, action, *arguments)
+
     def _set_volume(self, node: CombinedNode, fault: str, is_active: bool) -> None:
         if self.faulty:
             self.note(f"{node.id} ({node.medium}): {fault} = {is_active}")
@@ -304,6 +308,8 @@ class CombinedWorld(LeaseWorld):
         self.end_faults()
         for node in self.nodes.values():
             node.is_stalled = node.is_full = False
+            if node.up:
+                find_damage(node.member.store.backend)  # The final comparison reads every record.
         self.wait_for("recovery from the faults", lambda: self.now >= self._settled_at + 3 * self.election_timeout)
         self._is_loading = False
         self.wait_for("end of the calls", lambda: all(call.timeout for call in self._open_calls.values()))
