@@ -8,11 +8,14 @@ purpose, measure with `python -m benchmarks.turn_cost` what it costs, and write 
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Iterator
 from types import FrameType
 from typing import Any
 
 import pytest
+from raftkv_node.server.member import environment
+from raftkv_node.server.node import node
 
 from benchmarks import turn_cost
 
@@ -26,10 +29,19 @@ PUT_OF_MANY = 2_550
 
 @pytest.fixture(scope="module")
 def group() -> Iterator[turn_cost.Group]:
-    with turn_cost.Group() as group:
-        turn_cost.puts(group, 500, 1)
-        turn_cost.puts(group, 2 * turn_cost.KEYS, 1000)  # all keys are there and in order
-        yield group
+    """Five members whose clock stops after the election.
+
+    Tracing is slow. With a running clock, heartbeats and commit notices would add more work the busier the machine is.
+    """
+    stopped_at = 0.0
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (environment, node):
+            patch.setattr(module, "monotonic", lambda: stopped_at or time.monotonic())
+        with turn_cost.Group() as group:
+            stopped_at = time.monotonic()
+            turn_cost.puts(group, 500, 1)
+            turn_cost.puts(group, 2 * turn_cost.KEYS, 1000)  # all keys are there and in order
+            yield group
 
 
 class Counter:
@@ -46,7 +58,7 @@ class Counter:
         sys.settrace(None)
 
     def _called(self, frame: FrameType, _event: str, _argument: Any) -> Any:
-        if frame.f_code.co_filename == turn_cost.__file__:
+        if frame.f_code.co_filename in (turn_cost.__file__, __file__):
             return None
         frame.f_trace_opcodes, frame.f_trace_lines = True, False
         return self._step
@@ -57,9 +69,7 @@ class Counter:
 
 
 def instructions(group: turn_cost.Group, together: int, times: int) -> float:
-    """For a put: one of the cheapest pairs. Followers apply some of a batch with the next one, when they hear of its
-    commit; and on a slow machine most have a tick in them.
-    """
+    """Returns the count per put of the cheapest pair of batches. Followers apply part of a batch with the next one."""
     leader = group.leader
     messages = turn_cost.requests(together * times)
     turn_cost.puts(group, 4 * together, together)  # nothing is left of what others have put
@@ -69,11 +79,11 @@ def instructions(group: turn_cost.Group, together: int, times: int) -> float:
             for first in (at, at + together):
                 group.put(leader, messages[first : first + together])
         counts.append(counter.instructions / (2 * together))
-    return sorted(counts)[len(counts) // 20]
+    return min(counts)
 
 
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="counts CPython's instructions")
-@pytest.mark.parametrize(("together", "times", "measured"), [(1, 200, LONE_PUT), (1000, 10, PUT_OF_MANY)])
+@pytest.mark.parametrize(("together", "times", "measured"), [(1, 40, LONE_PUT), (1000, 4, PUT_OF_MANY)])
 def test_a_put_costs_no_more_instructions_than_it_did(
     group: turn_cost.Group, together: int, times: int, measured: int
 ) -> None:
