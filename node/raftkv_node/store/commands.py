@@ -260,6 +260,8 @@ def level_of(kinds: bytes) -> int:
 
 def check_known(kinds: bytes) -> None:
     """Raises `UnknownCommand` if any kind is from a newer release. Call it before the batch has any effect."""
+    if len(kinds) == 1 and kinds[0] in LEVELS:
+        return  # `translate` builds a table of 256 entries first.
     unknown = kinds.translate(None, _KNOWN)
     if unknown:
         raise UnknownCommand(LOG_COMMAND_DESCRIPTION, f"kind {unknown[0]}")

@@ -145,6 +145,9 @@ def test_a_histogram_counts_with_weights_and_puts_a_bound_into_its_bucket() -> N
     assert histogram.buckets() == [("1.0", 3.0), ("2.0", 4.0), ("+Inf", 6.0)]
     assert histogram.total == 3.0 + 1.5 + 18.0
     assert histogram.count == 6
+    for value in (2.0, 1.0, 9.0, 0.0):
+        histogram.add(value)
+    assert histogram.counts == [5, 2, 3]
 
 
 def test_log_lines_stay_lines() -> None:

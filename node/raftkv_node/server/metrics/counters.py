@@ -26,30 +26,28 @@ BATCH_BUCKETS = tuple(float(2**power) for power in range(13))
 
 
 class Histogram:
-    """A histogram with fixed buckets. An observation costs a binary search and two additions, whatever its weight.
+    """A histogram with fixed buckets. The cost of an observation does not depend on its weight.
 
-    The binary search is written out, because the compiled loop is faster than `bisect_left`, which needs boxed
-    arguments.
+    Consecutive values are usually similar, so the search for a bucket starts at the previous one.
     """
 
-    __slots__ = ("bounds", "counts", "total")
+    __slots__ = ("_bucket", "bounds", "counts", "total")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = list(bounds)
         self.counts = [0] * (len(self.bounds) + 1)
         self.total = 0.0
+        self._bucket = 0
 
     def add(self, value: float, weight: int = 1) -> None:
         """Counts ``weight`` observations of the same value."""
-        bounds = self.bounds
-        low, high = 0, len(bounds)
-        while low < high:
-            middle = (low + high) >> 1
-            if bounds[middle] < value:
-                low = middle + 1
-            else:
-                high = middle
-        self.counts[low] += weight
+        bounds, bucket = self.bounds, self._bucket
+        while bucket and value <= bounds[bucket - 1]:
+            bucket -= 1
+        while bucket < len(bounds) and bounds[bucket] < value:
+            bucket += 1
+        self._bucket = bucket
+        self.counts[bucket] += weight
         self.total += value * weight
 
     @property

@@ -380,7 +380,6 @@ class StateMachine:
         Returns the position of the first command that has not started.
         """
         want_results = results is not None
-        put_as_revision = self.mvcc.put_as_revision
         header = self._header
         heads, suffix = header.field_heads, header.field_suffix
         kinds, payloads = batch.kinds, batch.payloads
@@ -400,7 +399,7 @@ class StateMachine:
                 end = simple_put(payload)
                 if end and (not accounts.enabled or may_put(accounts, self._caller, payload[2:end])):
                     try:
-                        encoded = put_as_revision(payload[2:end], payload[:end], payload[end + 1 :])
+                        encoded = self.mvcc.put_as_revision(payload[2:end], payload[:end], payload[end + 1 :])
                     except EtcdError as exceeded:
                         if results is not None:
                             results.append(exceeded.fresh())
