@@ -246,6 +246,7 @@ GRPC = ("content-type", "application/grpc")
         ([(":method", "PO ST"), SCHEME, PATH], "invalid :method"),
         ([METHOD, (":scheme", "1"), PATH], "invalid :scheme"),
         *(([METHOD, SCHEME, (":path", path)], "invalid :path") for path in ("", "*", "a", "/a b", "/a\n")),
+        *(([METHOD, SCHEME, (":path", f"/{'a' * at} {'a' * (18 - at)}")], "invalid :path") for at in (0, 8, 17)),
         ([*HEAD, PATH], "repeated"),
         *(([*HEAD, (name, "6"), (name, "6")], "repeated") for name in (":authority", "host", "content-length")),
         ([*HEAD, (":authority", "a\r\n")], "control character"),

@@ -61,21 +61,21 @@ impl RequestCheck {
             b":method" => {
                 self.once(METHOD)?;
                 self.is_options = value == b"OPTIONS";
-                require(is_token(value), "invalid :method")
+                require(value == b"POST" || is_token(value), "invalid :method")
             }
             b":scheme" => {
                 self.once(SCHEME)?;
                 let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"+-.".contains(b);
                 let has_letter = value.first().is_some_and(u8::is_ascii_alphabetic);
                 require(
-                    has_letter && value.iter().all(is_allowed),
+                    value == b"http" || (has_letter && value.iter().all(is_allowed)),
                     "invalid :scheme",
                 )
             }
             b":path" => {
                 self.once(PATH)?;
                 self.is_asterisk = value == b"*";
-                let is_visible = value.iter().all(|b| *b > b' ' && *b != 0x7f);
+                let is_visible = all_bytes(value, |b| b > b' ' && b != 0x7f);
                 require(
                     self.is_asterisk || (value.starts_with(b"/") && is_visible),
                     "invalid :path",
@@ -92,6 +92,12 @@ impl RequestCheck {
     fn header(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Malformed> {
         if self.part == Part::PseudoHeaders {
             self.part = Part::Headers;
+        }
+        // Every gRPC call has these two headers. Comparing them is much cheaper than checking each byte.
+        if (name == b"content-type" && value == b"application/grpc")
+            || (name == b"te" && value == b"trailers")
+        {
+            return Ok(true);
         }
         require(
             !name.iter().any(u8::is_ascii_uppercase),
@@ -161,5 +167,15 @@ fn require(condition: bool, otherwise: Malformed) -> Result<(), Malformed> {
 }
 
 fn is_value(value: &[u8]) -> bool {
-    value.iter().all(|b| !b.is_ascii_control() || *b == b'\t')
+    all_bytes(value, |b| !b.is_ascii_control() || b == b'\t')
+}
+
+/// Like `Iterator::all`, but in blocks without branches, which compile to vector instructions.
+fn all_bytes(bytes: &[u8], is_allowed: impl Fn(u8) -> bool) -> bool {
+    const BLOCK_BYTES: usize = 8;
+    let all = |block: &[u8]| block.iter().fold(true, |all, &b| all & is_allowed(b));
+    match bytes.last_chunk::<BLOCK_BYTES>() {
+        Some(last) => all(last) && bytes.chunks_exact(BLOCK_BYTES).all(all),
+        None => all(bytes),
+    }
 }
