@@ -26,7 +26,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.lifecycle import EXIT_FAILED
 from raftkv_node.store.verify import CRASH_SIGNALS
 
-from tests.damage.members import BAD_STRUCTURE, INTACT, NEXT_DAY, Forked, run_member, verify_copy
+from tests.damage.members import INTACT, NEXT_DAY, Forked, run_member, verify_copy
 from tests.damage.workload import Workload
 from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster, wait_until
 from tests.support.store import page_faults
@@ -128,21 +128,20 @@ class Campaign:
         if not is_running:
             victim.start()
 
-    def _await_repair(self) -> int:
-        """Waits until the contents of the file verify, and the member serves all of them."""
+    def _await_repair(self) -> None:
+        """Waits until the file verifies, and the member serves all of its contents."""
         deadline = time.monotonic() + START_SECONDS
         while True:
             for check in self._workload.checks():
                 self._retry(self._victim, check)
-            while (state := self._victim.file_state()) not in (INTACT, BAD_STRUCTURE):
+            while (state := self._victim.file_state()) != INTACT:
                 assert time.monotonic() < deadline, "the member has not repaired its file"
                 self._supervise()
                 if state is not None and self._victim.get("/livez")[0]:
                     self._victim.signal(NEXT_DAY)
                 time.sleep(0.1 if state is None else 0.3)
             if self._victim.running and self._victim.get("/health")[0] == 200:
-                assert state is not None
-                return state
+                return
             assert time.monotonic() < deadline, "the member has not become healthy"
 
     def run_fault(self, number: int) -> list[str]:
@@ -162,18 +161,15 @@ class Campaign:
         elif self._rng.random() < 0.5:
             self._retry(victim, self._rng.choice(self._workload.checks()))
         self._workload.write()
-        is_latent = self._await_repair() == BAD_STRUCTURE
+        self._await_repair()
         counted += ["faults: followed by SIGKILL"] * self._was_killed
         self._kill_at, self._was_killed = math.inf, False
-        if is_latent:  # The next fault needs an intact file. Otherwise a later report would look like a false alarm.
-            self._retry(victim, lambda to: rpc_pb2_grpc.MaintenanceStub(to).Defragment(rpc_pb2.DefragmentRequest()))
-        assert self._await_repair() == INTACT
+        self._await_repair()
         logs = {member.name: member.log_text()[offsets[member.name] :] for member in self._members}
         assert not any("digests differ" in text for text in logs.values()), "the members have diverged"
         text = logs.pop(victim.name)
         assert not any("is damaged" in text for text in logs.values()), "a healthy member has reported damage"
         outcomes = {
-            "all data intact, but LMDB's bookkeeping stayed damaged until a defragmentation": is_latent,
             "repaired after a crash of LMDB": "after a crash" in text,
             "repaired in repair mode": self._restarts,
             "repaired while serving": "is damaged" in text,

@@ -20,7 +20,8 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.backend.install import BACKEND
-from raftkv_node.store.backend.scrub import scrub_step
+from raftkv_node.store.backend.schema import DATA_FILE
+from raftkv_node.store.backend.scrub import CheckCancelled, check_structure, scrub_step
 from raftkv_node.store.encoding import main_of
 
 FILE_NAME: Final = "scrub"
@@ -152,13 +153,22 @@ class Scrubber:
             following, size_bytes = scrub_step(self._member.store.backend, position)
             self._pause(size_bytes)
             if following is None or main_of(following) > self._progress.last_revision:
+                self._check_structure()
                 return None
             position = following
         return position.hex()
 
-    def _pause(self, verified_bytes: int) -> None:
+    def _check_structure(self) -> None:
+        pause = partial(self._pause, 0, is_urgent=True)  # Writes grow the file until the check ends.
+        try:
+            check_structure(self._member.store.backend, self._path.with_name(DATA_FILE), pause)
+        except CheckCancelled as error:
+            message = "skipped the check of the database's structure until the next scrub"
+            self._workers.done.append(partial(self._logger.warn, message, reason=str(error)))
+
+    def _pause(self, verified_bytes: int, is_urgent: bool = False) -> None:
         self.bytes_total += verified_bytes
-        is_late = time.time() - self._progress.started_at > self._interval_seconds / 2
+        is_late = is_urgent or time.time() - self._progress.started_at > self._interval_seconds / 2
         pause_seconds = (LATE_PAUSE_RATIO if is_late else PAUSE_RATIO) * (time.monotonic() - self._step_started_at)
         self._workers.pause(min(pause_seconds, MAX_PAUSE_SECONDS))
         self._step_started_at = time.monotonic()

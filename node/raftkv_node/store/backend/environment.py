@@ -34,6 +34,7 @@ from raftkv_node.store.backend.schema import (
     VERSION_KEY,
     check_version,
 )
+from raftkv_node.store.backend.structure import StructureCheck
 from raftkv_node.store.encoding import MASK64
 from raftkv_node.store.errors import StoreDamaged, StoreError, StoreUnusable
 
@@ -72,12 +73,8 @@ def file_bytes(file: Path) -> int:
 
 def structure_problems(file: Path) -> list[str]:
     """Checks the trees and the free list of a file that no process writes to. This is slow, but cannot crash."""
-    from lmdb import verify
-
-    try:
-        return list(verify.verify(str(file)))  # type: ignore[no-untyped-call, unused-ignore]
-    except verify.VerifyError as error:
-        return [str(error)]
+    with file.open("rb") as opened:
+        return StructureCheck(opened).problems()
 
 
 class Database:
@@ -123,6 +120,8 @@ class Database:
                     readahead=True,
                 )
                 on_error.callback(self.env.close)
+                self.file_status = file.stat()
+                """Identifies the file, whose path may later lead to its replacement."""
                 # Reading beyond the end of the file would raise SIGBUS. Only free pages may be there.
                 is_short = file_bytes(file) < (self.env.info()["last_pgno"] + 1) * self.env.stat()["psize"]
                 if is_short and not (readonly and lock):  # The check requires that no other process writes.

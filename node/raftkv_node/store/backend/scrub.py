@@ -5,16 +5,27 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 
 from __future__ import annotations
 
+import os
+from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 from raftkv_node.store.backend.checksums import FIRST_ID
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.environment import Commit
 from raftkv_node.store.backend.schema import AFTER_LAST_ID
+from raftkv_node.store.backend.structure import StructureCheck
 from raftkv_node.store.errors import StoreDamaged
 
 STEP_RECORDS = 256
 STEP_BYTES = 512 << 10
+MAX_SPARE_BYTES = 256 << 20
+"""LMDB cannot reuse pages during a structure check. The check may grow the file to the size in use plus this amount."""
+META_READ_ATTEMPTS = 16
+
+
+class CheckCancelled(Exception):
+    """A structure check has ended without a result."""
 
 
 def scrub_step(backend: Backend, position: bytes = b"") -> tuple[bytes | None, int]:
@@ -31,6 +42,37 @@ def scrub_step(backend: Backend, position: bytes = b"") -> tuple[bytes | None, i
     records = backend.read_intact(ids, STEP_BYTES)
     following = ids[len(records) - 1] + b"\0" if len(records) < len(ids) or len(ids) == STEP_RECORDS else None
     return following, sum(map(len, filter(None, records)))
+
+
+def check_structure(backend: Backend, path: Path, pause: Callable[[], None]) -> None:
+    """Checks LMDB's trees and free list in the file `path` while commits continue. Raises `CheckCancelled`.
+
+    A read transaction keeps LMDB from overwriting the pages of its commit and of all later ones, except the meta pages.
+    """
+    database, initial_bytes = backend.database, backend.size_bytes
+
+    def require_same_file() -> None:
+        if not os.path.samestat(path.stat(), database.file_status):
+            raise CheckCancelled("the file was replaced")
+
+    def step() -> None:
+        pause()
+        require_same_file()
+        if backend.size_bytes > max(initial_bytes, backend.size_in_use_bytes + MAX_SPARE_BYTES):
+            raise CheckCancelled("concurrent writes would grow the file too much")
+
+    with suppress(StoreDamaged, FileNotFoundError), Commit(database), path.open("rb") as file:
+        require_same_file()
+        for _ in range(META_READ_ATTEMPTS):
+            txn_id = database.env.info()["last_txnid"]
+            meta_pages = os.pread(file.fileno(), 2 * database.env.stat()["psize"], 0)
+            if database.env.info()["last_txnid"] == txn_id:  # The next commit writes only the older meta page.
+                break
+        else:
+            raise CheckCancelled("the meta pages changed during every read")
+        if problems := StructureCheck(file, meta_pages, step).problems():
+            require_same_file()
+            database.damage.found(problems[0])
 
 
 def find_damage(backend: Backend) -> None:

@@ -21,7 +21,7 @@ from raftkv_node.store.backend import scrub
 from raftkv_node.store.encoding import record_id
 
 from tests.support.server.processes import channel, cluster, wait_until
-from tests.support.store.page_faults import replace_bytes
+from tests.support.store.page_faults import PAGE_BYTES, replace_bytes, used_pages
 
 DAY = 86_400
 
@@ -114,6 +114,21 @@ def test_a_pass_finds_damaged_history(harness, data_dir):
     spoil(data_dir, "data.mdb")
     harness.run(DAY)
     assert harness.member.store.backend.damaged_ids() == [record_id(7)]
+
+
+def test_a_damaged_free_list_is_repaired_by_an_idle_member(tmp_path):
+    with cluster(tmp_path, 1, "disk", ("--scrub-interval=1s",)) as running:
+        member = running.leader()
+        put(member, b"value")
+        wait_until("checksums", lambda: member.metric("raftkv_checksums_stored"))
+        wait_until("scrubs", lambda: member.log_text().count("finished a scrub") > 1)
+        with (member.data_dir / "backend" / "data.mdb").open("r+b") as file:
+            pages = used_pages(file.read())
+            file.seek(PAGE_BYTES * next(page for page in pages if pages[page][0] == "free list leaf"))
+            file.write(bytes(PAGE_BYTES))
+        wait_until("repair", lambda: "repaired the database" in member.log_text())
+        assert member.stop() == 0
+    assert cli.main(["verify", str(member.data_dir)]) == 0
 
 
 def test_a_damaged_log_is_reported_at_each_retry_and_makes_the_scrub_overdue(harness, data_dir):
