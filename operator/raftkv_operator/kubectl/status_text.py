@@ -21,6 +21,9 @@ _HEALTHY: Final = {
     "CertificatesReady": "True",
     "MembersUpdated": "True",
     "UpgradeFinal": "True",
+    "DataIntact": "True",
+    "DataConsistent": "True",
+    "DataScrubbed": "True",
 }
 """The status of each condition in a healthy cluster. ``Ready`` and ``Reconciling`` are omitted because they repeat the
 status message. ``Degraded`` is omitted because it repeats the member table."""
