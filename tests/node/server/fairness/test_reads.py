@@ -24,7 +24,7 @@ from raftkv_node.store.mvcc import cursor
 from raftkv_node.store.reads import cold
 
 from tests.support.server.connections import CALLS_PER_CONNECTION
-from tests.support.server.reads import Server
+from tests.support.server.read_path import Server
 
 KEYS = 1000
 VALUE_BYTES = 1000

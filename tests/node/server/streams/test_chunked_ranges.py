@@ -19,7 +19,7 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import commands
 from raftkv_node.store.errors import COMPACTED, TOO_MANY_REQUESTS
 
-from tests.support.server.reads import Server
+from tests.support.server.read_path import Server
 
 KEYS = 1000
 UNREAD = {0: DEFAULT_BUDGET.unread_response_bytes}
