@@ -21,7 +21,7 @@ STEP_READS = 16
 PAGE_NUMBER_BYTES = 8
 
 
-class StructureCheck(verify._Verifier):
+class StructureCheck(verify._Verifier):  # type: ignore[misc, unused-ignore]
     """One check. `meta_pages` replaces the start of a file that is being written. `on_step` may pause or raise."""
 
     def __init__(self, file: BinaryIO, meta_pages: bytes = b"", on_step: Callable[[], None] = lambda: None) -> None:
