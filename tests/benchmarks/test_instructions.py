@@ -86,7 +86,8 @@ class Counted(NodeProcess):
             call_timeout_seconds=60.0,
             seed=7,
         )
-        return build(Target(parse_endpoints(self.endpoint)[0]), plan, size, Shape(PREFIX, KEY_BYTES, VALUE_BYTES))
+        target = Target(parse_endpoints(self.endpoint)[0], timeout_seconds=size.call_timeout_seconds)
+        return build(target, plan, size, Shape(PREFIX, KEY_BYTES, VALUE_BYTES))
 
     def instructions(self, plan: LoadPlan, in_flight: int, calls: int) -> float:
         """Runs a load and returns the instructions per call."""
