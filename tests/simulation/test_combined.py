@@ -16,7 +16,8 @@ from tests.simulation.injected_member_bugs import InjectedBug
 from tests.simulation.soak_runs import Run, play
 from tests.support.combined import coverage
 
-SEEDS = range(20)
+SEEDS = (*range(20), 65)
+"""The last seed draws a small database quota and large values. Few seeds reach the quota."""
 MAX_SEEDS_PER_BUG = 100
 
 
