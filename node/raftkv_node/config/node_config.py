@@ -114,8 +114,8 @@ class NodeConfig:
     memory_limit: int | None
     """None until the process has read its cgroup's limit. 0 means no limit."""
     user_weights: Mapping[str, int]
-    user_write_limits: Mapping[str, int]
     user_rate_limits: Mapping[str, int]
+    user_write_limits: Mapping[str, int]
     operated: bool
     found_anew: FoundAnew | None
     number: int
