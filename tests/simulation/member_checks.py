@@ -209,8 +209,8 @@ class MemberChecks(Checks):
         if log.first_index > 1:
             self.count("recovered without released segments")
         self.state(node)
-        self.count(f"recovered by row {node.member.recovered.row}")
-        if node.member.recovered.torn_tail_bytes:
+        self.count(f"recovered by row {node.member.storage.recovered.row}")
+        if node.member.storage.recovered.torn_tail_bytes:
             self.count("torn tails")
 
     # -- messages ------------------------------------------------------------------------------------------------------

@@ -114,7 +114,7 @@ class Applier:
         self._answers = answers
         self._metrics = metrics
         self._latency = replica.latency
-        self._prefetcher = prefetcher
+        self.prefetcher = prefetcher
         self._clock = clock
         self._count_origin = count_origin
         self._on_new_term = on_new_term
@@ -146,11 +146,11 @@ class Applier:
             resumes = store.paused
             if resumes:
                 self._handle_result(store.resume(), committed_at, listener)
-            elif self._prefetcher.ready(entry):
+            elif self.prefetcher.ready(entry):
                 self._apply(entry, committed_at, listener)
             else:
                 # Prefetch for the following entries during the wait, so that their fetches overlap.
-                self._prefetcher.examine([item for item, _ in islice(committed, 1, MAX_PREFETCH_ENTRIES)], waiting=True)
+                self.prefetcher.examine([item for item, _ in islice(committed, 1, MAX_PREFETCH_ENTRIES)], waiting=True)
                 blocked = True
                 break
             now = self._clock()
@@ -182,7 +182,7 @@ class Applier:
             store.apply_empty(entry.index, entry.term)
             self._on_new_term(entry.term)
             return
-        needs, fetched = self._prefetcher.take(entry)
+        needs, fetched = self.prefetcher.take(entry)
         decoded = needs.decoded if needs is not None else None
         origin, first_seq = commands.origin_of(entry.data)
         proposal = self._writes.find(first_seq) if origin == self._own_id else None

@@ -130,9 +130,9 @@ class Writes:
         self._timeout = timeout_seconds
         self._next_seq = first_seq
         self._queue: deque[Group] = deque()
-        self._waiting_bytes = 0
         self.waiting = 0
-        """Number of requests that are not proposed yet."""
+        self.waiting_bytes = 0
+        """The number and the total size of the requests that are not proposed yet."""
         self._in_flight: dict[int, Proposal] = {}
         self.pending = 0
         """Number of requests that are proposed but not answered."""
@@ -149,11 +149,6 @@ class Writes:
         self._copies_expire_at = 0.0
 
     @property
-    def waiting_bytes(self) -> int:
-        """Total size of the requests that are not proposed yet."""
-        return self._waiting_bytes
-
-    @property
     def entries_in_flight(self) -> int:
         """Number of proposals that are not settled."""
         return len(self._in_flight)
@@ -167,15 +162,15 @@ class Writes:
         """Queues writes of one kind and caller. Returns errors for those that do not fit in the queue."""
         capacity = self.limits.max_waiting_requests - self.waiting
         refused: Errors = []
-        if len(call_ids) > capacity or self._waiting_bytes > self.limits.max_waiting_bytes:
-            capacity = 0 if self._waiting_bytes > self.limits.max_waiting_bytes else max(0, capacity)
+        if len(call_ids) > capacity or self.waiting_bytes > self.limits.max_waiting_bytes:
+            capacity = 0 if self.waiting_bytes > self.limits.max_waiting_bytes else max(0, capacity)
             refused = [(call_id, TOO_MANY_REQUESTS) for call_id in call_ids[capacity:]]
             self._count_rejected(call_ids[capacity:], caller)
             call_ids, payloads = call_ids[:capacity], payloads[:capacity]
         if call_ids:
             self._queue.append((kind, call_ids, payloads, now, caller))
             self.waiting += len(call_ids)
-            self._waiting_bytes += bytes_of(payloads)
+            self.waiting_bytes += bytes_of(payloads)
         return refused
 
     def _count_rejected(self, call_ids: list[int], caller: bytes) -> None:
@@ -190,7 +185,7 @@ class Writes:
                 continue
             left = [(item, payload) for item, payload in zip(ids, payloads, strict=True) if item not in call_ids]
             self.waiting -= len(ids) - len(left)
-            self._waiting_bytes -= bytes_of(payloads) - sum(len(payload) for _, payload in left)
+            self.waiting_bytes -= bytes_of(payloads) - sum(len(payload) for _, payload in left)
             if left:
                 kept.append((kind, [item for item, _ in left], [payload for _, payload in left], arrived, caller))
         self._queue = kept
@@ -265,7 +260,7 @@ class Writes:
             self.waiting -= number
             taken = bytes_of(group)
             size -= taken
-            self._waiting_bytes -= taken
+            self.waiting_bytes -= taken
         proposal = Proposal(self._next_seq, call_ids, b"".join(kinds), payloads, received)
         proposal.proposed = now
         proposal.requests = waiting_before - self.waiting
@@ -305,7 +300,7 @@ class Writes:
         for group in reversed(proposal.groups()):
             self._queue.appendleft(group)
             self.waiting += len(group[1])
-            self._waiting_bytes += bytes_of(group[2])
+            self.waiting_bytes += bytes_of(group[2])
 
     def passed(self, index: int, term: int) -> Errors:
         """Records an applied entry, and requeues the proposals from earlier terms, which are now known to be lost.
@@ -340,7 +335,7 @@ class Writes:
             _, call_ids, payloads, _, caller = self._queue.popleft()
             self._count_rejected(call_ids, caller)
             self.waiting -= len(call_ids)
-            self._waiting_bytes -= bytes_of(payloads)
+            self.waiting_bytes -= bytes_of(payloads)
             errors += [(call_id, TIMEOUT if has_leader else TIMEOUT_LEADER_FAILURE) for call_id in call_ids]
         if now > self._copies_expire_at:
             self.may_copy = False
@@ -353,7 +348,7 @@ class Writes:
         """Removes all queued and in-flight writes at shutdown, and returns `error` for each."""
         errors: Errors = [(call_id, error) for _, call_ids, _, _, _ in self._queue for call_id in call_ids]
         self._queue.clear()
-        self.waiting = self._waiting_bytes = 0
+        self.waiting = self.waiting_bytes = 0
         for first_seq in list(self._in_flight):
             errors += self.refused(first_seq, error)
         return errors

@@ -51,10 +51,10 @@ class ConfigurationTracker:
         self._raft = raft
         self._admission = admission
         self._peers = peers
-        self._level_file = level_file
+        self.level_file = level_file
         self._logger = logger
         self._on_removed = on_removed
-        self._removed: frozenset[int] = frozenset()
+        self.last_committed = Configuration()
         self._just_removed: frozenset[int] = frozenset()
         """Newly removed members. Their connections stay open until the next tick, because a client may have asked one
         of them for its own removal and still waits for the response."""
@@ -99,11 +99,11 @@ class ConfigurationTracker:
 
     def committed(self, configuration: Configuration) -> None:
         """Acts on the parts of a configuration that are irreversible once committed: removals and the feature level."""
-        removed = configuration.removed
-        if removed != self._removed:
-            self._just_removed |= removed - self._removed
+        removed, removed_before = configuration.removed, self.last_committed.removed
+        self.last_committed = configuration
+        if removed != removed_before:
+            self._just_removed |= removed - removed_before
             self._admission.forget(removed)
-            self._removed = removed
             if self._own_id in removed:
                 self._on_removed()
         self.update_feature_level(configuration)
@@ -125,4 +125,4 @@ class ConfigurationTracker:
         self._logger.info(
             "using the feature level of the cluster", reached=level, oldest_release=FIRST_RELEASE.get(level, "unknown")
         )
-        self._level_file.raised(level)
+        self.level_file.raised(level)

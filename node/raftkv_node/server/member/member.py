@@ -114,27 +114,21 @@ class Member:
     ) -> None:
         """Opens the log and the store. Their errors are raised before anything is changed or sent."""
         environment = environment or MemberEnvironment()
-        self._environment = environment
         self.clock = environment.clock
         self.random = environment.random
         self.config = config
         self.identity = identity
         self._identity_lock = threading.Lock()
         self.metrics = metrics
-        self._workers = workers
         self._transport = transport
         self._logger = logger
         self._publish_at = 0.0
         self._own_attributes = rpc_pb2.Member(
             ID=identity.member_id, name=config.name, clientURLs=config.client_urls
         ).SerializeToString(deterministic=True)
-        self._committed: Configuration | None = None
         self._opened = False
-        self._awaits_auth = False
-        self._awaits_auth_read_from: bytes | None = None
-        self._last_leader = 0
-        self.had_leader = False
-        """Whether this member has known a leader at any time since it started."""
+        self.last_leader_id = 0
+        """The current leader or, if none is known, the previous one. 0 until the first leader since the start."""
         self._commit_sent = 0
         self.send_commit_at: float | None = None
         """Time at which to send the commit index to members that have no waiting clients. None if nothing is due."""
@@ -147,17 +141,19 @@ class Member:
             self._generations_stored,
             lambda reason: logger.warn("cannot save the log generations of other members", reason=reason),
         )
-        self._level_file = FeatureLevelFile(config.data_dir, workers, logger)
+        level_file = FeatureLevelFile(config.data_dir, workers, logger)
         self.storage = MemberStorage(config, identity, environment, metrics, logger)
         self.log = self.storage.log
         if self.log.on_durable is None:
             self.log.on_durable = lambda _lsn: transport.wake()
         self.store = self.storage.store
-        self.recovered = self.storage.recovered
         self.quota = Quota(self.store, logger)
-        self._build_consensus(initial_configuration, peer_generations, tls)
+        self._build_consensus(environment, workers, initial_configuration, peer_generations, tls)
+        self._tracker = ConfigurationTracker(
+            config, identity.member_id, self.raft, self.admission, self.peers, level_file, logger, self.was_removed
+        )
         self._build_membership()
-        self._build_write_path(answers)
+        self._build_write_path(environment, workers, answers)
         self._retention.release()
         self._tracker.changed(self.raft.configuration, self.identity)
         self._tracker.update_feature_level(self.raft.committed_configuration[1])
@@ -166,14 +162,19 @@ class Member:
         self.admission.check_gate(self.clock())
 
     def _build_consensus(
-        self, initial_configuration: Configuration, peer_generations: PeerGenerations, tls: PeerTls | None
+        self,
+        environment: MemberEnvironment,
+        workers: Workers,
+        initial_configuration: Configuration,
+        peer_generations: PeerGenerations,
+        tls: PeerTls | None,
     ) -> None:
         """Creates the Raft core, the peer connections and the snapshot transfer components."""
-        config, identity, environment = self.config, self.identity, self._environment
+        config, identity = self.config, self.identity
         self._initial_configuration = initial_configuration.encode()
         self.raft = environment.create_raft(
             raft_config(identity.member_id, config.election_ticks, config.pre_vote, environment.random.randint),
-            initial_state(self.recovered, self.log, self.store, initial_configuration),
+            initial_state(self.storage.recovered, self.log, self.store, initial_configuration),
         )
         self.admission = Admission(
             identity,
@@ -181,11 +182,11 @@ class Member:
             gate_timeout_seconds=config.newest_disk_patience,
             peer_generations=peer_generations,
             log=self.log,
-            recovered=self.recovered,
+            recovered=self.storage.recovered,
             raft=self.raft,
             host=self,
             clock=self.clock,
-            workers=self._workers,
+            workers=workers,
             logger=self._logger,
         )
         self.store.set_term(self.raft.term)
@@ -197,23 +198,13 @@ class Member:
         )
         self.pending_requests = PendingRequests(self.peers)
         self.replica = environment.create_replica(
-            self.raft, self.log, self.peers, self._workers, self.metrics, self._transport.flush
+            self.raft, self.log, self.peers, workers, self.metrics, self._transport.flush
         )
-        self.snapshot_sender = SnapshotSender(self.raft, self._workers, self.metrics, self._logger, self._open_source)
-        self.admin_reads = AdminReads(self._workers, self.log, self._open_source, identity.cluster_id)
-        self.snapshot_receiver = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self.storage)
+        self.snapshot_sender = SnapshotSender(self.raft, workers, self.metrics, self._logger, self._open_source)
+        self.admin_reads = AdminReads(workers, self.log, self._open_source, identity.cluster_id)
+        self.snapshot_receiver = SnapshotReceiver(self.raft, workers, self.metrics, self._logger, self.storage)
         self._retention = LogRetention(
             config, self.log, self.store, self.replica, self.snapshot_sender, self.snapshot_receiver, environment.files
-        )
-        self._tracker = ConfigurationTracker(
-            config,
-            identity.member_id,
-            self.raft,
-            self.admission,
-            self.peers,
-            self._level_file,
-            self._logger,
-            self.was_removed,
         )
 
     def _build_membership(self) -> None:
@@ -241,9 +232,9 @@ class Member:
             return self.config.finalize_upgrade_after
         return settings(self.raft.configuration.settings).finalize_after_seconds or None
 
-    def _build_write_path(self, answers: Responses) -> None:
+    def _build_write_path(self, environment: MemberEnvironment, workers: Workers, answers: Responses) -> None:
         """Creates the components that propose and apply commands, and those that wait for them."""
-        config, store, metrics, environment = self.config, self.store, self.metrics, self._environment
+        config, store, metrics = self.config, self.store, self.metrics
         timeout = config.request_timeout_seconds
         self.writes = Writes(environment.random.randrange(1, 1 << 63), environment.write_limits(config), timeout)
         self.memory = MemoryBudget.for_limit(config.memory_limit)
@@ -266,7 +257,6 @@ class Member:
             tick_seconds=config.heartbeat_interval / 1000,
             election_seconds=config.election_timeout / 1000,
         )
-        self.prefetcher = Prefetcher(self.identity.member_id, store, self.writes, self._workers, self.clock)
         self.applier = Applier(
             self.identity.member_id,
             store=store,
@@ -274,7 +264,7 @@ class Member:
             writes=self.writes,
             answers=answers,
             metrics=metrics,
-            prefetcher=self.prefetcher,
+            prefetcher=Prefetcher(self.identity.member_id, store, self.writes, workers, self.clock),
             count_origin=self.transfers.origins.add,
             on_new_term=self._on_new_term,
             clock=self.clock,
@@ -295,7 +285,7 @@ class Member:
     @property
     def recorded_feature_level(self) -> int:
         """The level that the data directory records, and whose formats its files may have (L6)."""
-        return self._level_file.level
+        return self._tracker.level_file.level
 
     @property
     def opened(self) -> bool:
@@ -306,20 +296,14 @@ class Member:
         if not self._opened:
             configuration = self.raft.configuration
             if self.config.operated:
-                configuration = Configuration.decode(self.store.configuration or self._initial_configuration)
+                configuration = Configuration.decode(self.applied_configuration)
             self._opened = settings(configuration.settings).opened
         return self._opened
 
     @property
-    def awaits_auth(self) -> bool:
-        """Whether client calls require the admin token, according to the applied state (M2)."""
-        if not self.config.operated or self.store.accounts.enabled:
-            return False
-        encoded = self.store.configuration or self._initial_configuration
-        if encoded is not self._awaits_auth_read_from:  # cached, because this is read for every batch of calls
-            self._awaits_auth = settings(Configuration.decode(encoded).settings).awaits_auth
-            self._awaits_auth_read_from = encoded
-        return self._awaits_auth
+    def applied_configuration(self) -> bytes:
+        """The encoded Raft configuration as of the applied index."""
+        return self.store.configuration or self._initial_configuration
 
     @property
     def leader_id(self) -> int:
@@ -328,7 +312,7 @@ class Member:
 
     @property
     def is_voter(self) -> bool:
-        return self.configuration.is_voter(self.identity.member_id)
+        return self.raft.configuration.is_voter(self.identity.member_id)
 
     @property
     def is_standby(self) -> bool:
@@ -436,7 +420,7 @@ class Member:
 
     def step(self, messages: Sequence[Message]) -> None:
         """Passes messages from admitted peers to the Raft core. Drops them until this member may take part (M5)."""
-        if messages and self.may_vote:
+        if messages and self.admission.may_vote:
             self.replica.step(messages)
 
     def tick(self, now: float) -> None:
@@ -463,7 +447,7 @@ class Member:
         self.storage.log_alarm_changes()
         if self.storage.volatile:
             self.storage.adjust_drain(self.raft, self.peers.connected)
-        self._level_file.write()
+        self._tracker.level_file.write()
         self.quota.check()
         if self.leader_id:
             self.alarms.tick(now, self.feature_level, self.raft.is_leader, self.peers.connected)
@@ -569,7 +553,7 @@ class Member:
 
     def _handle_ready(self, ready: Ready, now: float) -> None:
         """Handles the parts of a `Ready` other than log writes and ordinary messages."""
-        self.prefetcher.examine(ready.entries)
+        self.applier.prefetcher.examine(ready.entries)
         if ready.soft_state is not None:
             self._leader_may_have_changed(ready.soft_state, now)
         if ready.configuration is not None:
@@ -590,8 +574,7 @@ class Member:
             else:
                 self.snapshot_sender.handle_response(message, now)
         committed = self.raft.committed_configuration[1]
-        if committed is not self._committed:
-            self._committed = committed
+        if committed is not self._tracker.last_committed:
             self._tracker.committed(committed)
 
     def _on_new_term(self, term: int) -> None:
@@ -624,15 +607,13 @@ class Member:
         is_leader = raft.is_leader
         self._proposer.leader_rejects = False
         if state.leader_id:
-            if self._last_leader != state.leader_id:
-                self._last_leader = state.leader_id
-                self.had_leader = True
+            if self.last_leader_id != state.leader_id or self._leader_lost_at is not None:
+                self.last_leader_id = state.leader_id
                 self.writes.fastest_commit_seconds = 0.0
                 self.metrics.leader_changes += 1
                 self._logger.info("the leader changed", id=format_id(state.leader_id), term=state.term, own=is_leader)
             self._leader_lost_at = None
         elif self._leader_lost_at is None:
-            self._last_leader = 0
             self._leader_lost_at = now
             self._logger.warn("no leader", term=state.term)
 

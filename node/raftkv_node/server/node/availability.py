@@ -22,11 +22,13 @@ from raftkv_node.api.methods import (
     Method,
 )
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft import Configuration
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import START
 from raftkv_node.server.fairness.queues import FairQueue
 from raftkv_node.server.member.member import Member
+from raftkv_node.server.membership.members import settings
 from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.responses import Fail
@@ -53,6 +55,9 @@ class Availability:
         self._for_level = FairQueue(node.queues, START, max_bytes, self._drop, timeout)
         self._level = 0
         """The feature level at the last `release`."""
+        self._configuration = b""
+        self._auth_is_required = False
+        """The setting `awaits_auth` of `_configuration`. It is cached, because every batch of calls needs it."""
 
     def admit(self, calls: Calls) -> bool:
         """Removes the calls that must wait or are rejected. Returns True if any call remains."""
@@ -78,13 +83,21 @@ class Availability:
             elif refusal is not REPLICA_LOADING or method != Method.AUTHENTICATE:
                 return self._reject(calls, refusal)
         assert member is not None  # a node without an identity always has a refusal
-        if member.awaits_auth and method != Method.AUTHENTICATE:  # a login only reports that auth is disabled
+        # A login needs no admin token, because it only reports that auth is disabled.
+        if node.config.operated and self._awaits_auth(member) and method != Method.AUTHENTICATE:
             self._reject_each(calls, partial(self._unless_operator, AWAITS_AUTH))
         if not member.leader_id and not node.is_starting(calls.received_at):
             self._reject_each(calls, _error_without_leader)
         if member.is_learner and method not in (Method.STATUS, Method.SNAPSHOT):
             self._reject_each(calls, _error_of_learner)
         return bool(calls.call_ids)
+
+    def _awaits_auth(self, member: Member) -> bool:
+        """Whether client calls require the admin token, according to the applied state (M2)."""
+        if (encoded := member.applied_configuration) is not self._configuration:
+            self._auth_is_required = settings(Configuration.decode(encoded).settings).awaits_auth
+            self._configuration = encoded
+        return self._auth_is_required and not member.store.accounts.enabled
 
     def release(self, now: float, resume: Callable[[Calls], None]) -> None:
         """Resumes the calls whose wait is over."""

@@ -159,7 +159,7 @@ class Node(NodeState):
         )
         self.member, self.frontend, self._member_since = member, frontend, monotonic()
         self._update_common_names()
-        recovered = member.recovered
+        recovered = member.storage.recovered
         self.logger.info(
             "recovered the log of this member",
             id=format_id(self.identity.member_id),

@@ -239,9 +239,9 @@ def _log(values: Values, member: Member) -> None:
             "adr_generation": float(stats["generation"]),
             "adr_unsafe_shutdown_count": float(stats["unsafe_shutdowns"]),
             "adr_media_badblocks": float(stats["bad_sectors"]),
-            "adr_recovery_replayed_entries": float(member.recovered.replayed),
-            "adr_recovery_duration_seconds": member.recovered.duration_seconds,
-            "adr_recovery_torn_tail_bytes": float(member.recovered.torn_tail_bytes),
+            "adr_recovery_replayed_entries": float(member.storage.recovered.replayed),
+            "adr_recovery_duration_seconds": member.storage.recovered.duration_seconds,
+            "adr_recovery_torn_tail_bytes": float(member.storage.recovered.torn_tail_bytes),
         }
     )
     values.update(
@@ -306,7 +306,7 @@ def _store(values: Values, member: Member, hub: WatchHub) -> None:
     values["etcd_debugging_server_lease_expired_total"] = float(member.lessor.expired_total)
     values["etcd_debugging_mvcc_events_total"] = float(hub.events_total)
     values["raftkv_apply_cache_misses_total"] = float(store.cache_misses_total)
-    values["raftkv_apply_fetched_records_total"] = float(member.prefetcher.fetched_total)
+    values["raftkv_apply_fetched_records_total"] = float(member.applier.prefetcher.fetched_total)
 
 
 def _prefixes(values: Values, stats: dict[bytes, PrefixStats]) -> None:
