@@ -8,7 +8,7 @@ waiting calls loses its newest call. Failures are not counted, and no user is ev
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -40,9 +40,14 @@ class PasswordQueue:
     """The calls that wait for bcrypt. All methods run on the event loop thread."""
 
     def __init__(
-        self, workers: Workers, count_rejected: Callable[[str], None], max_waiting_calls: int = MAX_WAITING_CALLS
+        self,
+        workers: Workers,
+        count_rejected: Callable[[str], None],
+        cancelled: Container[int],
+        max_waiting_calls: int = MAX_WAITING_CALLS,
     ) -> None:
         self._count_rejected = count_rejected
+        self._cancelled = cancelled
         self._workers = workers
         self._max_waiting_calls = max_waiting_calls
         self._hosts: dict[str, _Host] = {}
@@ -57,7 +62,9 @@ class PasswordQueue:
         return len(self._places)
 
     def submit(self, call: ClientCall, user: str, prepare: Prepare) -> None:
-        """Queues a call that concerns the password of `user`."""
+        """Queues a call that concerns the password of `user`, unless it was cancelled during an earlier wait."""
+        if call.call_id in self._cancelled:
+            return
         host = self._hosts.setdefault(call.host, _Host())
         host.users.setdefault(user, {})[call.call_id] = (call, prepare)
         host.waiting += 1

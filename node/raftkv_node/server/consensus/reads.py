@@ -14,7 +14,7 @@ from __future__ import annotations
 import struct
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Final
@@ -44,7 +44,7 @@ class _Group:
     request_bytes: int
     started: float = 0.0
     wait_until: float = 0.0
-    context: bytes = field(default=b"")
+    context: bytes = b""
     """The context of the latest attempt."""
 
 
@@ -68,6 +68,8 @@ class Reads:
         self._confirmed: list[tuple[int, int, _Group]] = []
         self.waiting = 0
         """Number of reads that are not served yet."""
+        self.rejected: dict[str | int, int] = {}
+        """The calls that found the queue full, by client. `Frontend` moves them to the metrics."""
         self.failures = 0
         self.slow = 0
 
@@ -75,10 +77,11 @@ class Reads:
         """Whether requests of this size exceed the queue's limit, so that `add` needs to know their client."""
         return self._waiting_bytes > 0 and self._waiting_bytes + request_bytes > self._max_waiting_bytes
 
-    def add(self, resume: Resume, now: float, request_bytes: int = 0, client: str | int = "") -> None:
-        """Queues a read that holds requests of `request_bytes`. Fails it immediately if its client has no space."""
+    def add(self, resume: Resume, now: float, request_bytes: int = 0, client: str | int = "", calls: int = 1) -> None:
+        """Queues a read for `calls` requests that total `request_bytes`. Fails it if its client has no space."""
         needs_reserve = request_bytes > 0 and self.needs_reserve(request_bytes)
         if self.waiting >= MAX_WAITING_READS or (needs_reserve and not self._reserve(client, request_bytes)):
+            self.rejected[client] = self.rejected.get(client, 0) + calls
             resume(TOO_MANY_REQUESTS)
             return
         if needs_reserve:

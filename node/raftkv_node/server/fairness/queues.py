@@ -1,4 +1,4 @@
-"""The bounded queue in which all client requests wait. It owns their accounting, expiry, cancellation and metrics.
+"""The bounded queue in which requests wait for their share. It owns accounting, expiry, cancellation and metrics.
 
 Clients are served in the order of the cost that they have caused (start-time fair queueing). Each client has a FIFO
 queue and a usage, which is the cost charged to it divided by its weight. The next item belongs to the waiting client
@@ -25,6 +25,8 @@ from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdEr
 
 CALL_BYTES: Final = 512
 """Estimated memory of a waiting call, without its request."""
+MAX_CANCELLED_CALLS: Final = 4096
+"""Number of cancelled calls that are remembered after a tick, because they may still wait for the read index."""
 QUEUE_NAMES: Final = (START, "writes", "reads", "workers", RATE_LIMIT, MEMORY)
 """The values of the metric label `queue`."""
 
@@ -60,13 +62,16 @@ class Queues:
         """The number of the current turn. A call counts as delayed if it leaves its queue in a later turn."""
         self.lock = RLock()
         """Guards the queues from which worker threads take items."""
+        self.cancelled: Final[dict[int, None]] = {}
+        """The calls that their clients have cancelled recently, oldest first."""
 
     def cancel(self, call_ids: set[int]) -> None:
         """Ensures that no queue returns these calls, which their clients have cancelled."""
         with self.lock:
+            self.cancelled.update(dict.fromkeys(call_ids))
             for queue in self.all:
                 if queue.length or queue.held:
-                    queue.cancelled |= call_ids
+                    queue.may_hold_cancelled = True
 
     def tick(self, now: float) -> None:
         """Removes the expired and the cancelled calls, and updates the gauge of waiting requests."""
@@ -75,6 +80,9 @@ class Queues:
             for queue in self.all:
                 queue.tick(now)
                 waiting[queue.name] += queue.length + len(queue.held)
+            if len(self.cancelled) > MAX_CANCELLED_CALLS:
+                for call_id in list(self.cancelled)[:-MAX_CANCELLED_CALLS]:
+                    del self.cancelled[call_id]
         self.clients.metrics.waiting_requests = waiting
 
     def abandon(self, error: EtcdError) -> None:
@@ -115,8 +123,8 @@ class FairQueue(Generic[Item]):
         """Number of waiting calls."""
         self.held: dict[int, Item] = {}
         """The items that were passed to `hold`, by call ID. `length` does not include them."""
-        self.cancelled: set[int] = set()
-        """The calls that were cancelled since the last tick. A scan for them in every turn would cost too much."""
+        self.may_hold_cancelled = False
+        """Whether calls were cancelled since the last tick. A scan for them in every turn would cost too much."""
         queues.all.append(self)
 
     def push(self, client: Client, item: Item, request_bytes: int = 0) -> bool:
@@ -151,7 +159,7 @@ class FairQueue(Generic[Item]):
         """Removes and returns the next item, or returns None if only `excluded` clients are waiting."""
         while (item := self._next(excluded)) is not None:
             self._count(item, -len(item.call_ids))
-            if self.cancelled and not self._drop_cancelled(item):
+            if self.may_hold_cancelled and not self._drop_cancelled(item):
                 self._fail(item, REQUEST_CANCELED)
                 continue
             if 0 <= item.queued_in_turn < self.queues.turn:
@@ -167,7 +175,7 @@ class FairQueue(Generic[Item]):
 
     def tick(self, now: float) -> None:
         """Removes the expired and the cancelled calls, and forgets the clients that neither wait nor owe anything."""
-        if self.cancelled or self.held or (self.length and self._timeout_seconds < math.inf):
+        if self.may_hold_cancelled or self.held or (self.length and self._timeout_seconds < math.inf):
             self.remove(now - self._timeout_seconds, TIMEOUT)
         if self.length:
             served = self._served_usage
@@ -180,14 +188,14 @@ class FairQueue(Generic[Item]):
     def remove(self, received_until: float, error: EtcdError) -> None:
         """Removes the cancelled calls, and fails the calls that were received up to a time with `error`."""
         for call_id, item in list(self.held.items()):
-            if call_id in self.cancelled or item.received_at <= received_until:
+            if call_id in self.queues.cancelled or item.received_at <= received_until:
                 self.push_front(self.take_held(call_id))
         failed: list[tuple[Item, EtcdError]] = []
         for items in self._items.values():
             for _ in range(len(items)):
                 item = items.popleft()
                 self._count(item, -len(item.call_ids))
-                if self.cancelled and not self._drop_cancelled(item):
+                if self.may_hold_cancelled and not self._drop_cancelled(item):
                     failed.append((item, REQUEST_CANCELED))
                 elif item.received_at <= received_until:
                     self._clients.count_rejected(item.client, self._reason, len(item.call_ids))
@@ -195,13 +203,13 @@ class FairQueue(Generic[Item]):
                 else:
                     items.append(item)
                     self._count(item, len(item.call_ids))
-        self.cancelled.clear()
+        self.may_hold_cancelled = False
         for item, reason in failed:
             self._fail(item, reason)
 
     def _drop_cancelled(self, item: Item) -> bool:
         """Removes an item's cancelled calls. If all are cancelled, leaves the item unchanged and returns False."""
-        kept = [at for at, call_id in enumerate(item.call_ids) if call_id not in self.cancelled]
+        kept = [at for at, call_id in enumerate(item.call_ids) if call_id not in self.queues.cancelled]
         if 0 < len(kept) < len(item.call_ids):
             item.keep(kept)
         return bool(kept)

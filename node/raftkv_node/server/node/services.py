@@ -46,7 +46,8 @@ class Services:
         config, multi_step_calls = member.config, frontend.multi_step_calls
         self._metrics = member.metrics
         self.auth_gate = AuthGate(member, admin_token, answers.fail, signer)
-        self.passwords = PasswordQueue(workers, partial(frontend.scheduler.clients.count_rejected, reason=FAIR_SHARE))
+        count_rejected = partial(frontend.scheduler.clients.count_rejected, reason=FAIR_SHARE)
+        self.passwords = PasswordQueue(workers, count_rejected, frontend.scheduler.queues.cancelled)
         self.cluster = ClusterService(config, member)
         self.maintenance = MaintenanceService(config, member, workers, logger)
         self.snapshot_save = SnapshotService(config.data_dir, member, multi_step_calls, workers, logger)

@@ -103,9 +103,8 @@ class AuthGate:
         if denied:
             waiting = calls.part(denied)
             self._waiting.update(waiting.call_ids)
-            self._member.reads.add(
-                partial(self._caught_up, waiting, resume), calls.received_at, bytes_of(waiting.messages)
-            )
+            caught_up = partial(self._caught_up, waiting, resume)
+            self._member.reads.add(caught_up, calls.received_at, bytes_of(waiting.messages), calls=len(denied))
         allowed = []
         for user, positions in by_user.items():
             part = calls if len(positions) == len(calls.call_ids) else calls.part(positions)

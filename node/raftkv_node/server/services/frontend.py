@@ -8,6 +8,7 @@ from typing import Any, Final
 from raftkv_node.api.errors import NO_LEADER, STOPPED, TIMEOUT, TIMEOUT_LEADER_FAILURE
 from raftkv_node.server.consensus.applier import Listener
 from raftkv_node.server.consensus.timestamps import NO_MEMBER
+from raftkv_node.server.fairness.clients import MEMORY
 from raftkv_node.server.fairness.queues import Queues
 from raftkv_node.server.fairness.rate_limits import RateLimits
 from raftkv_node.server.fairness.scheduler import Scheduler
@@ -81,6 +82,9 @@ class Frontend(Listener):
         """Runs the periodic work of the member and of its clients' streams."""
         member = self._member
         member.tick(now)
+        while member.reads.rejected:
+            client, calls = member.reads.rejected.popitem()
+            self.scheduler.clients.count_rejected(client, MEMORY, calls)
         self.scheduler.tick(now, member.store.revision)
         self._worker_reads.advance()
         self.keep_alives.tick(now)

@@ -114,7 +114,8 @@ class KVService:
             return
         queue, size_bytes = self._member.reads, bytes_of(calls.messages)
         if not queue.needs_reserve(size_bytes):
-            queue.add(partial(self._reads.add, calls, linearizable), calls.received_at, size_bytes)
+            resume = partial(self._reads.add, calls, linearizable)
+            queue.add(resume, calls.received_at, size_bytes, calls.user, len(linearizable))
             return
         positions = {call_id: at for at, call_id in enumerate(calls.call_ids)}
         for read in linearizable:

@@ -12,13 +12,12 @@ from typing import Final, final
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
-from raftkv_node.server.fairness.clients import MEMORY
 from raftkv_node.server.fairness.queues import FairQueue, Queues, Waiting
 from raftkv_node.server.metrics.counters import READ_STAGES
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.worker_reads import SMALL_RESPONSE_BYTES, WorkerReads
 from raftkv_node.store.auth.checks import authorize_read
-from raftkv_node.store.errors import REPLICA_LOADING, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.errors import REPLICA_LOADING, REQUEST_CANCELED, EtcdError
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.store import Store
 
@@ -56,6 +55,7 @@ class ReadService:
     def __init__(self, store: Store, queues: Queues, worker_reads: WorkerReads, answers: Responses) -> None:
         self._store = store
         self._clients = queues.clients
+        self._cancelled = queues.cancelled
         self._worker_reads = worker_reads
         self._answers = answers
         self._arrived: deque[_Reads] = deque()
@@ -71,8 +71,6 @@ class ReadService:
         """Queues reads that are serializable or whose read index is applied, or fails them if `error` is set."""
         batch = _Reads(calls, reads)
         if error is not None:
-            if error is TOO_MANY_REQUESTS:  # The queue for the read index has no metrics.
-                self._clients.count_rejected(calls.user, MEMORY, len(reads))
             self._fail(batch, error)
         else:
             self._clients.metrics.stage_times.note(batch.call_ids, READ_STAGES, [calls.received_at, monotonic()])
@@ -127,6 +125,8 @@ class ReadService:
                 break
             started += 1
             try:
+                if self._cancelled and call_id in self._cancelled:
+                    raise REQUEST_CANCELED.fresh()
                 if store.follows and store.following.loading:  # Loading began while the read was waiting.
                     raise REPLICA_LOADING.fresh()
                 if store.accounts.enabled:

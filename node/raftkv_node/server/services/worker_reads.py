@@ -12,7 +12,6 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -40,8 +39,6 @@ MAX_WAITING_BYTES: Final = 4 << 20
 MAX_WAIT_SECONDS: Final = 30.0
 """Limits for the reads that wait for memory. A read beyond either limit fails with "too many requests"."""
 BACKLOG_CALLS: Final = 1000
-MAX_CANCELLED_CALLS: Final = 4096
-"""Number of cancelled calls that are remembered, because their reads may still be waiting for the read index."""
 EXCEEDS_MEMORY: Final = EtcdError(
     RESOURCE_EXHAUSTED,
     "raftkv: the response does not fit in the member's memory limit; read fewer keys, use a range without sorting, "
@@ -87,14 +84,13 @@ class WorkerReads:
         self._used_bytes = used_bytes
         self._open: dict[int, ColdRead] = {}
         """The reads that are not answered yet, by call ID."""
-        self._cancelled: OrderedDict[int, None] = OrderedDict()
         self.waiting: FairQueue[_Read] = FairQueue(jobs.queues, MEMORY, MAX_WAITING_BYTES, self._fail, MAX_WAIT_SECONDS)
         """The reads that wait to run alone."""
         self._alone: int | None = None
         """The call that ran alone last. It is still running while it is in `_open`."""
 
     def has_backlog(self) -> bool:
-        """Whether so many calls wait for a worker that a job should not mix clients."""
+        """Whether at least `BACKLOG_CALLS` calls wait for a worker. A job must then serve only one client."""
         return self._jobs.waiting >= BACKLOG_CALLS
 
     def submit_keys(self, call_ids: list[int], cold: ColdKeys, user: str) -> None:
@@ -118,7 +114,7 @@ class WorkerReads:
         self._jobs.submit(runs[0][0] if len(runs) == 1 else 0, job, call_ids, fail=fail)
 
     def submit(self, method: int, call_id: int, cold: ColdRead, request: ReadRequest = None, user: str = "") -> None:
-        """Hands any other read to a worker."""
+        """Hands a range, a large value, a transaction or the response to a write to a worker."""
         read = _Read(method, call_id, cold, request, user)
         read.client = self._jobs.clients.of(call_id, user)
         self._open[call_id] = cold
@@ -133,9 +129,6 @@ class WorkerReads:
         """Stops the read of a call that its client has cancelled, even if a worker is running it."""
         if (cold := self._open.get(call_id)) is not None:
             cold.cancel()
-        self._cancelled[call_id] = None
-        if len(self._cancelled) > MAX_CANCELLED_CALLS:
-            self._cancelled.popitem(last=False)
 
     def advance(self) -> None:
         """Starts the next read that must run alone, unless one is running. Skips clients that leave too much unread."""
@@ -151,7 +144,7 @@ class WorkerReads:
 
     def _start(self, read: _Read, run: Callable[[_Read], None]) -> None:
         fail = partial(self._fail, read)
-        if read.call_id in self._cancelled:
+        if read.call_id in self._jobs.queues.cancelled:
             fail(REQUEST_CANCELED)
         else:
             self._jobs.submit(read.client, partial(run, read), read.call_ids, read.request_bytes, fail)
@@ -182,7 +175,7 @@ class WorkerReads:
     def _postpone(self, read: _Read) -> None:
         """Continues a read that has exceeded the shared allowance."""
         call_id, request = read.call_id, read.request
-        if call_id in self._cancelled:
+        if call_id in self._jobs.queues.cancelled:
             self._fail(read, REQUEST_CANCELED)
         elif isinstance(request, rpc_pb2.RangeRequest) and self._chunked.add(call_id, request, read.user):
             self._close(read)

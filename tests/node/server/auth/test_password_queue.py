@@ -30,7 +30,7 @@ class Logins:
     def __init__(self, max_waiting_calls: int = 100) -> None:
         stand_in: Any = self
         self.rejected: list[str] = []
-        self.queue = PasswordQueue(stand_in, self.rejected.append, max_waiting_calls)
+        self.queue = PasswordQueue(stand_in, self.rejected.append, (), max_waiting_calls)
         self.done: deque[Callable[[], None]] = deque()
         self.jobs: deque[Callable[[], None]] = deque()
         self.checked: list[str] = []

@@ -15,7 +15,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.clients import Client, Clients
-from raftkv_node.server.fairness.queues import CALL_BYTES, FairQueue, Queues, Waiting
+from raftkv_node.server.fairness.queues import CALL_BYTES, MAX_CANCELLED_CALLS, FairQueue, Queues, Waiting
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.services.kv import KVService
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
@@ -137,6 +137,15 @@ def test_each_call_leaves_the_queue_once_and_is_counted(clients: Clients, metric
     assert (queue.length, queue.shares.total_bytes, queue.shares.by_client) == (0, 0, {})
     assert metrics.delayed_requests == {("", "memory"): counts[None]}
     assert metrics.rejected_requests == {("", "memory"): counts[TOO_MANY_REQUESTS] + counts[TIMEOUT] + counts[STOPPED]}
+
+
+def test_a_tick_drops_cancelled_calls_before_it_forgets_the_oldest() -> None:
+    queue = new_queue({})
+    queue.push("a", Waiting([0]))
+    for call_id in range(MAX_CANCELLED_CALLS + 1):
+        queue.queues.cancel({call_id})
+    queue.queues.tick(0.0)
+    assert (queue.length, list(queue.queues.cancelled)) == (0, list(range(1, MAX_CANCELLED_CALLS + 1)))
 
 
 def test_a_full_queue_still_accepts_clients_with_few_items(clients: Clients) -> None:

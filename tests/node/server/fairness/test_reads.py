@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.server.consensus.reads import Reads
-from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.fairness.queues import CALL_BYTES
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
@@ -81,15 +77,6 @@ def test_cancelled_reads_do_not_delay_their_retries(server: Server) -> None:
     server.finish()
     assert list(server.engine.responses) == [FLOOD, FLOOD + 7, FLOOD + 150, FLOOD + 200]
     assert not server.reads.reads_left and set(server.engine.errors.values()) == {REQUEST_CANCELED.message}
-
-
-def test_reads_that_cannot_wait_for_the_read_index_are_counted_as_rejected(server: Server) -> None:
-    calls = Calls(Method.RANGE, [1, 2], [SORTED.SerializeToString()] * 2, 0.0)
-    queue = Reads(1.0, max_waiting_bytes=1)
-    queue.add(lambda _: None, 0.0, 1)
-    queue.add(partial(server.reads.add, calls, [(1, SORTED), (2, SORTED)]), 0.0, 1)
-    server.finish()
-    assert (list(server.engine.errors), server.metrics.rejected_requests) == ([1, 2], {("", "memory"): 2})
 
 
 def test_a_full_read_queue_rejects_only_the_client_that_filled_it(
