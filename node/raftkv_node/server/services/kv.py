@@ -42,7 +42,7 @@ class KVService:
         self._config = member.config
         self._member = member
         self._answers = answers
-        self._reads = reads
+        self._read_service = reads
         self._scheduler = scheduler
         self._new_lease_id = partial(member.random.randrange, 1, 1 << 63)
 
@@ -69,11 +69,37 @@ class KVService:
             revokes = admit_revocations(call_ids, payloads)
             self._write(commands.LEASE_REVOKE, revokes, calls, self._costs(revokes, revocation_cost))
 
-    def _costs(self, admitted: Admitted, cost_of: Callable[[Store, bytes], int]) -> dict[int, int]:
-        store = self._member.store
-        return {call_id: cost_of(store, admitted.payloads[at]) for at, call_id in enumerate(admitted.call_ids)}
+    def _ranges(self, calls: Calls) -> None:
+        ranges = admit_ranges(calls.call_ids, calls.messages, self._config.max_request_bytes)
+        self._answers.errors(ranges.errors)
+        self._read(calls, ranges.serializable, ranges.linearizable)
+
+    def _txns(self, calls: Calls) -> None:
+        txns = admit_txns(calls.call_ids, calls.messages, self._config.max_request_bytes, self._config.max_txn_ops)
+        costs = {call_id: txn_cost(self._member.store, request) for call_id, request in txns.parsed_writes}
+        self._write(commands.TXN, txns.writes, calls, costs)
+        self._read(calls, txns.serializable, txns.linearizable)
+
+    def _read(self, calls: Calls, serializable: Sequence[Read], linearizable: Sequence[Read]) -> None:
+        """Passes reads to `ReadService`: serializable ones at once, and the others after the read index is applied."""
+        if serializable:
+            self._read_service.add(calls, serializable, None)
+        if not linearizable:
+            return
+        read_index, size_bytes = self._member.reads, bytes_of(calls.messages)
+        if not read_index.needs_reserve(size_bytes):
+            resume = partial(self._read_service.add, calls, linearizable)
+            read_index.add(resume, calls.received_at, size_bytes, calls.user, len(linearizable))
+            return
+        positions = {call_id: at for at, call_id in enumerate(calls.call_ids)}
+        for read in linearizable:
+            call = calls.part([positions[read[0]]])  # A waiting read must not keep the rejected requests in memory.
+            call.current_user_of = calls.current_user_of
+            client, size_bytes = self._scheduler.clients.of(read[0], calls.user), CALL_BYTES + len(call.messages[0])
+            read_index.add(partial(self._read_service.add, call, [read]), calls.received_at, size_bytes, client)
 
     def _write(self, kind: int, admitted: Admitted, calls: Calls, extra_costs: dict[int, int] | None = None) -> None:
+        """Passes valid writes to `FairWrites`, unless the member is overloaded or they exceed the database quota."""
         now, user = calls.received_at, calls.user
         self._answers.errors(admitted.errors)
         if self._member.overloaded:
@@ -96,30 +122,6 @@ class KVService:
                 kind, admitted.call_ids, admitted.payloads, size_bytes, now, caller, user, extra_costs
             )
 
-    def _ranges(self, calls: Calls) -> None:
-        ranges = admit_ranges(calls.call_ids, calls.messages, self._config.max_request_bytes)
-        self._answers.errors(ranges.errors)
-        self._read(calls, ranges.serializable, ranges.linearizable)
-
-    def _txns(self, calls: Calls) -> None:
-        txns = admit_txns(calls.call_ids, calls.messages, self._config.max_request_bytes, self._config.max_txn_ops)
-        costs = {call_id: txn_cost(self._member.store, request) for call_id, request in txns.parsed_writes}
-        self._write(commands.TXN, txns.writes, calls, costs)
-        self._read(calls, txns.serializable, txns.linearizable)
-
-    def _read(self, calls: Calls, serializable: Sequence[Read], linearizable: Sequence[Read]) -> None:
-        if serializable:
-            self._reads.add(calls, serializable, None)
-        if not linearizable:
-            return
-        queue, size_bytes = self._member.reads, bytes_of(calls.messages)
-        if not queue.needs_reserve(size_bytes):
-            resume = partial(self._reads.add, calls, linearizable)
-            queue.add(resume, calls.received_at, size_bytes, calls.user, len(linearizable))
-            return
-        positions = {call_id: at for at, call_id in enumerate(calls.call_ids)}
-        for read in linearizable:
-            call = calls.part([positions[read[0]]])  # A waiting read must not keep the rejected requests in memory.
-            call.current_user_of = calls.current_user_of
-            client, size_bytes = self._scheduler.clients.of(read[0], calls.user), CALL_BYTES + len(call.messages[0])
-            queue.add(partial(self._reads.add, call, [read]), calls.received_at, size_bytes, client)
+    def _costs(self, admitted: Admitted, cost_of: Callable[[Store, bytes], int]) -> dict[int, int]:
+        store = self._member.store
+        return {call_id: cost_of(store, admitted.payloads[at]) for at, call_id in enumerate(admitted.call_ids)}
