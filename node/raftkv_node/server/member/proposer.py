@@ -8,11 +8,7 @@ from typing import Final
 
 from raftkv_node.adr import PRESSURE_SHRINK
 from raftkv_node.api.errors import NO_LEADER
-from raftkv_node.raft import (
-    NotLeaderError,
-    ProposalError,
-    ProposalReason,
-)
+from raftkv_node.raft import ProposalError, ProposalReason
 from raftkv_node.server.consensus.compression import Compressor
 from raftkv_node.server.consensus.copy_limits import CopyLimits
 from raftkv_node.server.consensus.replica import Replica
@@ -56,13 +52,8 @@ class Proposer:
 
     @property
     def accepting(self) -> bool:
-        """Whether a proposal can be submitted now: the leader accepts proposals and this member has space for it."""
-        return self._leader_accepts and not self._replica.full
-
-    @property
-    def _leader_accepts(self) -> bool:
-        """Whether the leader would accept a proposal. Proposals wait during a leadership transfer."""
-        return not (self._raft.leader_id == 0 or self.leader_rejects or self._raft.transferee)
+        """Whether the leader accepts proposals and this member has space. Proposals wait during a leader transfer."""
+        return not (self._raft.leader_id == 0 or self.leader_rejects or self._raft.transferee or self._replica.full)
 
     def propose(self, now: float, feature_level: int) -> None:
         """Batches queued writes into one entry, and appends it locally or forwards it to the leader."""
@@ -103,7 +94,8 @@ class Proposer:
             self._writes.requeue(first_seq)
             self.leader_rejects = True
         else:
-            error = NO_LEADER if reason == ProposalReason.NO_LEADER else refusal(_rejection(reason))
+            rejection = ProposalError(reason, "the leader rejected the proposal")
+            error = NO_LEADER if reason == ProposalReason.NO_LEADER else refusal(rejection)
             self.fail(self._writes.refused(first_seq, error))
 
     def fail(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
@@ -122,11 +114,3 @@ def check_level(kinds: bytes, feature_level: int) -> None:
         raise Failure(
             f"L5_NOTHING_EARLY: a command requires feature level {level}, but the cluster is at {feature_level}"
         )
-
-
-def _rejection(reason: ProposalReason) -> ProposalError:
-    return (
-        NotLeaderError(0)
-        if reason == ProposalReason.NO_LEADER
-        else ProposalError(reason, "the leader rejected the proposal")
-    )
