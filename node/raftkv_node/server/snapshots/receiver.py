@@ -25,7 +25,7 @@ from raftkv_node.raft import Message, Raft, Snapshot
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.snapshots.sender import ACK_CONTEXT, CHUNK_BYTES, CHUNK_CONTEXT, WINDOW_BYTES
+from raftkv_node.server.snapshots.sender import ACK_CONTEXT, CHUNK_BYTES, CHUNK_CONTEXT, CHUNKS_PER_JOB, WINDOW_BYTES
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import StoreError
 from raftkv_node.store.store import Store
@@ -68,6 +68,8 @@ class IncomingTransfer:
         self.written = 0
         self.queue: deque[Message] = deque()
         self.queued_bytes = 0
+        """Size of the chunks that are queued or being written."""
+        self.writing = False
         self.sink: SnapshotSink | None = None
         self.has_last_chunk = False
         """Whether the last chunk has been queued."""
@@ -159,7 +161,7 @@ class SnapshotReceiver:
         incoming.has_last_chunk = bool(last)
         incoming.queue.append(message)
         self._metrics.snapshots.received_bytes += len(message.data)
-        self._submit(lambda: self._write(incoming))
+        self._write_queued(incoming)
 
     def _start(self, message: Message, now: float) -> IncomingTransfer:
         if self._incoming is not None:
@@ -221,21 +223,28 @@ class SnapshotReceiver:
         self._now = now
         self._next_job()
 
+    def _write_queued(self, incoming: IncomingTransfer) -> None:
+        """Passes the next queued chunks to a worker, unless the previous ones are still being written."""
+        if incoming.queue and not incoming.writing:
+            incoming.writing = True
+            self._submit(lambda: self._write(incoming))
+
     def _write(self, incoming: IncomingTransfer) -> Callable[[], None]:
-        """Writes the next queued chunk to the sink. Runs on a worker thread."""
-        message = incoming.queue.popleft()
+        """Writes the next queued chunks to the sink. Runs on a worker thread."""
+        messages = [incoming.queue.popleft() for _ in range(min(len(incoming.queue), CHUNKS_PER_JOB))]
         if incoming.closed:
             return lambda: None
         try:
             if incoming.sink is None:
                 incoming.sink = self._storage.open_sink()
-            incoming.sink.feed(message.data)
+            for message in messages:
+                incoming.sink.feed(message.data)
         except Newer:
             raise
         except FAULTS as error:
             reason = str(error)
-            return lambda: self._failed(incoming, message, reason)
-        return lambda: self._written(incoming, message)
+            return lambda: self._failed(incoming, messages[-1], reason)
+        return lambda: self._written(incoming, messages[-1], sum(len(message.data) for message in messages))
 
     def _failed(self, incoming: IncomingTransfer, message: Message, reason: str) -> None:
         if incoming.closed:
@@ -245,14 +254,17 @@ class SnapshotReceiver:
         self._logger.error("failed to receive a snapshot", sender=member(message.sender), reason=reason)
         self._raft.answer_snapshot(message, ACK_CONTEXT.pack(0), reject=True)
 
-    def _written(self, incoming: IncomingTransfer, message: Message) -> None:
+    def _written(self, incoming: IncomingTransfer, message: Message, size_bytes: int) -> None:
         if incoming.closed:
             return
-        incoming.written += len(message.data)
-        incoming.queued_bytes -= len(message.data)
+        incoming.written += size_bytes
+        incoming.queued_bytes -= size_bytes
+        incoming.writing = False
         self._raft.answer_snapshot(message, ACK_CONTEXT.pack(incoming.written))
         if incoming.has_last_chunk and incoming.written == incoming.expected:
             self._received(incoming, message)
+        else:
+            self._write_queued(incoming)
 
     # -- installing ---------------------------------------------------------------------------------------------------
 

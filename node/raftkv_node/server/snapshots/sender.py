@@ -30,6 +30,8 @@ CHUNK_BYTES = 256 << 10
 """Maximum size of the snapshot chunk in one message."""
 WINDOW_BYTES = 2 << 20
 """Maximum number of bytes of one transfer that are read but not yet acknowledged."""
+CHUNKS_PER_JOB = 4
+"""Maximum number of chunks that a worker reads or writes in one job. Half a window lets both members work at once."""
 MAX_TRANSFERS = 16
 """Maximum number of concurrent transfers, as in etcd. Further members wait."""
 STALL_SECONDS = 30.0
@@ -223,14 +225,18 @@ class SnapshotSender:
         self._metrics.snapshots.sent_bytes += len(chunk.data)
 
     def _read(self, transfer: OutgoingTransfer) -> None:
+        source, start = transfer.source, transfer.read_bytes
+        end = min(start + CHUNKS_PER_JOB * CHUNK_BYTES, transfer.acknowledged_bytes + WINDOW_BYTES)
+
         def work() -> None:
             try:
-                data = transfer.source.read(CHUNK_BYTES)
+                offsets = range(start, end, CHUNK_BYTES)
+                chunks = [Chunk(at, source.read(CHUNK_BYTES), source.done) for at in offsets if not source.done]
             except Exception as error:
                 reason = str(error)
                 self._workers.done.append(lambda: self._read_failed(transfer, reason))
                 return
-            self._workers.done.append(lambda: self._chunk_read(transfer, data))
+            self._workers.done.append(lambda: self._chunks_read(transfer, chunks))
 
         try:
             self._workers.submit(work)
@@ -246,16 +252,15 @@ class SnapshotSender:
         self._close(transfer.peer)
         self._failed(transfer.peer, self._now, reason)
 
-    def _chunk_read(self, transfer: OutgoingTransfer, data: bytes) -> None:
+    def _chunks_read(self, transfer: OutgoingTransfer, chunks: list[Chunk]) -> None:
         transfer.reading = False
         if transfer.closed:
             transfer.source.close()
             return
-        chunk = Chunk(transfer.read_bytes, data, transfer.source.done)
-        transfer.read_bytes += len(data)
-        transfer.unacknowledged.append(chunk)
-        if chunk.last:
-            transfer.last = chunk
+        transfer.read_bytes = chunks[-1].end
+        transfer.unacknowledged += chunks
+        if chunks[-1].last:
+            transfer.last = chunks[-1]
         self._pump(transfer)
 
     def handle_response(self, message: Message, now: float) -> None:

@@ -222,13 +222,19 @@ class SnapshotSink:
         self._last = (0, b"")
         self._checksums = Checksums()
         """Computed from the stream if the sender stores its checksums."""
-        self._writer = ThreadPoolExecutor(1, "snapshot-sink")
-        self._writing: Future[None] | None = None
-        """The transaction of the previous batch. The next batch is received and parsed while it waits for the disk."""
+        self._writer = ThreadPoolExecutor(2, "snapshot-sink")
+        self._writing: list[Future[None]] = []
+        """The transaction of the previous batch, and the sync of the batch before it."""
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700)
         self._env: lmdb.Environment | None = lmdb.open(
-            str(directory), map_size=map_bytes, max_dbs=8, mode=0o600, readahead=False, lib_version=LMDB_LIB_VERSION
+            str(directory),
+            map_size=map_bytes,
+            max_dbs=8,
+            mode=0o600,
+            readahead=False,
+            sync=False,  # Nothing depends on the file before `finish` has synced it.
+            lib_version=LMDB_LIB_VERSION,
         )
         self._databases = {number: self._env.open_db(name) for number, name in DATABASES}
 
@@ -332,23 +338,29 @@ class SnapshotSink:
         self.complete = True
 
     def _write(self) -> None:
-        """Hands the buffered records to the writing thread, after it has finished the previous batch."""
+        """Waits until the previous batch is written. Then starts to sync it, and to write the buffered records.
+
+        The syncs limit the dirty pages. One large sync at the end would delay every log on the same disk.
+        """
         self._wait_for_write()
         batch, self._buffered = self._buffered, {number: [] for number in self._buffered}
         self._buffered_bytes = 0
         try:
-            self._writing = self._writer.submit(self._commit, batch)
+            self._writing = [self._writer.submit(self._sync), self._writer.submit(self._commit, batch)]
         except RuntimeError as error:  # For example at the limit on processes. That must fail only the transfer.
             raise OSError(f"cannot start the thread that writes the snapshot: {error}") from error
 
     def _wait_for_write(self) -> None:
-        """Waits for the previous batch, and raises its error if it failed."""
-        writing, self._writing = self._writing, None
-        if writing is not None:
-            writing.result()
+        """Waits for the running transaction and sync. Raises their errors, which a later sync would not report."""
+        while self._writing:
+            self._writing.pop().result()
+
+    def _sync(self) -> None:
+        assert self._env is not None
+        self._env.sync(True)
 
     def _commit(self, batch: dict[int, list[tuple[bytes, bytes]]]) -> None:
-        """Writes a batch of records in one synced transaction (D13)."""
+        """Writes a batch of records in one transaction."""
         assert self._env is not None
         with self._env.begin(write=True) as txn:
             for number, items in batch.items():
@@ -392,7 +404,7 @@ class SnapshotSink:
                 table = self._env.open_db(CHECKSUMS_TABLE, txn=txn)
                 txn.put(ROOT_KEY, self._checksums.root(), db=table)
                 self._checksums.store_list(txn, table)
-        self._env.sync(True)
+        self._sync()
         self.close()
         return snapshot
 

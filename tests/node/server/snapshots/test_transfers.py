@@ -198,6 +198,12 @@ def test_pieces_are_bounded_in_bytes_and_in_flight(scene: Scene) -> None:
     assert scene.metrics.snapshots.sent_bytes == scene.metrics.snapshots.received_bytes, "nothing was sent twice"
 
 
+def test_one_response_acknowledges_several_chunks(scene: Scene) -> None:
+    scene.run()
+    responses = sum(message.type == MessageType.SNAPSHOT_RESPONSE for message in scene.sent)
+    assert scene.arrived and responses < (len(scene.sent) - responses) / 1.5
+
+
 def test_a_broken_link_is_gone_on_with_where_it_broke(scene: Scene) -> None:
     taken = 0
 

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from time import monotonic, sleep
 from types import SimpleNamespace
+from unittest.mock import Mock, call
 
 import pytest
 from raftkv_node._engine import crc32c
@@ -278,11 +279,28 @@ def test_a_failed_batch_fails_the_stream(tmp_path: Path, monkeypatch: pytest.Mon
     made.close()
 
 
-def test_the_next_batch_and_closing_wait_for_the_running_commit(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_failed_sync_fails_the_stream(tmp_path: Path, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    made = sink(tmp_path)
+    monkeypatch.setattr(made, "_sync", Mock(side_effect=OSError("disk failure")))
+    with pytest.raises(OSError, match="disk failure"):
+        made.feed(stream_of(store.backend))
+    made.close()
+
+
+def test_a_sink_is_synced_after_its_last_transaction(tmp_path: Path, store: Store) -> None:
+    made = sink(tmp_path)
+    made.feed(stream_of(store.backend))
+    made._env = env = Mock(wraps=made._env)
+    made.finish()
+    assert env.method_calls[-2:] == [call.sync(True), call.close()]
+
+
+@pytest.mark.parametrize("operation", ["_commit", "_sync"])
+def test_the_next_batch_and_closing_wait_for_the_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: str
 ) -> None:
     made, may_finish = sink(tmp_path), threading.Semaphore(0)
-    monkeypatch.setattr(made, "_commit", lambda _batch: may_finish.acquire())
+    monkeypatch.setattr(made, operation, lambda *_: may_finish.acquire())
     made._write()
     with ThreadPoolExecutor(1) as pool:
         for step in (made._write, made.close):
