@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from queue import Full, SimpleQueue
-from threading import Event, Thread
+from threading import Event, Lock, Thread
 
 from raftkv_node.util.threads import NICE, daemon, lower_priority
 
@@ -35,12 +35,43 @@ class ShuttingDown(Exception):
     """Raised in a long-running job to stop it when the process shuts down."""
 
 
+class _SharedQueue:
+    """A FIFO queue of jobs that wakes the thread that became idle last.
+
+    The allocator keeps free memory for each thread. If the threads took turns, consecutive large reads would fault in
+    and retain that memory once per thread.
+    """
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._jobs: deque[Job | None] = deque()
+        self._idle: list[Queue] = []
+
+    def qsize(self) -> int:
+        return len(self._jobs)
+
+    def put(self, job: Job | None) -> None:
+        with self._lock:
+            if self._idle:
+                self._idle.pop().put(job)
+            else:
+                self._jobs.append(job)
+
+    def get(self) -> Job | None:
+        inbox: Queue = SimpleQueue()
+        with self._lock:
+            if self._jobs:
+                return self._jobs.popleft()
+            self._idle.append(inbox)
+        return inbox.get()
+
+
 class Workers:
     """A thread pool with bounded queues."""
 
     def __init__(self, threads: int, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._queue: Queue = SimpleQueue()
+        self._queue = _SharedQueue()
         self._long_queue: Queue = SimpleQueue()
         self._long_thread: Thread | None = None
         self._dedicated: list[Thread] = []
@@ -105,7 +136,7 @@ class Workers:
         lower_priority(LONG_JOB_NICE)
         self._run(self._long_queue)
 
-    def _run(self, queue: Queue) -> None:
+    def _run(self, queue: Queue | _SharedQueue) -> None:
         while (job := queue.get()) is not None:
             try:
                 job()

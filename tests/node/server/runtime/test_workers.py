@@ -10,6 +10,8 @@ from queue import Full, SimpleQueue
 import pytest
 from raftkv_node.server.runtime.workers import MAX_QUEUED_LONG_JOBS, ShuttingDown, Workers
 
+from tests.support.server.processes import wait_until
+
 SECONDS = 30.0
 
 
@@ -74,3 +76,20 @@ def test_a_job_apart_ends_with_the_process_at_its_next_rest() -> None:
     assert rests.wait(SECONDS)
     workers.close(SECONDS)
     assert [type(one) for one in workers.failures] == [ShuttingDown]
+
+
+def test_consecutive_jobs_reuse_one_thread_and_concurrent_jobs_use_all() -> None:
+    workers, barrier = Workers(3, lambda: None), threading.Barrier(3, timeout=SECONDS)
+    results: SimpleQueue[int] = SimpleQueue()
+    try:
+        threads = set()
+        for _ in range(6):
+            wait_until("idle workers", lambda: len(workers._queue._idle) == 3)
+            workers.submit(lambda: results.put(threading.get_ident()))
+            threads.add(results.get(timeout=SECONDS))
+        assert len(threads) == 1
+        for _ in range(6):
+            workers.submit(lambda: results.put(barrier.wait()))
+        assert sorted(results.get(timeout=SECONDS) for _ in range(6)) == [0, 0, 1, 1, 2, 2]
+    finally:
+        workers.close()
