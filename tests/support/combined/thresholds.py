@@ -39,7 +39,7 @@ THRESHOLDS: Mapping[str, Mapping[str, tuple[float, ...]]] = {
     },
     "cold reads": {
         "store.mvcc.cache.INITIAL_CAPACITY_BYTES": (256, 4 * KIB),
-        "store.mvcc.cache.SMALL_RECORDS_CAPACITY_BYTES": (256, 4 * KIB),
+        "store.reads.cold.SCAN_BYTES": (256, 4 * KIB),
         "store.mvcc.cursor.INLINE_KEYS": (2, 8),
         "store.mvcc.cursor.INLINE_BYTES": (256, 8 * KIB),
         "store.mvcc.cursor.SLICE_KEYS": (1, 3, 16),

@@ -2,8 +2,7 @@
 
 Cached records are stored in their keys' index entries. The cache starts small and grows with each miss, up to its
 limit. A member thus keeps values that are read or rewritten, and does not fill its memory with values that are written
-only once. Small records grow it further without a miss, because a miss costs the same CPU time for any size, while a
-small record takes about as much memory as its index entry.
+only once.
 """
 
 from __future__ import annotations
@@ -18,9 +17,6 @@ RECORD_OVERHEAD_BYTES: Final = 50
 """Memory cost of a cached record beyond its data: the object header, alignment, and its queue slot."""
 INITIAL_CAPACITY_BYTES: Final = 8 << 20
 """The initial capacity, before any miss has grown the cache."""
-SMALL_RECORD_BYTES: Final = 512
-SMALL_RECORDS_CAPACITY_BYTES: Final = 48 << 20
-"""The capacity up to which new records of at most `SMALL_RECORD_BYTES` grow a full cache."""
 _SPARE_SLOTS: Final = 1024
 _SCANNED_PER_NEW: Final = 4
 
@@ -68,16 +64,9 @@ class ValueCache:
         Such an overwrite counts as a miss. Watchers need the previous value, and the key would otherwise enter and
         leave the cache on every write.
         """
-        if entry.record is None and (entry.version > 1 or self._grows_for_new(record)):
+        if entry.record is None and entry.version > 1:
             self._grow(record)
         self.keep(entry, record)
-
-    def _grows_for_new(self, record: bytes) -> bool:
-        return (
-            self.capacity_bytes < SMALL_RECORDS_CAPACITY_BYTES
-            and len(record) <= SMALL_RECORD_BYTES
-            and self.used_bytes + len(record) + RECORD_OVERHEAD_BYTES > self.capacity_bytes
-        )
 
     def _grow(self, record: bytes) -> None:
         self.capacity_bytes = min(self.capacity_bytes + len(record) + RECORD_OVERHEAD_BYTES, self.limit_bytes)

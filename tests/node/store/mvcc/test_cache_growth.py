@@ -4,12 +4,7 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.mvcc.cache import (
-    INITIAL_CAPACITY_BYTES,
-    SMALL_RECORD_BYTES,
-    SMALL_RECORDS_CAPACITY_BYTES,
-    ValueCache,
-)
+from raftkv_node.store.mvcc.cache import INITIAL_CAPACITY_BYTES, ValueCache
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.reads.cold import PART_BYTES, SCAN_BYTES, ColdRead
 
@@ -46,16 +41,11 @@ def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
     assert cached(driver) == KEYS[-len(cached(driver)) :]
 
 
-@pytest.mark.parametrize("limit_bytes", [16 << 20, 128 << 20])
-def test_small_records_grow_a_full_cache_without_a_miss(limit_bytes) -> None:
-    cache, record = ValueCache(limit_bytes), bytes(SMALL_RECORD_BYTES)
-    for _ in range(2 * INITIAL_CAPACITY_BYTES // SMALL_RECORD_BYTES):
-        cache.written(entry := Entry(b"deleted", 2, 0, 2, 1), record)
-        cache.forget(entry)
+def test_new_small_records_do_not_grow_the_cache() -> None:
+    cache, record = ValueCache(128 << 20), bytes(256)
+    for _ in range(2 * INITIAL_CAPACITY_BYTES // len(record)):
+        cache.written(Entry(b"key", 2, 0, 2, 1), record)
     assert cache.capacity_bytes == INITIAL_CAPACITY_BYTES
-    for _ in range(SMALL_RECORDS_CAPACITY_BYTES // SMALL_RECORD_BYTES):
-        cache.written(Entry(b"kept", 2, 0, 2, 1), record)
-    assert cache.capacity_bytes == pytest.approx(min(SMALL_RECORDS_CAPACITY_BYTES, limit_bytes), abs=2 * len(record))
 
 
 @pytest.mark.parametrize(
