@@ -317,6 +317,12 @@ class Replica:
         elif raft.window_bytes > self._window_limit_bytes and index - base > 1:
             raft.compact(base + (index - base + 1) // 2)
 
+    def drop_replicated(self) -> None:
+        """Drops the entries that all members have from a leader's memory, once it holds more than a follower would."""
+        raft = self.raft
+        if raft.window_bytes > FOLLOWER_WINDOW_BYTES:
+            raft.compact(min([member.match for member in raft.status().members.values()], default=0))
+
     # -- old entries --------------------------------------------------------------------------------------------------
 
     def _fetch(self, request: FetchRequest) -> None:

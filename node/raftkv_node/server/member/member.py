@@ -456,6 +456,7 @@ class Member:
         self.snapshot_receiver.tick(now)
         self._retention.release()
         if self.raft.is_leader:
+            self.replica.drop_replicated()
             self.tickets.tick(now)
             change = self.changes.adjust_roles(now, self._roles_changed)
             if change is not None:

@@ -180,6 +180,36 @@ def test_a_follower_keeps_little_of_what_it_has_applied(tmp_path: Path) -> None:
         log.close(clean=False)
 
 
+def test_a_leader_keeps_entries_in_memory_until_all_members_have_them(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    log, _ = adr.Log.open(adr.LogOptions(data_dir=tmp_path / "data", identity=adr.Identity(1, 2, 2, bytes(16))))
+    state = InitialState(HardState(), 0, 0, initial_configuration((1, 2, 3)), 0, (), 0)
+    raft = Raft(Config(2, random.Random(1).randint), state)
+    workers: Any = None
+    replica = Replica(raft, log, lambda _: None, workers, Metrics())
+
+    def receive(kind: MessageType, sender: int, index: int = 0) -> None:
+        replica.advance()
+        wait_until("flush", lambda: not log.pressure())
+        replica.advance()
+        replica.step([Message(kind, sender, 2, 1, index)])
+        replica.advance()
+
+    try:
+        raft.campaign()
+        receive(MessageType.PRE_VOTE_RESPONSE, 1)
+        receive(MessageType.VOTE_RESPONSE, 1)
+        index = raft.propose(bytes(FOLLOWER_WINDOW_BYTES)).index
+        receive(MessageType.APPEND_RESPONSE, 1, index)
+        replica.applied(index)
+        for match in (index - 1, index):
+            receive(MessageType.APPEND_RESPONSE, 3, match)
+            replica.drop_replicated()
+            assert raft.window_base_index == match
+    finally:
+        log.close(clean=False)
+
+
 def test_a_burst_that_fills_the_log_buffer_does_not_silence_a_member(tmp_path: Path) -> None:
     replica, log, sent = follower(tmp_path)
     try:
