@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -52,6 +53,8 @@ UNAVAILABLE = (
 )
 """The errors that a fault explains."""
 ALREADY_DONE = _texts(errors.USER_EXISTS, errors.ROLE_EXISTS, errors.PERMISSION_NOT_GRANTED)
+ALWAYS_FITS_SHARE = 1 / 64
+"""A memory limit does not explain the refusal of a call that touches less than this share of it."""
 
 
 def is_read(call: Call) -> bool:
@@ -59,13 +62,17 @@ def is_read(call: Call) -> bool:
     return call.method.request is rpc_pb2.RangeRequest or (call.method == Method.TXN and is_read_only(call.request))
 
 
-def ranges_in(request: Any) -> Iterator[rpc_pb2.RangeRequest]:
-    """Yields a range itself, or the ranges in all branches of a transaction."""
-    if isinstance(request, rpc_pb2.RangeRequest):
-        yield request
-    elif isinstance(request, rpc_pb2.TxnRequest):
+def operations_in(request: Any) -> Iterator[Any]:
+    """Yields a request itself, or the operations in all branches of a transaction."""
+    if isinstance(request, rpc_pb2.TxnRequest):
         for operation in (*request.success, *request.failure):
-            yield from ranges_in(getattr(operation, operation.WhichOneof("request")))
+            yield from operations_in(getattr(operation, operation.WhichOneof("request")))
+    else:
+        yield request
+
+
+def ranges_in(request: Any) -> list[rpc_pb2.RangeRequest]:
+    return [operation for operation in operations_in(request) if isinstance(operation, rpc_pb2.RangeRequest)]
 
 
 def _is_linearizable(call: Call) -> bool:
@@ -96,6 +103,12 @@ class ResponseChecks:
             self._require("UNEXPLAINED_ERROR", call.error in UNAVAILABLE or is_starting, call)
             self._require("AVAILABLE", not self._world.must_serve(call), call)
         self._checks.count(f"errors explained by {cause or 'a fault'}")
+
+    def check_rejected_watch(self, call: Call, reason: str) -> None:
+        """Raises `Violation` unless the state of the users explains why a watch was not created."""
+        rejected = copy.copy(call)
+        rejected.error = reason.rpartition(" desc = ")[2]
+        self._require("UNEXPLAINED_ERROR", self._state_behind(rejected) == "the users", rejected)
 
     def _require(self, rule: str, holds: bool, call: Call, expected: object = None) -> None:
         if not holds:
@@ -167,18 +180,29 @@ class ResponseChecks:
         """Returns the configured limit that explains the call's error, or "" if there is none."""
         node = self._world.nodes[call.member]
         config = node.member.config
+        if call.error in _texts(EXCEEDS_MEMORY, COPIES_EXCEED_MEMORY, APPLIED_BUT_EXCEEDS_MEMORY):
+            is_large = self._touched_bytes(call) > config.memory_limit * ALWAYS_FITS_SHARE
+            return "the memory limit" if config.memory_limit and is_large else ""
         limits = (
             ("the database quota", self._world.was_near_quota, [errors.NO_SPACE]),
-            (
-                "the memory limit",
-                config.memory_limit,
-                [EXCEEDS_MEMORY, COPIES_EXCEED_MEMORY, APPLIED_BUT_EXCEEDS_MEMORY],
-            ),
             ("a full queue", node.crowded_at >= call.sent_at, [errors.TOO_MANY_REQUESTS, INITIAL_CHECK_PENDING]),
             ("a rate limit", config.user_rate_limits and call.user == GUEST, [RATE_LIMITED, WRITE_LIMITED]),
             ("the request size", call.request.ByteSize() > config.max_request_bytes, [errors.REQUEST_TOO_LARGE]),
         )
         return next((name for name, applies, known in limits if applies and call.error in _texts(*known)), "")
+
+    def _touched_bytes(self, call: Call) -> int:
+        """Returns an upper bound for the size of the stored values that a call reads or copies."""
+        # A lagging member checks a write against its own, older state.
+        applied = self._world.nodes[call.member].member.store.revision
+        first = min(call.revision, applied) if _is_linearizable(call) or not is_read(call) else 0
+        return call.request.ByteSize() + sum(
+            max(
+                sum(state[key].ByteSize() for key in self._model.keys(state, one.key, getattr(one, "range_end", b"")))
+                for state in self._model.history[min(max(getattr(one, "revision", 0), 0) or first, first) :]
+            )
+            for one in operations_in(call.request)
+        )
 
     def _state_behind(self, call: Call) -> str:
         """Returns the state or the client's behaviour that explains the call's error, or "" if there is none."""

@@ -174,6 +174,8 @@ class CombinedWorld(LeaseWorld):
         descriptor = descriptor_pool.Default().FindMethodByName(f"{call.method.service}.{call.method.rpc}")
         response = message_factory.GetMessageClass(descriptor.output_type).FromString(message)
         if call.method == Method.WATCH:
+            if response.created and response.canceled:
+                self._responses.check_rejected_watch(call, response.cancel_reason)
             self._watches[call.number].receive(response)
             self.checks.count("watch events compared", len(response.events))
         else:
