@@ -155,7 +155,7 @@ def _fuzzed(name: str, command: list[str], corpus: Path) -> Row:
     if row.crashes:
         found = re.search(r"Test unit written to (\S+)", done.stderr)
         row.note = f"input: {found[1]}" if found else done.stderr[-2000:]
-        print(done.stderr[-3000:])
+        print(done.stderr[-3000:], done.stdout[-3000:])  # atheris prints the traceback to stdout
     return row
 
 

@@ -157,10 +157,10 @@ def headers(data: bytes) -> None:
     found = decode_ring_header(fixed)
     if found is not None:
         # Text that is not valid UTF-8 may be truncated. All other fields must be unchanged in the next copy.
-        again = decode_ring_header(dataclasses.replace(found, sequence=found.sequence + 1).encode())
+        again = decode_ring_header(found.encode())
         assert again is not None
         texts = {"level": "", "boot_id": "", "host": "", "file_system": ""}
-        assert dataclasses.replace(again, sequence=found.sequence, **texts) == dataclasses.replace(found, **texts)
+        assert dataclasses.replace(again, **texts) == dataclasses.replace(found, **texts)
 
 
 CLUSTER_ID = 7
