@@ -21,10 +21,11 @@ from raftkv_node.adr.files import Files
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
+from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.backend.defragment import Defragmentation, NotEnoughSpace, require_space
 from raftkv_node.store.backend.install import BACKEND
-from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError, StoreDamaged
 
 MAX_WAITING_CALLS: Final = 100
 DEADLINE_MARGIN_SECONDS: Final = 2.0
@@ -157,5 +158,6 @@ class Defragmenter:
         stats.failures += 1
         self._logger.error("failed to defragment the database, which is unchanged", reason=stats.error)
         calls, self._calls = self._calls, []
+        error = EtcdError(RESOURCE_EXHAUSTED if no_space else UNAVAILABLE, f"raftkv: {stats.error}")
         for call, _ in calls:
-            call.error(EtcdError(RESOURCE_EXHAUSTED if no_space else UNAVAILABLE, f"raftkv: {stats.error}"))
+            call.error(DAMAGED if isinstance(done.error, StoreDamaged) else error)

@@ -16,6 +16,7 @@ from raftkv_node.adr.files import Files
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import ClientCall
+from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.defragmentation import (
     MAX_PURGE_WAIT_SECONDS,
     MAX_WAITING_CALLS,
@@ -28,6 +29,7 @@ from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, Etcd
 
 from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
 from tests.support.store.driver import Driver
+from tests.support.store.page_faults import replace_bytes
 
 VALUE = bytes(range(256)) * 200
 
@@ -96,6 +98,13 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
     made = Rig(tmp_path)
     with closing(made.driver):
         yield made
+
+
+def test_damage_fails_the_call_with_the_same_error_as_a_read(rig, tmp_path):
+    assert replace_bytes(tmp_path / BACKEND / "data.mdb", b"19" + VALUE[:9], b"18" + VALUE[:9])
+    call = rig.request()
+    rig.advance()
+    assert call.results == [DAMAGED]
 
 
 def test_it_starts_after_earlier_compactions_are_applied_and_their_records_are_deleted(rig: Rig) -> None:
