@@ -121,6 +121,7 @@ class MemberStorage:
     def swap_directories(self) -> None:
         """Moves the installed snapshot into the place of the old backend. Runs on a worker thread."""
         install.swap(self._files, self._data_dir)
+        self.store.backend.renamed_to(install.BACKEND)
 
 
 class LogRetention:

@@ -46,7 +46,7 @@ class Damage:
         """Verified copies of damaged records, by id."""
         self._supplied_bytes = 0
         self._ids: set[bytes] = set()
-        self._directory = directory
+        self.directory = directory
         self._lock = threading.RLock()
 
     def report(self, error: StoreDamaged) -> StoreDamaged:
@@ -59,7 +59,7 @@ class Damage:
 
     def found(self, problem: object, *, needs_snapshot: bool = False) -> StoreDamaged:
         """Records a problem, and returns the error to raise."""
-        message = f"the backend in {self._directory} is damaged: {problem}"
+        message = f"the backend in {self.directory} is damaged: {problem}"
         return self.report(StoreDamaged(message, needs_snapshot=needs_snapshot))
 
     def found_record(self, rid: bytes) -> StoreDamaged:

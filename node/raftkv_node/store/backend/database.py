@@ -667,6 +667,10 @@ class Backend:
                 return False
         return True
 
+    def renamed_to(self, name: str) -> None:
+        """Records the new name of the backend's directory after a snapshot was installed."""
+        self.path = self.database.directory = self.database.damage.directory = self.path.with_name(name)
+
     def _commit_failure(self, error: Exception) -> StoreError:
         if isinstance(error, StoreDamaged):
             return error

@@ -79,7 +79,7 @@ def max_backend_bytes(backend: Backend) -> int:
     """Returns the size to which the backend's file may grow during a snapshot that starts now.
 
     A full disk or map would stop the member. The free space is that of the parent directory, because a backend that
-    came from a snapshot has been renamed since it was opened.
+    came from a snapshot may be renamed at any moment.
     """
     spare_bytes = min(backend.map_bytes - backend.size_bytes, shutil.disk_usage(backend.path.parent).free)
     return backend.size_bytes + int(max(0, spare_bytes) * MAX_GROWTH_SHARE)

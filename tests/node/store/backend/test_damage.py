@@ -125,6 +125,15 @@ def test_d24_a_failed_commit_is_damage_only_if_the_file_is_malformed(make_filled
     assert isinstance(backend._commit_failure(error), StoreDamaged)
 
 
+def test_d24_a_failed_commit_checks_the_file_in_its_renamed_directory(make_filled, tmp_path):
+    backend = make_filled("snapshot").store.backend
+    directory = backend.path.rename(tmp_path / "backend")
+    backend.renamed_to("backend")
+    with (directory / "data.mdb").open("r+b") as file:
+        file.write(b"\7")
+    assert f"{directory} is damaged" in str(backend._commit_failure(lmdb.Error("Input/output error")))
+
+
 def test_d23_a_damaged_list_is_computed_again(make_filled, make_driver):
     driver = make_filled()
     spoil(driver, BALANCE, b"checksums")
