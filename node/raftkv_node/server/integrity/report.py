@@ -15,7 +15,7 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.encoding import main_of
 
 MAX_NAMED_RANGES: Final = 20
-RESTORE: Final = "restore the cluster from a backup (docs/troubleshoot.md#a-member-is-damaged)"
+RESTORE: Final = "restore a backup into a new cluster (docs/troubleshoot.md#a-member-is-damaged)"
 
 
 def name_revisions(ids: Sequence[bytes]) -> str:

@@ -472,7 +472,8 @@ class Member:
             self._stall.blocks_writes,
         )
         if move is not None:
-            self._logger.info("transferring leadership", to=format_id(move.target), cause=str(move.cause))
+            cause = str(move.cause) if self.store.backend.damage is None else "damage"
+            self._logger.info("transferring leadership", to=format_id(move.target), cause=cause)
 
     def has_lost_leader(self, now: float) -> bool:
         """Whether no leader has been known for so long that streams which require one are closed, as in etcd."""

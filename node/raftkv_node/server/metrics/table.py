@@ -163,7 +163,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _counter(
             "raftkv_leader_moves_total",
             "Leadership transfers that this member made, by cause: `zone` or `writers` for "
-            "`consensus.leaderPreference`, or `stall` if its storage was stalled.",
+            "`consensus.leaderPreference`, or `stall` if its storage was stalled or damaged.",
             "cause",
         ),
         _counter(

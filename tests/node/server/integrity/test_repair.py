@@ -97,7 +97,7 @@ def test_a_different_damaged_record_on_each_member_is_repaired(running: Cluster)
     assert not can_read(leader, 2)
     await_repair(leader, 3)
     assert integrity(leader).repeated_damage
-    assert not leader.leads()
+    assert not leader.leads() and "cause=damage" in leader.log_text()
 
 
 def test_a_snapshot_from_a_lagging_member_keeps_the_acknowledged_entries(running: Cluster) -> None:
@@ -142,7 +142,7 @@ def test_the_only_member_names_the_lost_revision_and_keeps_its_file(running: Clu
     before = file_of(member).read_bytes()
     member.start()
     assert member.wait() == EXIT_CORRUPT
-    assert all(text in member.log_text().splitlines()[-1] for text in ("supply revision 3:", "restore the cluster"))
+    assert all(text in member.log_text().splitlines()[-1] for text in ("supply revision 3:", "into a new cluster"))
     member.arguments.append("--force-new-cluster")
     member.start()
     assert member.wait() != 0 and "use another member, or restore a backup" in member.log_text()
