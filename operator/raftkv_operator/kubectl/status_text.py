@@ -135,7 +135,8 @@ def _operation(document: Object, now: datetime) -> Iterator[str]:
         about = f" {operation['member']}" if operation.get("member") else ""
         detail = operation.get("description", "")
         more = "" if detail.lower() in document.get("message", "").lower() else f": {detail}"
-        yield f"In progress for {age(operation.get('startedAt', ''), now) or '?'}: {operation['type']}{about}{more}"
+        kind = "restore in place" if operation["type"] == "Rewind" else operation["type"]
+        yield f"In progress for {age(operation.get('startedAt', ''), now) or '?'}: {kind}{about}{more}"
 
 
 def _remarks(document: Object) -> Iterator[str]:

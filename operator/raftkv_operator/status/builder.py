@@ -252,9 +252,10 @@ def _with_member_cause(summary: DecisionSummary, members: list[Object]) -> str:
     if not known or any(m["message"] in summary.text for m in known):
         return summary.text
     awaited = next((m for m in known if m["name"] == summary.member), None)
-    if awaited is not None:
+    if awaited is not None and "waiting" in summary.text:  # After an action, a colon would introduce its error.
         return f"{summary.text}: {awaited['message']}"
-    return f"{summary.text}; {known[0]['name']}: {known[0]['message']}"
+    blocked = awaited or known[0]
+    return f"{summary.text}; {blocked['name']}: {blocked['message']}"
 
 
 def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:

@@ -20,7 +20,7 @@ _BY_SEVERITY: Final = ("RepairFailed", "DataDamaged", "RepeatedDamage")
 def conditions(observed: Observed) -> Iterator[Condition]:
     """Yields the conditions that are False."""
     reports = {f"{observed.name}-{number}": report for number, report in sorted(observed.integrity.items())}
-    if found := [problem for name, report in reports.items() if (problem := _damage(name, report))]:
+    if found := list(_damage(reports)):
         reason = min((reason for reason, _ in found), key=_BY_SEVERITY.index)
         yield Condition(DATA_INTACT, "False", reason, ". ".join(text for _, text in found))
     if divergence := next((report.divergence for report in reports.values() if report.divergence), ""):
@@ -31,15 +31,20 @@ def conditions(observed: Observed) -> Iterator[Condition]:
         yield Condition(DATA_SCRUBBED, "False", "ScrubOverdue", text)
 
 
-def _damage(name: str, report: Integrity) -> tuple[str, str] | None:
-    if report.repair_error:
-        return "RepairFailed", f"{name} cannot repair its damaged data ({report.damage}): {report.repair_error}"
-    if report.damage:
-        return "DataDamaged", f"{name} is repairing damaged data: {report.damage}"
-    if report.repeated_damage:
-        plan = "It is replaced once the other members are healthy and hold a verified copy"
-        return "RepeatedDamage", f"{name} had damaged data repeatedly. {plan}"
-    return None
+def _damage(reports: Mapping[str, Integrity]) -> Iterator[tuple[str, str]]:
+    """Yields the reason and text of each problem. Members with the same repair error share one text."""
+    blocked: dict[str, list[str]] = {}
+    for name, report in reports.items():
+        if report.repair_error:
+            blocked.setdefault(report.repair_error, []).append(name)
+        elif report.damage:
+            yield "DataDamaged", f"{name} is repairing damaged data: {report.damage}"
+        elif report.repeated_damage:
+            plan = "It is replaced once the other members are healthy and hold a verified copy"
+            yield "RepeatedDamage", f"{name} had damaged data repeatedly. {plan}"
+    for error, names in blocked.items():
+        findings = "; ".join(dict.fromkeys(reports[name].damage for name in names))
+        yield "RepairFailed", f"{', '.join(names)} cannot repair damaged data ({findings}): {error}"
 
 
 def repairs(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[str]:

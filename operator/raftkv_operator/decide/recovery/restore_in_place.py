@@ -50,6 +50,10 @@ DURATION_FACTOR: Final = 4
 
 The previous backup saved about the same data. After this time, writes are allowed again.
 """
+DAMAGE_ADVICE: Final = (
+    ". The final backup requires an intact copy of the data. If no member has one, remove spec.recovery "
+    "and restore into a new RaftKVCluster with spec.bootstrap.restore"
+)
 
 
 def requested(view: ClusterView) -> Recovery | None:
@@ -120,10 +124,11 @@ def _final_backup_step(view: ClusterView, leader: MemberView, back_to: Restore) 
     to = back_to.location.beside(view.observed.name)
     if last is None or last.to != to or last.goal != goal(back_to):
         return _resume_writes(leader) or _next(view, leader, last, to, goal(back_to))
+    advice = DAMAGE_ADVICE if any(report.repair_error for report in view.observed.integrity.values()) else ""
     if last.failed:
         message = (
             f"the restore in place has not started: the final backup failed ({last.message}). "
-            f"Fix the cause and delete the RaftKVBackup {last.name} to retry, or remove spec.recovery to cancel"
+            f"Fix the cause and delete the RaftKVBackup {last.name} to retry, or remove spec.recovery to cancel{advice}"
         )
         return _resume_writes(leader) or Stall("LastBackupFailed", message)
     overdue = "" if last.done else _overdue_reason(view, last)
@@ -135,7 +140,7 @@ def _final_backup_step(view: ClusterView, leader: MemberView, back_to: Restore) 
         return _resume_writes(leader) or Stall("LastBackupFailed", message)
     if not last.done:
         writes = "clients cannot write" if node.writes_stopped else "clients can still write"
-        reported = f": {last.message}" if last.message else ""
+        reported = f": {last.message}{advice}" if last.message else ""
         return Wait("Rewind", f"taking the final backup {last.name} before the restore in place ({writes}){reported}")
     behind = last.revision < node.revision
     if not node.writes_stopped and not (behind and last.total >= MAX_BACKUPS):

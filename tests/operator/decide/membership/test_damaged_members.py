@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 from raftkv_node.pb import admin_pb2
 from raftkv_operator.clients.members import _integrity
 from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.kubectl.status_text import _operation
 from raftkv_operator.observe.admin_types import Integrity, NodePhase, NodeView
+from raftkv_operator.status.builder import _with_member_cause
+from raftkv_operator.status.defragmentation import outcomes
+from raftkv_operator.status.summary import DecisionSummary
 
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.fakes import FakeMembers
@@ -102,3 +107,38 @@ def test_no_failing_disk_remains_after_a_random_history(history: int) -> None:
         if not any(map(world.rules.has_failing_disk, numbers(world))):
             return
     pytest.fail(world.status["message"])
+
+
+def test_a_shared_remedy_is_reported_once() -> None:
+    world = settled(3)
+    for number, member in world.running().items():
+        member.integrity = Integrity(damage=f"page {number % 2}", repair_error="restore a backup")
+    run(world, 3)
+    expected = "demo-1, demo-2, demo-3 cannot repair damaged data (page 1; page 0): restore a backup"
+    assert world.condition("DataIntact")["message"] == expected
+
+
+def test_a_restore_in_place_names_the_procedure_that_needs_no_final_backup() -> None:
+    world = settled(3)
+    for member in world.running().values():
+        member.integrity = replace(DAMAGED, repair_error="no intact copy")
+    back_to = {"from": {"s3": {"bucket": "backups", "path": "missing.db"}}}
+    world.apply({**world.cluster["spec"], "recovery": {"clusterID": world.status["clusterID"], "backTo": back_to}})
+    run(world, 12)
+    assert "final backup failed" in world.status["message"] and "spec.bootstrap.restore" in world.status["message"]
+
+
+def test_the_status_text_calls_a_rewind_a_restore_in_place() -> None:
+    (line,) = _operation({"currentOperation": {"type": "Rewind"}}, datetime.now(UTC))
+    assert line.endswith(": restore in place")
+
+
+def test_damage_does_not_read_as_the_failure_of_an_action() -> None:
+    summary = DecisionSummary("NoteConfiguration", "recording on the claim of demo-6", "demo-6")
+    text = _with_member_cause(summary, [{"name": "demo-6", "message": "a segment is damaged"}])
+    assert text == "recording on the claim of demo-6; demo-6: a segment is damaged"
+
+
+def test_a_repair_that_reclaims_nothing_creates_no_defragmented_event() -> None:
+    member = {"name": "demo-4", "defragmentation": {"state": "Succeeded", "reclaimedBytes": 4096}}
+    assert not list(outcomes({"members": [member]}, {}))
