@@ -78,7 +78,7 @@ from raftkv_node.server.integrity.restart import hand_over, restart_process
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.member.storage import log_options, resolve_snapshot_install
-from raftkv_node.server.membership.members import initial_cluster_of
+from raftkv_node.server.membership.members import attributes, initial_cluster_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.node.repair_mode import RepairMode
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
@@ -594,7 +594,12 @@ def _notify_ready(node: Node, logger: Logger) -> None:
     deadline = monotonic() + READY_WAIT_SECONDS
 
     def has_joined() -> bool:
-        return node.member is not None and node.member.opened and bool(node.member.leader_id)
+        member = node.member
+        if member is None or not (member.opened and member.leader_id):
+            return False
+        # A member that was added as a voter rejects clients until the leader has promoted it.
+        own = member.configuration.members.get(member.identity.member_id)
+        return own is not None and not (member.is_learner and attributes(own).voter_wished)
 
     node.run(until=lambda: node.stopping or has_joined() or monotonic() >= deadline)
     if not node.stopping:
