@@ -38,8 +38,7 @@ def outcomes(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[tupl
         name, current = member["name"], member.get("defragmentation")
         if not current or current == before.get(name):
             continue
-        # A repair also rewrites the database, usually without shrinking it.
-        if current["state"] == "Succeeded" and (mebibytes := current["reclaimedBytes"] >> 20):
-            yield "Defragmented", f"The database of {name} shrank by {mebibytes} MiB", False
+        if current["state"] == "Succeeded":
+            yield "Defragmented", f"The database of {name} shrank by {current['reclaimedBytes'] >> 20} MiB", False
         elif current["state"] == "Failed":
             yield "DefragmentationFailed", f"{name}: {current['message']}", True

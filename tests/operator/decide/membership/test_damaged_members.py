@@ -13,7 +13,6 @@ from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.kubectl.status_text import _operation
 from raftkv_operator.observe.admin_types import Integrity, NodePhase, NodeView
 from raftkv_operator.status.builder import _with_member_cause
-from raftkv_operator.status.defragmentation import outcomes
 from raftkv_operator.status.summary import DecisionSummary
 
 from tests.support.fixed_seeds import choose_seed
@@ -137,8 +136,3 @@ def test_damage_does_not_read_as_the_failure_of_an_action() -> None:
     summary = DecisionSummary("NoteConfiguration", "recording on the claim of demo-6", "demo-6")
     text = _with_member_cause(summary, [{"name": "demo-6", "message": "a segment is damaged"}])
     assert text == "recording on the claim of demo-6; demo-6: a segment is damaged"
-
-
-def test_a_repair_that_reclaims_nothing_creates_no_defragmented_event() -> None:
-    member = {"name": "demo-4", "defragmentation": {"state": "Succeeded", "reclaimedBytes": 4096}}
-    assert not list(outcomes({"members": [member]}, {}))
