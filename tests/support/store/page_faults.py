@@ -29,6 +29,7 @@ def used_pages(data: bytes) -> dict[int, tuple[str, list[range]]]:
         start = page * PAGE_BYTES
         flags, lower, upper = struct.unpack_from("<HHH", data, start + 10)
         pages[page] = (f"{table} {'branch' if flags & _BRANCH else 'leaf'}", [range(lower), range(upper, PAGE_BYTES)])
+        lower &= ~1  # LMDB ignores this bit, so it stays set after an earlier fault.
         for (offset,) in struct.iter_unpack("<H", data[start + _HEADER_BYTES : start + lower]):
             size, node_flags, key_bytes = struct.unpack_from("<IHH", data, start + offset)
             value_at = start + offset + 8 + key_bytes
