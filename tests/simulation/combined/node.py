@@ -29,7 +29,7 @@ from raftkv_node.store.encoding import main_of
 from raftkv_node.store.errors import StoreDamaged
 
 from tests.simulation.checks import Violation
-from tests.simulation.combined.calls import Call
+from tests.simulation.combined.calls import SECOND, Call
 from tests.simulation.combined.engine import AuditOutput, LoopEngine, LoopWorkers
 from tests.simulation.combined.scale import INTERPRETER_BYTES, MIB, peak_bytes, reachable_bytes
 from tests.simulation.disk import Place, SimFiles
@@ -109,8 +109,16 @@ class CombinedNode(LeaseNode):
         """Receives a client's call."""
         self.engine.begin(call, token)
         self.wake_after(0)
+        self._note_crowding(self.world.now)
+
+    def cancel(self, call: Call) -> None:
+        """Cancels a client's call. It keeps its space in a queue until the member's next tick."""
+        self._note_crowding(self.world.now + SECOND // 10)
+        self.engine.cancel(call)
+
+    def _note_crowding(self, until: int) -> None:
         if self.engine.request_bytes() > self.member.memory.write_queue_bytes // 2:
-            self.crowded_at = self.world.now
+            self.crowded_at = max(self.crowded_at, until)
 
     def turn(self) -> None:
         """Runs a turn, and schedules the next one for the time at which the node's poll would time out."""

@@ -166,7 +166,7 @@ class CombinedWorld(LeaseWorld):
 
     def _cancel(self, call: Call) -> None:
         if call.error is None:
-            self.nodes[call.member].engine.cancel(call)
+            self.nodes[call.member].cancel(call)
             self.finish(call, DEADLINE_EXCEEDED)
 
     def received(self, call: Call, message: bytes) -> None:
