@@ -73,7 +73,12 @@ def test_d14_a_member_that_filled_its_volume_starts_again(node: Boxed, mode: str
                 stub.Put(put, timeout=20)
                 written += 1
                 time.sleep(PAUSE_SECONDS)
-    assert node.wait() == EXIT_FAILED, node.log_text()[-2000:]
+    # A backend without space stops the member. If the log runs out of space first, the member waits instead.
+    wait_until("exit or alarm", lambda: not node.running or "ALARM NOSPACE" in node.get("/health")[1])
+    if node.running:
+        node.kill()
+    else:
+        assert node.wait() == EXIT_FAILED, node.log_text()[-2000:]
     node.start()
     wait_until("healthy member", node.healthy)
     everything = {"key": b"k", "range_end": b"l"}
