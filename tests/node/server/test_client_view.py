@@ -8,8 +8,9 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
+from tests.support.server.added_member import add_member
 from tests.support.server.etcd_process import etcd_programs
-from tests.support.server.processes import NodeProcess, channel, cluster, free_ports, wait_until
+from tests.support.server.processes import channel, cluster, wait_until
 
 REQUIRE_LEADER = (("hasleader", "true"),)
 
@@ -80,14 +81,7 @@ def test_the_process_start_time_is_exported(tmp_path):
 
 def test_a_learner_refuses_with_the_code_on_which_the_client_retries(tmp_path):
     with cluster(tmp_path, 1, "disk") as one:
-        voter, learner = one.members[0], NodeProcess("n2", tmp_path / "n2", *free_ports(2))
-        with channel(voter.endpoint) as connection:
-            request = rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True)
-            rpc_pb2_grpc.ClusterStub(connection).MemberAdd(request, timeout=20)
-        peers = f"n1={voter.peer_url},n2={learner.peer_url}"
-        learner.arguments = ["--initial-cluster", peers, "--initial-cluster-state", "existing"]
-        one.members.append(learner)
-        learner.start()
+        voter, learner = one.members[0], add_member(one, is_learner=True)
         one.wait_healthy()
         codes = {"3.4": "UNAVAILABLE", "3.5": "UNAVAILABLE", "3.6": "FAILED_PRECONDITION", "": "FAILED_PRECONDITION"}
         with channel(learner.endpoint) as connection:

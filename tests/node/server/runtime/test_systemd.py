@@ -6,12 +6,12 @@ import socket
 from types import SimpleNamespace
 
 import pytest
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server import lifecycle
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.systemd import notify
 
-from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster, free_ports
+from tests.support.server.added_member import add_member
+from tests.support.server.processes import START_SECONDS, NodeProcess, cluster, free_ports
 
 
 @pytest.fixture
@@ -41,14 +41,7 @@ def test_an_added_member_has_its_requested_role_when_it_reports_readiness(manage
     # The leader promotes in a tick, so long ticks widen the time in which the new member is a learner.
     with cluster(tmp_path, 1, "disk", ("--heartbeat-interval=500", "--election-timeout=5000")) as one:
         assert manager.recv(100) == b"READY=1"
-        first, added = one.members[0], NodeProcess("n2", tmp_path / "n2", *free_ports(2))
-        with channel(first.endpoint) as connection:
-            request = rpc_pb2.MemberAddRequest(peerURLs=[added.peer_url], isLearner=is_learner)
-            rpc_pb2_grpc.ClusterStub(connection).MemberAdd(request, timeout=20)
-        peers = f"n1={first.peer_url},n2={added.peer_url}"
-        added.arguments = ["--initial-cluster", peers, "--initial-cluster-state", "existing"]
-        one.members.append(added)
-        added.start()
+        added = add_member(one, is_learner=is_learner)
         assert manager.recv(100) == b"READY=1"
         assert added.metric("etcd_server_is_learner") == is_learner
 
