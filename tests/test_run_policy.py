@@ -155,6 +155,12 @@ def test_each_failure_is_listed_once_on_one_line(tmp_path, options):
     ]
 
 
+def test_a_crashed_worker_is_listed_with_its_signal_and_location(tmp_path):
+    listed = tmp_path / "failures"
+    run(tmp_path, "def test_it(): __import__('os').abort()", options=("-p", "xdist", "-n1"), FAILURE_LIST=str(listed))
+    assert re.search(r"Aborted .* test_sample.py:2 in test_it", listed.read_text()[: suites.MAX_FAILURE_CHARACTERS])
+
+
 def test_a_failed_import_is_listed(tmp_path):
     listed = tmp_path / "failures"
     run(tmp_path, "import not_installed", FAILURE_LIST=str(listed))

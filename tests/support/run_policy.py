@@ -6,16 +6,20 @@
 - With `CI=true`, the tests in `TIMING_TESTS` are retried once. No other test is ever retried.
 - A test or fixture that raises `PackageUnavailable` is skipped.
 - Each failure adds a line to the file `FAILURE_LIST`, and each skip to `SKIP_LIST`. `tools/suites.py` prints them.
+  If a worker crashes, the line has the signal and the innermost frames.
 """
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import re
+import tempfile
 from collections.abc import Generator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -75,6 +79,7 @@ LONGEST = (
     "tests/benchmarks/test_instructions.py",
     "tests/e2e/test_disk_retention.py",
     "tests/node/server/membership/test_large_cluster.py",
+    "tests/simulation/test_combined.py",
     "tests/simulation/test_member_simulation.py",
     "tests/simulation/test_lease_simulation.py",
 )
@@ -115,6 +120,7 @@ class FailureList:
         crash = getattr(report.longrepr, "reprcrash", None)
         # Without a crash entry, as for a failed import, the error is at the end of the text.
         error = f"{Path(crash.path).name}:{crash.lineno}: {crash.message}" if crash else report.longreprtext[-200:]
+        error = getattr(report, "fatal_error", "") or error
         with self.path.open("a", errors="backslashreplace") as file:
             print(report.nodeid, "-", *error.split(), file=file)
 
@@ -141,6 +147,25 @@ def pytest_configure(config: pytest.Config) -> None:
     for variable, plugin in (("FAILURE_LIST", FailureList), ("SKIP_LIST", SkipList)):
         if path := os.environ.pop(variable, ""):
             config.pluginmanager.register(plugin(Path(path)))
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    directory = tempfile.TemporaryDirectory()
+    node.config.add_cleanup(directory.cleanup)
+    node.workerinput["crash_file"] = f"{directory.name}/stack"
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    if worker := getattr(session.config, "workerinput", None):
+        faulthandler.enable(os.open(worker["crash_file"], os.O_WRONLY | os.O_CREAT), all_threads=False)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_handlecrashitem(report: Any) -> None:
+    stack = Path(report.node.workerinput["crash_file"]).read_text()
+    report.longrepr += f"\n{stack}"
+    report.fatal_error = re.sub(r'File ".*/(.*)", line ', r"\1:", stack)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
