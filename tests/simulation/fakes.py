@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Executor, Future
 from typing import TYPE_CHECKING, Any
 
 from raftkv_node.raft import Message, MessageType, Snapshot
@@ -166,6 +167,15 @@ class SimStore(Store):
         return old
 
 
+class InlineExecutor(Executor):
+    """Runs each job at once. A thread would race with `tracemalloc.start` and `stop`, which are not thread-safe."""
+
+    def submit(self, job: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
+        done: Future[Any] = Future()
+        done.set_result(job(*arguments, **options))
+        return done
+
+
 class SimSink(SnapshotSink):
     """The production sink; the process may die before and after each of its transactions."""
 
@@ -174,7 +184,6 @@ class SimSink(SnapshotSink):
     def _write(self) -> None:
         self.reach("in snapshot chunk")
         super()._write()
-        self._wait_for_write()
         self.reach("in snapshot chunk")
 
     def finish(self) -> Snapshot:

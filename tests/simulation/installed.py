@@ -19,9 +19,11 @@ from raftkv_node.server.peers import generations as openings_module
 from raftkv_node.server.services import reads as read_service_module
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
+from raftkv_node.store import recovery as recovery_module
 from raftkv_node.store.backend import snapshot as snapshot_module
 
 from tests.simulation.disk import SimRing
+from tests.simulation.fakes import InlineExecutor
 
 if TYPE_CHECKING:
     from tests.simulation.member import SimulatedWorld
@@ -56,7 +58,11 @@ def installed(world: SimulatedWorld) -> Iterator[None]:
         },
         sending_module: SMALL_TRANSFERS,
         receiving_module: {"CHUNK_BYTES": CHUNK_BYTES, "QUEUE_BYTES": 4 * CHUNK_BYTES},
-        snapshot_module: {"PIECE_BYTES": CHUNK_BYTES // 2, "SINK_BYTES": 2 * CHUNK_BYTES},
+        snapshot_module: {
+            "PIECE_BYTES": CHUNK_BYTES // 2,
+            "SINK_BYTES": 2 * CHUNK_BYTES,
+            "ThreadPoolExecutor": lambda *_: InlineExecutor(),
+        },
         read_service_module: {"monotonic": world.clock, "READS_PER_SLICE": 1},
         identities: {"Files": lambda: world.starting.files},
         openings_module: {"Files": lambda: world.starting.files},
@@ -64,6 +70,7 @@ def installed(world: SimulatedWorld) -> Iterator[None]:
             "Ring": lambda path, *rest: SimRing(world.starting.place, path, *rest),
             "secrets": SimpleNamespace(token_bytes=token_bytes),
         },
+        recovery_module: {"run_at_low_priority": lambda _name, job: job()},
         log_module.Log: {"_start_thread": lambda *_: None},
     }
     with contextlib.ExitStack() as stack:

@@ -297,6 +297,7 @@ class MemberNode:
             made = open_sink()
             made.__class__ = SimSink
             made.reach = self._reach  # type: ignore[attr-defined]
+            self._open.append(made.close)
             return made
 
         def count(counts: dict[int, int], peer: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import random
+import threading
 from collections import Counter
 
 import pytest
@@ -25,7 +26,8 @@ def run_of(seed: int) -> Run:
     return Run("combined", seed, combined(random.Random(seed)))
 
 
-def test_fixed_seeds_pass_and_run_every_mechanism() -> None:
+def test_fixed_seeds_pass_and_run_every_mechanism(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(threading.Thread, "start", lambda thread: pytest.fail(f"the simulation started {thread}"))
     counts: Counter[str] = Counter()
     for seed in SEEDS:
         outcome = play(run_of(seed))
