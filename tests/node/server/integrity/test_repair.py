@@ -13,6 +13,7 @@ import pytest
 from raftkv_node.adr import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
+from raftkv_node.store.backend.defragment import stable_files
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
 from tests.support.store.divergence import diverge
@@ -94,10 +95,12 @@ def test_a_different_damaged_record_on_each_member_is_repaired(running: Cluster)
 
     leader = running.leader()
     damage(leader, 2)
-    assert not can_read(leader, 2)
+    # The repair must not finish yet, because the other members decline the leadership shortly after their own repairs.
+    with stable_files(file_of(leader).parent):
+        assert not can_read(leader, 2)
+        wait_until("transfer", lambda: not leader.leads() and "cause=damage" in leader.log_text())
     await_repair(leader, 3)
     assert integrity(leader).repeated_damage
-    assert not leader.leads() and "cause=damage" in leader.log_text()
 
 
 def test_a_snapshot_from_a_lagging_member_keeps_the_acknowledged_entries(running: Cluster) -> None:
