@@ -112,7 +112,7 @@ def draw_epoch(seed: int, number: int, has_previous_release: bool) -> Epoch:
     peers = deal("peers", "local", "local", "local", "distant", "mixed releases", "mixed releases")
     size = deal("size", 3, 3, 5)
     previous = rng.randint(1, size - 1) * (peers == "mixed releases" and has_previous_release)
-    quota_mib, backlog_mib = deal("data", (24, 1), (0, 8), (0, 50))
+    quota_mib, backlog_mib = deal("data", (8, 1), (0, 8), (0, 50))
     archive, source_restored = deal("archive", (False, False), (True, False), (True, True))
     return Epoch(
         members=tuple(_draw_member(rng, place < previous) for place in range(size)),
