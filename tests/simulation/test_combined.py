@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import random
+import sys
 import threading
 from collections import Counter
 
@@ -12,6 +14,7 @@ import pytest
 from tests.simulation.checks import Violation
 from tests.simulation.combined.configuration import combined
 from tests.simulation.combined.injected_bugs import BUGS
+from tests.simulation.combined.scale import MIB, peak_bytes
 from tests.simulation.combined.world import MECHANISMS
 from tests.simulation.injected_member_bugs import InjectedBug
 from tests.simulation.soak_runs import Run, play
@@ -42,6 +45,16 @@ def test_a_run_is_reproduced_from_its_replay_line() -> None:
     first, second = play(run), play(Run.parse(run.line()))
     assert first.counts["writes acknowledged"]
     assert (first.trace, first.counts) == (second.trace, second.counts)
+
+
+def test_the_table_of_interned_strings_does_not_count_as_memory_of_a_job() -> None:
+    def intern_names() -> None:
+        for _ in range(1000):
+            sys.intern(str(next(numbers)))
+
+    numbers = itertools.count()
+    assert max(peak_bytes(intern_names) for _ in range(1000)) < 16 * MIB
+    assert peak_bytes(lambda: bytes(256 * MIB)) >= 256 * MIB
 
 
 @pytest.mark.long

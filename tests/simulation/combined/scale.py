@@ -28,6 +28,8 @@ INTERPRETER_BYTES = 64 * MIB
 """The part of the memory limit that a process without data occupies."""
 MIN_COUNTED_BYTES = 256
 """Smaller objects are not counted, because their overhead is not scaled."""
+INTERNED_TABLE_BYTES = {32 + (4 << bits) + 16 * ((2 << bits) // 3) for bits in range(16, 24)}
+"""The sizes of CPython's table of interned strings. Any job may reallocate it, depending on the process's history."""
 PACKAGES = ("raftkv_node.server", "raftkv_node.store", "raftkv_node.api")
 
 
@@ -100,6 +102,8 @@ def peak_bytes(job: Callable[[], None]) -> int:
     tracemalloc.start()
     try:
         job()
-        return tracemalloc.get_traced_memory()[1]
+        remaining, peak = tracemalloc.get_traced_memory()
+        blocks = tracemalloc.take_snapshot().traces if remaining >= min(INTERNED_TABLE_BYTES) else ()
+        return peak - sum(block.size for block in blocks if block.size in INTERNED_TABLE_BYTES)
     finally:
         tracemalloc.stop()
