@@ -54,7 +54,7 @@ def parser() -> argparse.ArgumentParser:
     found.add_argument(
         "--check",
         metavar="LABELS",
-        help="check the operator pods with these labels in --namespace, and exit with 0 if they are ready, or with 1",
+        help="exit with 0 if the operator pods with these labels in --namespace are ready, and with 1 otherwise",
     )
     found.add_argument("--log-level", choices=["debug", "info", "warn", "warning", "error"], default="info")
     found.add_argument(
