@@ -118,8 +118,7 @@ class DiskLog(Log):
         Returns the error that occurred, or None. An error that cannot be retried is also stored in `failed`.
         """
         try:
-            self.flush()
-            self._release_segments()
+            self._write_and_release(self.flush)
         except OSError as error:
             self._drain_error(error)
             if not may_retry(error):

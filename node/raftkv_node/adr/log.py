@@ -28,6 +28,7 @@ from raftkv_node.adr.open_state import OpenState, Recovered
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import Record, StoredEntry
 from raftkv_node.adr.ring_directories import RingDirectory, wipe
+from raftkv_node.adr.ring_file import LSN_LIMIT
 from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
 from raftkv_node.util.threads import Wakeup, daemon
 
@@ -261,9 +262,20 @@ class Log(ABC):
     def drain_eagerly(self, eager: bool) -> None:  # noqa: B027  # disk mode has nothing to drain
         """Sets whether each batch is drained immediately, instead of after the drain interval or size."""
 
-    def _release_segments(self) -> None:
+    def _write_and_release(self, write: Callable[[], None]) -> None:
+        """Writes to the segments and deletes released ones, whose space a failed write may need for its retry."""
+        try:
+            write()
+        except OSError as error:
+            if may_retry(error):
+                self._release_segments(self._manifest.drained_lsn)  # The manifest may lag behind the segments.
+            raise
+        self._release_segments()
+
+    def _release_segments(self, proven_lsn: int = LSN_LIMIT) -> None:
         if self._release_below:
-            self._counts["released_segments"] += self._segments.release(self._release_below, self._index)
+            released = self._segments.release(self._release_below, self._index, proven_lsn=proven_lsn)
+            self._counts["released_segments"] += released
 
     def _drained_to_disk(self) -> None:
         """Records a successful drain or flush."""

@@ -137,8 +137,7 @@ class DrainedLog(Log, Generic[_RingT]):
         Returns the error that occurred, or None. An error that cannot be retried is also stored in `failed`.
         """
         try:
-            self.drain()
-            self._release_segments()
+            self._write_and_release(self.drain)
         except OSError as error:
             self._drain_error(error)
             self._failures += not may_retry(error)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Files, Unusable, hard_state
+from raftkv_node.adr import ALARM_NO_SPACE, Files, Unusable, hard_state
 from raftkv_node.adr.ring_log import RingLog
 
-from tests.support.adr.harness import Member, durably, entries
+from tests.support.adr.harness import Member, durably, entries, until
 
 SEGMENT_BYTES = 2048
 
@@ -17,11 +17,11 @@ class SmallDisk(Files):
     """So much room in a folder."""
 
     def __init__(self, folder: Path, room_bytes: int) -> None:
-        self._folder, self._room_bytes = folder, room_bytes
+        self._folder, self.room_bytes = folder, room_bytes
 
     def free_bytes(self, path: Path) -> int:
         used = sum(found.stat().st_size for found in self._folder.rglob("*") if found.is_file())
-        return max(0, self._room_bytes - used)
+        return max(0, self.room_bytes - used)
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
         is_here = Path(f"/proc/self/fd/{fd}").readlink().is_relative_to(self._folder)
@@ -92,4 +92,18 @@ def test_d14_the_segment_behind_a_deleted_one_was_synced(either: Member) -> None
     left = [path.name for path in either.segments() if path.name in names]
     assert left == (names[-1:] if either.ring else names[-2:])
     assert recovered.hard_state.vote == 9
+    log.close()
+
+
+def test_d14_a_running_log_deletes_released_segments_while_its_disk_is_full(either: Member) -> None:
+    disk = filled(either)
+    disk.room_bytes += 2 * SEGMENT_BYTES
+    log, _ = either.open(files=disk, drain_interval_seconds=0.005)
+    end_lsn = log.append(entries(1, 102, 40))
+    until(lambda: ALARM_NO_SPACE in log.alarms())
+    log.release(101)
+    until(lambda: log.stats()["drained_lsn"] == end_lsn)
+    log.close(clean=False)
+    log, recovered = either.open()
+    assert 1 < recovered.first_index <= 101 and recovered.last_index == 141
     log.close()
