@@ -379,7 +379,7 @@ def _run_repair(
     environment.opened_log[0].close(clean=True)
     if not environment.pending:
         restart_process(lambda: bool(environment.pending))
-        logger.error("exiting because this member must be started again to load its database")
+        logger.error("exiting because this member must restart to load its database")
         _crash(EXIT_FAILED)
     logger.info("stopped in repair mode")
     _crash(0)  # A worker may still be using LMDB.
