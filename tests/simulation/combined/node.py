@@ -79,6 +79,11 @@ class CombinedNode(LeaseNode):
     def log_buffer_bytes(self, options: adr.LogOptions) -> int:
         return options.adr_size_bytes
 
+    def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
+        log, recovered = super().open_log(options)
+        recovered.entries.clear()  # Only the checks need them. A real member requests none.
+        return log, recovered
+
     def create_member(self) -> None:
         self._wake_times: set[int] = set()
         self.used_bytes, self.reloaded_at = INTERPRETER_BYTES, self.world.now

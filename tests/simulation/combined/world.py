@@ -237,6 +237,8 @@ class CombinedWorld(LeaseWorld):
         self._settled_at = max(self._settled_at, awake_at + SETTLE_TIMEOUTS * self.election_timeout)
 
     def _is_healthy(self, member: int) -> bool:
+        if not self.nodes[member].up:
+            return False
         configuration = self.nodes[member].member.configuration
         reached = {
             other
