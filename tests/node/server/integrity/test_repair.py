@@ -73,6 +73,9 @@ def running(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
             put(members[0], b"account", value)
         wait_until("checksums", lambda: all(member.metric("raftkv_checksums_stored") for member in members))
         wait_until("commits", lambda: all(VALUES[5] in file_of(member).read_bytes() for member in members))
+        # Reads use the commit queue until a commit has ended, which the start of the next one proves.
+        call(members[0], rpc_pb2_grpc.AuthStub, "RoleAdd", rpc_pb2.AuthRoleAddRequest(name="next-commit"))
+        wait_until("next commits", lambda: all(b"next-commit" in file_of(member).read_bytes() for member in members))
         yield started
 
 

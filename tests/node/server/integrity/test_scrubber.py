@@ -121,7 +121,9 @@ def test_a_damaged_free_list_is_repaired_by_an_idle_member(tmp_path):
         member = running.leader()
         put(member, b"value")
         wait_until("checksums", lambda: member.metric("raftkv_checksums_stored"))
-        wait_until("scrubs", lambda: member.log_text().count("finished a scrub") > 1)
+        # A timestamp follows the put within a second, and its commit would replace the damaged page.
+        scrubs = member.log_text().count("finished a scrub")
+        wait_until("scrubs", lambda: member.log_text().count("finished a scrub") > scrubs + 2)
         with (member.data_dir / "backend" / "data.mdb").open("r+b") as file:
             pages = used_pages(file.read())
             file.seek(PAGE_BYTES * next(page for page in pages if pages[page][0] == "free list leaf"))
