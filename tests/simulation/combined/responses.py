@@ -17,6 +17,7 @@ from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
+from raftkv_node.server.streams.watches import AUTH_REQUIRED
 from raftkv_node.store import EtcdError, errors
 from raftkv_node.store.validate import is_read_only
 
@@ -231,7 +232,7 @@ class ResponseChecks:
             return call.user == GUEST and False in self._guest_permissions(call)
         if call.error == errors.INVALID_AUTH_TOKEN.message:
             return call.logged_in_at <= self._world.nodes[call.member].reloaded_at
-        if call.error == errors.USER_EMPTY.message:
+        if call.error in _texts(errors.USER_EMPTY, AUTH_REQUIRED):
             return not call.logged_in_at
         if call.error == errors.AUTH_OLD_REVISION.message:
             return call.auth_revision < self._checks.reference.accounts.revision
