@@ -129,7 +129,7 @@ class CombinedNode(LeaseNode):
         """Runs a turn, and schedules the next one for the time at which the node's poll would time out."""
         self.world.starting = self
         self.node.turn()
-        if self._has_found_damage():
+        if self._has_found_damage() and not self.world.has_removed(self.id):  # A removed member gets no repair.
             self.world.disturb()
         self.schedule_flush()
         if self.member.store.backpressure and not (self.is_stalled or self._is_commit_urgent):

@@ -236,6 +236,9 @@ class CombinedWorld(LeaseWorld):
         awake_at = max((self.now, *self.asleep.values()))
         self._settled_at = max(self._settled_at, awake_at + SETTLE_TIMEOUTS * self.election_timeout)
 
+    def has_removed(self, member: int) -> bool:
+        return bool(self.checks.members) and not any(member in role for role in self.checks.members)
+
     def _is_healthy(self, member: int) -> bool:
         if not self.nodes[member].up:
             return False
@@ -320,6 +323,9 @@ class CombinedWorld(LeaseWorld):
         for call in list(self._open_calls.values()):
             self._cancel(call)
         super().liveness()
+        for node in self.nodes.values():
+            if node.up and self.has_removed(node.id) and node.member.store.backend.damage is not None:
+                node.crash()
 
     def written(self) -> bool:
         """`AVAILABLE` has already checked the writes."""
