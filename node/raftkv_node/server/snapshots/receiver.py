@@ -12,6 +12,7 @@ transfer are ignored.
 
 from __future__ import annotations
 
+import shutil
 from collections import deque
 from collections.abc import Callable
 from queue import Full
@@ -177,7 +178,7 @@ class SnapshotReceiver:
         return incoming
 
     def _cancel(self, incoming: IncomingTransfer) -> None:
-        """Cancels a transfer. Its sink is closed after any job that may be writing to it."""
+        """Cancels a transfer. Its files are deleted after any job that may be writing to them."""
         incoming.closed = True
         if self._incoming is incoming:
             self._incoming = None
@@ -186,6 +187,7 @@ class SnapshotReceiver:
         def close() -> Callable[[], None]:
             if incoming.sink is not None:
                 incoming.sink.close()
+                shutil.rmtree(incoming.sink.directory, ignore_errors=True)
             return lambda: None
 
         self._submit(close)
@@ -219,8 +221,12 @@ class SnapshotReceiver:
         self._next_job()
 
     def tick(self, now: float) -> None:
-        """Retries a job that did not fit in the workers' queue."""
+        """Retries a job that did not fit in the workers' queue, and cancels a transfer that the log has overtaken."""
         self._now = now
+        if self._incoming is not None and self._incoming.first.index <= self._raft.commit_index:
+            # No further chunk arrives, so the partial backend would occupy the disk until the next restart.
+            self._logger.info("discarded a snapshot that is no longer needed", index=self._incoming.first.index)
+            self._cancel(self._incoming)
         self._next_job()
 
     def _write_queued(self, incoming: IncomingTransfer) -> None:

@@ -42,6 +42,7 @@ class Core:
         self.is_leader = own_id == SENDER
         self.restored: list[Snapshot] = []
         self.takes = True
+        self.commit_index = 0
 
     def snapshot_started(self, peer: int, index: int) -> bool:
         return peer in self.wanted
@@ -279,6 +280,19 @@ def test_a_newer_snapshot_supersedes_and_an_older_one_does_not(scene: Scene) -> 
     scene.network[:] = first
     scene.run()
     assert not scene.arrived
+
+
+def test_a_transfer_is_cancelled_once_the_log_has_caught_up(scene: Scene) -> None:
+    scene.workers.work()
+    scene.workers.work()
+    scene.deliver()
+    scene.workers.work()
+    for commit_index, is_needed in ((99, True), (100, False)):
+        scene.receiver.commit_index = commit_index
+        scene.receiving.tick(scene.now)
+        scene.workers.work()
+        assert scene.receiving.in_progress == bool(scene.metrics.snapshots.receiving) == is_needed
+        assert any((scene.folder / "receiver").rglob("data.mdb")) == is_needed
 
 
 def test_pieces_of_an_older_transfer_do_not_end_the_newer_one(scene: Scene) -> None:
