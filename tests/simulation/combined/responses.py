@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -56,6 +57,8 @@ UNAVAILABLE = (
 ALREADY_DONE = _texts(errors.USER_EXISTS, errors.ROLE_EXISTS, errors.PERMISSION_NOT_GRANTED)
 ALWAYS_FITS_SHARE = 1 / 64
 """A memory limit does not explain the refusal of a call that touches less than this share of it."""
+MIN_BACKLOG_TXNS = 15
+"""Small thresholds admit few transactions per round trip, so a burst can outlast the request timeout."""
 
 
 def is_read(call: Call) -> bool:
@@ -88,9 +91,13 @@ class ResponseChecks:
         self._checks = world.checks
         self._model = world.checks.model
         self._hashes: dict[tuple[int, int], int] = {}
+        self._applied_txns: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
+        """The start and end times of the transactions that each member has applied for its clients."""
 
     def check(self, call: Call) -> None:
         """Raises `Violation` if the call's result is wrong."""
+        if call.method == Method.TXN and call.error not in UNAVAILABLE and self._logged_results(call):
+            self._applied_txns[call.member].append((call.sent_at, self._world.now))
         if not call.error:
             self._check_response(call)
             return
@@ -184,6 +191,8 @@ class ResponseChecks:
         if call.error in _texts(EXCEEDS_MEMORY, COPIES_EXCEED_MEMORY, APPLIED_BUT_EXCEEDS_MEMORY):
             is_large = self._touched_bytes(call) > config.memory_limit * ALWAYS_FITS_SHARE
             return "the memory limit" if config.memory_limit and is_large else ""
+        if call.error == api.TIMEOUT.message and not is_read(call) and self._is_behind_backlog(call):
+            return "a backlog"
         limits = (
             ("the database quota", self._world.was_near_quota, [errors.NO_SPACE]),
             ("a full queue", node.crowded_at >= call.sent_at, [errors.TOO_MANY_REQUESTS, INITIAL_CHECK_PENDING]),
@@ -191,6 +200,11 @@ class ResponseChecks:
             ("the request size", call.request.ByteSize() > config.max_request_bytes, [errors.REQUEST_TOO_LARGE]),
         )
         return next((name for name, applies, known in limits if applies and call.error in _texts(*known)), "")
+
+    def _is_behind_backlog(self, call: Call) -> bool:
+        """Whether the member has worked through earlier transactions until the call timed out."""
+        ends = [end for start, end in self._applied_txns[call.member] if start <= call.sent_at < end]
+        return len(ends) >= MIN_BACKLOG_TXNS and self._world.now - ends[-1] <= self._world.election_timeout
 
     def _touched_bytes(self, call: Call) -> int:
         """Returns an upper bound for the size of the stored values that a call reads or copies."""
