@@ -40,6 +40,7 @@ from raftkv_node.adr.open_state import OpenState, ScanResult
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_directories import inspect_recorded_directory, lock
 from raftkv_node.adr.ring_file import (
+    DATA_OFFSET_BYTES,
     RingFile,
     find_rings,
     ring_directory,
@@ -302,6 +303,7 @@ def _read_ring(state: OpenState, scan: ScanResult, ring: RingFile, generation: G
     if reason is not None:
         check_record_format(ring.path, reason)
         raise RingDamaged(ring.path, reason)
+    _check_no_record(ring, generation, end)
     if end == start and (scan.previous.local_disk or state.options.adr_restorable):
         _check_not_older(ring, start, generation)
     try:
@@ -325,11 +327,23 @@ def ring_chunks(ring: RingFile, generation: Generation, lo: int, hi: int) -> Ite
         try:
             data = ring.load().linear(lo, hi, generation.number, generation.seed, READ_CHUNK_BYTES)
         except LogCorrupt as error:
-            raise Unusable(
-                f"the log buffer {ring.path} changed during recovery ({error}): check its device, and start again"
-            ) from error
+            raise _changed(ring, str(error)) from error
         yield lo, data
         lo += len(data)
+
+
+def _check_no_record(ring: RingFile, generation: Generation, lsn: int) -> None:
+    """Reads the end of the log again. One wrong read of the last batch would otherwise pass for a torn write (D2)."""
+    limit = lsn + ring.header.size_bytes - DATA_OFFSET_BYTES
+    try:
+        ring.load().linear(lsn, limit, generation.number, generation.seed, 1)
+    except LogCorrupt:
+        return
+    raise _changed(ring, f"the record at LSN {lsn} was invalid only in the first read")
+
+
+def _changed(ring: RingFile, detail: str) -> Unusable:
+    return Unusable(f"the log buffer {ring.path} changed during recovery ({detail}): check its device, and start again")
 
 
 def _check_not_older(ring: RingFile, drained_lsn: int, generation: Generation) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from raftkv_node._engine import RingImage
 from raftkv_node.adr import records, recovery, segments
 from raftkv_node.adr.errors import Unusable
 
@@ -70,23 +71,23 @@ def flip_a_bit(path: Path, offset: int) -> None:
     path.write_bytes(data)
 
 
-@both_modes
-def test_a_record_that_reads_wrong_only_once_is_not_dropped(tmp_path: Path, has_ring: bool) -> None:
-    payloads = [b"first" * 50_000, b"misread", b"last" * 50_000]  # Python buffers smaller reads.
+@pytest.mark.parametrize(("owner", "name"), [(RingImage, "scan"), (recovery, "_replay"), (segments, "_absorb")])
+def test_a_record_that_reads_wrong_only_once_is_not_dropped(tmp_path: Path, owner: Any, name: str) -> None:
+    payloads = [b"first" * 50_000, b"misread" + b"last" * 50_000]  # Python buffers smaller reads.
+    has_ring = owner is not segments
     member = crashed(tmp_path, has_ring, payloads, 16 * MIB)
     (path,) = (path for path in tmp_path.rglob("*") if path.is_file() and b"misread" in path.read_bytes())
     offset = path.read_bytes().index(b"misread")
-    module, name = (recovery, "_replay") if has_ring else (segments, "_absorb")
-    read = getattr(module, name)
+    read = getattr(owner, name)
 
-    def misread(*arguments: Any) -> None:
+    def misread(*arguments: Any) -> Any:
         flip_a_bit(path, offset)
         try:
-            read(*arguments)
+            return read(*arguments)
         finally:
             flip_a_bit(path, offset)
 
-    with patch.object(module, name, misread), pytest.raises(Unusable, match="changed during recovery"):
+    with patch.object(owner, name, misread), pytest.raises(Unusable, match="changed during recovery"):
         member.open()
     log, recovered = member.open()
     log.close(clean=False)
