@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from raftkv_node.adr import ALARM_NO_SPACE, Files, Unusable, hard_state
@@ -106,4 +107,20 @@ def test_d14_a_running_log_deletes_released_segments_while_its_disk_is_full(eith
     log.close(clean=False)
     log, recovered = either.open()
     assert 1 < recovered.first_index <= 101 and recovered.last_index == 141
+    log.close()
+
+
+def test_d14_a_segment_is_kept_until_the_manifest_records_its_successor(member: Member) -> None:
+    filled(member)
+    disk = Files()
+    log, _ = member.open(files=disk, segment_size_bytes=SEGMENT_BYTES, drain_interval_seconds=3600)
+    durably(log, entries(1, 102, 40))
+    log.drain()
+    with patch.object(disk, "rename", side_effect=OSError(28, "No space left on device")):
+        durably(log, entries(1, 142, 1))
+        log.release(142)
+        until(lambda: ALARM_NO_SPACE in log.alarms())
+        log.close(clean=False)
+    log, recovered = member.open()
+    assert recovered.last_index == 142
     log.close()
