@@ -192,7 +192,7 @@ class Store(StateMachine):
     @property
     def backpressure(self) -> bool:
         """Whether the uncommitted data has reached its limit, in which case applying must pause."""
-        return self.backend.buffered_bytes >= self.buffer_limit_bytes
+        return self.backend.backlog_bytes >= self.buffer_limit_bytes
 
     @property
     def leases(self) -> Leases:

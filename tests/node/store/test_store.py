@@ -528,6 +528,18 @@ def test_an_urgent_commit_does_not_wait_for_its_time(make_driver: Callable[..., 
     assert seconds_to_commit(driver) < 30
 
 
+@pytest.mark.parametrize(("entries", "key_bytes"), [(3, 100_000), (1000, 1)])
+def test_entries_that_store_nothing_cause_backpressure_and_an_urgent_commit(
+    make_driver: Callable[..., Driver], entries: int, key_bytes: int
+) -> None:
+    driver = make_driver("s", commit_interval_seconds=60.0, buffer_limit_bytes=100_000)
+    for _ in range(entries):
+        driver.apply(rpc_pb2.DeleteRangeRequest(key=b"k" * key_bytes))
+    assert driver.store.backpressure and not driver.store.backend.buffered_bytes
+    assert seconds_to_commit(driver, driver.store.backend.start) < 30
+    assert not driver.store.backpressure
+
+
 def test_a_store_is_closed_while_a_commit_waits_for_its_time(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver("s", start_thread=True, commit_interval_seconds=60.0)
     driver.apply(*puts(1))

@@ -37,6 +37,7 @@ from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.descriptors import OUT_OF_DESCRIPTORS
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
 from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.store.backend.chunk import ENTRY_OVERHEAD_BYTES
 from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.store import Store
 
@@ -49,8 +50,6 @@ WINDOW_ENTRIES: Final = 20_000
 """Number of applied entries kept in memory, on both leaders and followers."""
 COMPACT_EVERY_ENTRIES: Final = 1_000
 _RECORD_OVERHEAD_BYTES: Final = records.RECORD_HEADER_BYTES + records.RECORD_ALIGN_BYTES
-ENTRY_OVERHEAD_BYTES: Final = 256
-"""Estimated memory of the objects for an entry that waits to be applied."""
 
 
 class EntriesUnavailable(Exception):

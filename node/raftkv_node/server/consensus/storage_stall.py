@@ -54,6 +54,6 @@ class StorageStall:
             pending.append(("log", replica.raft.durable_index))
         if replica.log.pressure() >= PRESSURE_SHRINK:  # An emptier buffer may be waiting for its drain interval.
             pending.append(("drain", replica.log.stats()["drained_lsn"]))
-        if store.backend.buffered_bytes and store.committed_index < store.applied_index:
+        if store.committed_index < store.applied_index:
             pending.append(("backend", store.committed_index))
         return pending

@@ -49,7 +49,7 @@ from raftkv_node.store.auth.checks import (
     may_put,
     permissions_of_caller,
 )
-from raftkv_node.store.backend.chunk import Chunk
+from raftkv_node.store.backend.chunk import ENTRY_OVERHEAD_BYTES, Chunk
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.budget import BYTES_PER_KEY, Budget
 from raftkv_node.store.encoding import HeaderEncoder, main_of, simple_put
@@ -219,7 +219,9 @@ class StateMachine:
         mvcc, budget = self.mvcc, self.budget
         results: list[Result] | None = [] if want_results else None
         with mvcc.lock:
-            self._open_chunk(index, term)
+            chunk = self._open_chunk(index, term)
+            for payload in batch.payloads:
+                chunk.entry_bytes += len(payload)
             if fetched:
                 mvcc.fetched = fetched
             budget.must_pause, budget.spent_keys = must_pause, 0
@@ -351,6 +353,7 @@ class StateMachine:
         if term > self._header.term:
             self.set_term(term)
         chunk = Chunk(index, term, mvcc.revision + 1)
+        chunk.entry_bytes = ENTRY_OVERHEAD_BYTES
         mvcc.chunk = chunk
         return chunk
 

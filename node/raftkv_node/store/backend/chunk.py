@@ -10,6 +10,9 @@ from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
+ENTRY_OVERHEAD_BYTES: Final = 256
+"""Estimated memory of the objects for a log entry."""
+
 
 @final
 @mypyc_attr(acyclic=True)
@@ -26,6 +29,7 @@ class Chunk:
         "configuration",
         "continued",
         "deletes",
+        "entry_bytes",
         "first",
         "following",
         "held",
@@ -46,6 +50,8 @@ class Chunk:
         """A lower bound on the revisions of this chunk's records. No earlier chunk has a record above it."""
         self.records: dict[bytes, bytes] = {}
         self.record_bytes = 0
+        self.entry_bytes = 0
+        """Memory that a restart requires for this chunk's log entry until the chunk is committed."""
         self.deletes: Sequence[bytes] = ()
         self.revision = 0
         """The store's revision after this chunk. If 0, both it and `compact_revision` are unchanged."""

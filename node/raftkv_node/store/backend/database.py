@@ -203,6 +203,8 @@ class Backend:
         self._urgent_bytes = urgent_bytes
         self._added_bytes = 0
         self._committed_bytes = 0
+        self._added_entry_bytes = 0
+        self._committed_entry_bytes = 0
         self._added_records = 0
         self._committed_records = 0
         self._added_deletes = 0
@@ -311,6 +313,17 @@ class Backend:
         return self._added_bytes - self._committed_bytes
 
     @property
+    def backlog_bytes(self) -> int:
+        """The size that limits the queue: that of its records, or half that of its log entries if this is larger.
+
+        A restart loads all these entries, even those that store nothing, such as a transaction whose comparison failed.
+        They count half, so that ordinary writes can fill the whole buffer.
+        """
+        record_bytes = self._added_bytes - self._committed_bytes
+        entry_bytes = (self._added_entry_bytes - self._committed_entry_bytes) // 2
+        return record_bytes if record_bytes > entry_bytes else entry_bytes
+
+    @property
     def queued_records(self) -> int:
         """The number of queued records that are not committed yet."""
         return self._added_records - self._committed_records
@@ -338,9 +351,10 @@ class Backend:
         self._added_records += len(chunk.records)
         self._added_deletes += len(chunk.deletes)
         self._added_bytes += chunk.record_bytes
+        self._added_entry_bytes += chunk.entry_bytes
         if not self._wake.is_set():
             self._wake.set()
-        if self._added_bytes - self._committed_bytes >= self._urgent_bytes and not self._urgent.is_set():
+        if self.backlog_bytes >= self._urgent_bytes and not self._urgent.is_set():
             self._urgent.set()
 
     def set_durable_index(self, index: int) -> None:
@@ -603,7 +617,7 @@ class Backend:
         self._measure(self._committed_bytes)
 
     def _is_urgent(self) -> bool:
-        return self.buffered_bytes >= self._urgent_bytes
+        return self.backlog_bytes >= self._urgent_bytes
 
     def _wait(self, seconds: float, even_if_urgent: bool = False) -> None:
         """Waits for `seconds`, or until a commit becomes urgent or the thread is stopped.
@@ -651,6 +665,7 @@ class Backend:
         with self._lock:
             self._chunks = self._chunks[len(taken) :]
         self._committed_bytes += size
+        self._committed_entry_bytes += sum(chunk.entry_bytes for chunk in taken)
         self._committed_records += sum(len(chunk.records) for chunk in taken)
         self._committed_deletes += sum(len(chunk.deletes) for chunk in taken)
         self.committed_index = taken[-1].index

@@ -35,8 +35,8 @@ Backend._write, DrainedLog.drain = stalling(Backend._write), stalling(DrainedLog
 sys.exit(main())
 """
 VALUE = random.Random(1).randbytes(200_000)
-PUTS = 200
-"""Writes 40 MB, which is more than a stalled member may hold under the memory limit."""
+PUTS = 250
+"""Writes 50 MB, which is more than a stalled member may hold under the memory limit."""
 
 
 class Stalling(NodeProcess):
@@ -59,17 +59,23 @@ def status(member: NodeProcess) -> rpc_pb2.StatusResponse:
     return response
 
 
-def write(member: NodeProcess, timeout_seconds: float) -> None:
+def write(member: NodeProcess, timeout_seconds: float, compare_fails: bool = False) -> None:
+    request = rpc_pb2.TxnRequest(
+        compare=[{"key": b"missing", "version": int(compare_fails)}],
+        success=[{"request_put": {"key": b"large", "value": VALUE}}],
+    )
     with channel(member.endpoint) as connection:
         for _ in range(PUTS):
-            rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"large", value=VALUE), timeout_seconds)
+            rpc_pb2_grpc.KVStub(connection).Txn(request, timeout_seconds)
 
 
-def test_a_stalled_leader_hands_over_and_stops_accepting_entries(three: Cluster) -> None:
+@pytest.mark.parametrize("compare_fails", [False, True], ids=["values stored", "nothing stored"])
+def test_a_stalled_leader_hands_over_and_stops_accepting_entries(three: Cluster, compare_fails: bool) -> None:
+    """A restart loads all entries since the backend's last commit, including those that store nothing."""
     stalled = three.leader()
     follower = next(member for member in three.members if member is not stalled)
     (stalled.folder / "stall").touch()
-    write(follower, 30)
+    write(follower, 30, compare_fails)
     assert three.leader() is not stalled
     assert status(stalled).raftIndex < status(follower).raftIndex - PUTS // 4
     with channel(follower.endpoint) as connection:
