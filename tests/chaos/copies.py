@@ -266,6 +266,7 @@ def _run(command: list[str], may_fail: bool = False) -> subprocess.CompletedProc
         result = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_SECONDS, check=False)
     except subprocess.TimeoutExpired as error:
         raise NotHealed(f"{error}:\n{(error.stdout or b'').decode()}{(error.stderr or b'').decode()}") from None
-    if result.returncode and not may_fail:
+    was_refused = result.returncode > 0 and "Traceback" not in result.stderr
+    if result.returncode and not (may_fail and was_refused):
         raise NotHealed(f"{' '.join(command)} exited with {result.returncode}:\n{result.stdout}{result.stderr}")
     return result

@@ -8,11 +8,16 @@ import random
 import sys
 import threading
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
+from raftkv_node.api.methods import Method
+from raftkv_node.server.consensus.writes import Writes
+from raftkv_node.store.commands import COPY_LIMIT_PAYLOAD
 
 from tests.simulation.checks import Violation
 from tests.simulation.combined.configuration import combined
+from tests.simulation.combined.engine import Batch, LoopEngine
 from tests.simulation.combined.injected_bugs import BUGS
 from tests.simulation.combined.scale import MIB, peak_bytes
 from tests.simulation.combined.world import MECHANISMS
@@ -55,6 +60,25 @@ def test_the_table_of_interned_strings_does_not_count_as_memory_of_a_job() -> No
     numbers = itertools.count()
     assert max(peak_bytes(intern_names) for _ in range(1000)) < 16 * MIB
     assert peak_bytes(lambda: bytes(256 * MIB)) >= 256 * MIB
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("method", [Method.WATCH, Method.LOCK], ids=lambda method: method.rpc)
+def test_a_lost_call_is_found_although_it_may_wait(method: Method, monkeypatch: pytest.MonkeyPatch) -> None:
+    begin = LoopEngine.begin
+
+    def begin_or_lose(engine, call, token):
+        with patch.object(engine, "inbox", Batch() if call.method == method else engine.inbox):
+            begin(engine, call, token)
+
+    monkeypatch.setattr(LoopEngine, "begin", begin_or_lose)
+    assert any("has no response" in play(run_of(seed)).text for seed in SEEDS)
+
+
+def test_a_needless_refusal_by_the_copy_limit_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    prepend, zero = Writes.prepend_copy_limit, COPY_LIMIT_PAYLOAD.pack(0, False)
+    monkeypatch.setattr(Writes, "prepend_copy_limit", lambda self, proposal, _: prepend(self, proposal, zero))
+    assert any("may not copy" in play(run_of(seed)).text for seed in SEEDS)
 
 
 @pytest.mark.long

@@ -188,7 +188,8 @@ class Load:
         yield (grant := self._grant())
         if grant.error:
             return
-        yield (lock := call_of(lock_pb2.LockRequest(name=b"!lock", lease=grant.response.ID), timeout=self._up_to(3)))
+        timeout = self._up_to(self._rng.choice((3, 60)))
+        yield (lock := call_of(lock_pb2.LockRequest(name=b"!lock", lease=grant.response.ID), timeout=timeout))
         if not lock.error and self._rng.random() < 0.8:
             yield self._up_to(1)
             yield call_of(lock_pb2.UnlockRequest(key=lock.response.key))

@@ -18,6 +18,7 @@ from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import EtcdError, Store, commands, errors
 
 from tests.simulation.checks import Violation
+from tests.simulation.combined.configuration import MAX_REQUEST_BYTES
 from tests.simulation.leases import LeaseChecks
 from tests.simulation.member_checks import REQUESTS
 
@@ -44,6 +45,15 @@ def key_of(request: Any) -> WriteKey:
     return type(request), request.SerializeToString()
 
 
+def operations_in(request: Any) -> Iterator[Any]:
+    """Yields a request itself, or the operations in all branches of a transaction."""
+    if isinstance(request, rpc_pb2.TxnRequest):
+        for operation in (*request.success, *request.failure):
+            yield from operations_in(getattr(operation, operation.WhichOneof("request")))
+    else:
+        yield request
+
+
 class CombinedChecks(LeaseChecks):
     """Extends the checks to every kind of command that the combined load causes."""
 
@@ -58,6 +68,8 @@ class CombinedChecks(LeaseChecks):
         self._unapplied: Counter[WriteKey] = Counter()
         """Number of calls of each write that were neither refused nor applied."""
         self._reference_results: Iterator[Any] = iter(())
+        self._copied_bytes = 0
+        """An upper bound for the values that the current entry has tried to copy with `ignore_value`."""
 
     @property
     def index(self) -> int:
@@ -83,6 +95,7 @@ class CombinedChecks(LeaseChecks):
         return past.apply(request)
 
     def _commit(self, entry: Entry) -> None:
+        self._copied_bytes = 0
         if entry.type == EntryType.NORMAL and entry.data:
             applied = self.reference.apply(entry.index, entry.term, commands.decode_batch(entry.data))
             self._reference_results = iter(applied.results or ())
@@ -101,6 +114,7 @@ class CombinedChecks(LeaseChecks):
         if kind not in MODELLED:
             return result
         request = MODELLED[kind].FromString(payload)
+        self._check_copy_limit(request, result)
         if result not in UNMODELLED_ERRORS:
             result = self.model.apply(request)
         if result not in UNMODELLED_ERRORS or result == errors.TOO_MANY_REQUESTS:  # The copied values have grown.
@@ -108,3 +122,11 @@ class CombinedChecks(LeaseChecks):
         if not isinstance(result, EtcdError):
             self.write_settled(request)
         return result
+
+    def _check_copy_limit(self, request: Any, result: Any) -> None:
+        """Requires that an entry may copy at least as much as the largest request can write."""
+        state = self.model.history[-1]
+        keys = (one.key for one in operations_in(request) if getattr(one, "ignore_value", False))
+        self._copied_bytes += sum(len(state[key].value) for key in keys if key in state)
+        if result == errors.TOO_MANY_REQUESTS and self._copied_bytes <= MAX_REQUEST_BYTES:
+            raise Violation("UNEXPLAINED_ERROR", f"entry {self.index + 1} may not copy {self._copied_bytes} bytes")

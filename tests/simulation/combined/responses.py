@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 from collections import defaultdict
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from raftkv_node.api import errors as api
@@ -25,7 +24,7 @@ from raftkv_node.store.validate import is_read_only
 from tests.simulation.checks import Violation
 from tests.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call, brief
 from tests.simulation.combined.configuration import GUEST
-from tests.simulation.combined.model import MODELLED, key_of
+from tests.simulation.combined.model import MODELLED, key_of, operations_in
 from tests.simulation.member_checks import plain
 
 if TYPE_CHECKING:
@@ -64,15 +63,6 @@ MIN_BACKLOG_TXNS = 15
 def is_read(call: Call) -> bool:
     """Whether a call reads keys without a log entry."""
     return call.method.request is rpc_pb2.RangeRequest or (call.method == Method.TXN and is_read_only(call.request))
-
-
-def operations_in(request: Any) -> Iterator[Any]:
-    """Yields a request itself, or the operations in all branches of a transaction."""
-    if isinstance(request, rpc_pb2.TxnRequest):
-        for operation in (*request.success, *request.failure):
-            yield from operations_in(getattr(operation, operation.WhichOneof("request")))
-    else:
-        yield request
 
 
 def ranges_in(request: Any) -> list[rpc_pb2.RangeRequest]:

@@ -26,9 +26,11 @@ class WatchCheck:
         self._expected: deque[Event] = deque()
         self.reported_revision = 0
         self.is_active = False
+        self.has_response = False
 
     def receive(self, response: rpc_pb2.WatchResponse) -> None:
         """Raises `Violation` unless `response` continues the watch correctly."""
+        self.has_response = self.has_response or response.created
         if response.canceled:
             self.is_active = False
             is_compacted = self._next_revision <= response.compact_revision <= self._model.compacted

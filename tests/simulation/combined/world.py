@@ -156,13 +156,23 @@ class CombinedWorld(LeaseWorld):
         call.logged_in_at, call.auth_revision = logged_in_at if accounts.enabled else 0, accounts.revision
         self._open_calls[call.number] = call
         if call.method == Method.WATCH:
-            self._watches[call.number] = WatchCheck(call, model)
+            watch = self._watches[call.number] = WatchCheck(call, model)
+            self._expect_response(call, lambda: watch.has_response)
         elif call.method == Method.LEASE_KEEP_ALIVE:
             self._renewed_at[call.request.ID] = self.now + DEADLINE_TIMEOUTS * self.election_timeout
         elif call.method in (Method.PUT, Method.DELETE_RANGE, Method.TXN, Method.LEASE_REVOKE) and not is_read(call):
             self.checks.write_sent(call.request)
         node.begin(call, token)
         self.at(call.timeout or call.stalls_for + DEADLINE_TIMEOUTS * self.election_timeout, self._cancel, call)
+
+    def _expect_response(self, call: Call, has_response: Callable[[], bool] = lambda: False) -> None:
+        """Starts the deadline of a call whose own timeout excuses any wait."""
+
+        def require() -> None:
+            is_late = call.error is None and not has_response() and self.must_serve(call)
+            self.checks.demand("AVAILABLE", not is_late, f"{call} has no response at {self.now}")
+
+        self.at(call.stalls_for + DEADLINE_TIMEOUTS * self.election_timeout, require)
 
     def _cancel(self, call: Call) -> None:
         if call.error is None:
@@ -273,6 +283,7 @@ class CombinedWorld(LeaseWorld):
         if is_lossy or is_bridged or self.cuts or is_catching_up or not any(map(self._is_healthy, self.nodes)):
             self.disturb()
         self._check_leases()
+        self._check_locks()
         for number in self._watches:
             self._probe_watch(self._open_calls[number])
         for node in running:
@@ -296,6 +307,14 @@ class CombinedWorld(LeaseWorld):
             in_time = self.now <= since + ttl * SECOND + LATE_TIMEOUTS * self.election_timeout
             detail = f"lease {lease:x} of {ttl} s exists at {self.now}, without a renewal or a new fault since {since}"
             self.checks.demand("LEASES_EXPIRE", in_time, detail)
+
+    def _check_locks(self) -> None:
+        """Requires a response for each waiter that has neither a lease nor another holder to wait for."""
+        model = self.checks.model
+        for call in self._open_calls.values():
+            has_expired = call.method == Method.LOCK and call.request.lease not in model.leases
+            if has_expired and not any(key.startswith(call.request.name) for key in model.history[-1]):
+                self._expect_response(call)
 
     def _probe_watch(self, call: Call) -> None:
         """Sometimes requests progress, and requires that a watch advances in time if it lacks committed events."""

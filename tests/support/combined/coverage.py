@@ -32,7 +32,7 @@ PROBES: Mapping[str, str] = {
     "large transaction queued": "server.fairness.large_txns:LargeTxns.serve",
     "write held back": "server.fairness.writes:FairWrites.may_release?",
     "history purge": "store.mvcc.purge:Purge.take",
-    "defragmentation": "server.services.defragmentation:Defragmenter._finish",
+    "defragmentation": "store.backend.database:Backend.use",
     "lease expiry": "server.leases.lessor:Lessor._expired",
     "lease checkpoint": "server.leases.lessor:Lessor._checkpoint",
     "snapshot installed": "server.snapshots.receiver:SnapshotReceiver.installed",
