@@ -95,6 +95,7 @@ class CombinedWorld(LeaseWorld):
         self._open_calls: dict[int, Call] = {}
         self._watches: dict[int, WatchCheck] = {}
         self._renewed_at: dict[int, int] = {}
+        self._had_faulty_leader = False
         self._settled_at = 0
         """Time from which the latest change of the faults excuses no error."""
 
@@ -300,7 +301,10 @@ class CombinedWorld(LeaseWorld):
     def _check_leases(self) -> None:
         for leader in self.leaders():
             is_busy = leader.raft.commit_index - leader.store.applied >= BUSY_ENTRIES
-            if is_busy and self._is_healthy(leader.id):
+            # A stalled leader hands over only when its buffers are full. Its successor restarts every TTL (E6).
+            has_taken_over = self._had_faulty_leader
+            self._had_faulty_leader = leader.is_stalled or leader.is_full
+            if (is_busy or has_taken_over) and self._is_healthy(leader.id):
                 self._renewed_at = {lease: max(time, self.now) for lease, time in self._renewed_at.items()}
         for lease, ttl in self.checks.model.leases.items():
             since = max(self._renewed_at.setdefault(lease, self.now), self._settled_at)
