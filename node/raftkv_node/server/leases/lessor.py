@@ -156,6 +156,8 @@ class Lessor:
         self._counted_until = 0.0
         """Time up to which lease time is accounted for: either the quorum confirmed this leader, or lease time was
         paused."""
+        self._is_in_gap = False
+        """Whether lease time is paused until the next successful quorum check."""
         self._confirmation_sent_at = 0.0
         self._confirming = False
         self._suspended = False
@@ -201,6 +203,9 @@ class Lessor:
         if leads and raft.term == self._term:
             if now - before > self._max_gap_seconds:
                 self._pause(now - before, now)
+            # `_counted_until` lags by up to two quorum checks even without a gap.
+            elif now - self._counted_until > (0.0 if self._is_in_gap else 2 * self._max_gap_seconds):
+                self._continue_gap(now)
             return True
         if self._term:
             self._resign()
@@ -245,7 +250,12 @@ class Lessor:
     def _pause(self, gap_seconds: float, now: float) -> None:
         """Excludes a gap that ends at `now` from lease time, and extends all leases by one election timeout (E4)."""
         self._paused_seconds += gap_seconds + self._election_seconds
-        self._counted_until = now
+        self._counted_until, self._is_in_gap = now, False
+
+    def _continue_gap(self, now: float) -> None:
+        """Excludes a gap while it lasts. Otherwise its end would add the whole gap to a lease that was just renewed."""
+        self._paused_seconds += now - self._counted_until
+        self._counted_until, self._is_in_gap = now, True
 
     def _slot_at(self, now: float) -> int:
         """Returns the last slot that has elapsed at `now`."""
@@ -361,9 +371,8 @@ class Lessor:
         leases = self._store.leases
         ttls = leases.ttls
         if not (self._slot_of or self._unplaced):
-            self._counted_until = self._confirmation_sent_at = (
-                now  # no lease existed, so there is no gap to account for
-            )
+            self._is_in_gap = False  # No lease existed, so there is no gap to account for.
+            self._counted_until = self._confirmation_sent_at = now
             self._last_elapsed_slot = max(self._last_elapsed_slot, self._slot_at(now))
         if not leases.changed:
             return
@@ -409,7 +418,9 @@ class Lessor:
         if error is not None or not self._still_leads(term):
             return
         passed = sent_at - self._counted_until
-        if passed > self._max_gap_seconds:
+        if self._is_in_gap:
+            self._pause(0.0, self._counted_until)
+        elif passed > self._max_gap_seconds:
             self._pause(passed, sent_at)
         self._counted_until = max(self._counted_until, sent_at)
         past = max(self._last_elapsed_slot, self._slot_at(sent_at))

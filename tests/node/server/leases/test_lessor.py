@@ -226,6 +226,21 @@ def test_e4_who_comes_after_a_pause_does_not_live_longer_for_it(leader: Leader) 
     assert 5 <= leader.ended[8] - granted <= 5 + 2 * LATE
 
 
+@pytest.mark.parametrize("gap_seconds", [4, 60])
+def test_e4_a_lease_renewed_late_in_a_gap_is_not_extended_by_the_whole_gap(leader: Leader, gap_seconds: int) -> None:
+    leader.grant(6, 7, ttl=5)
+    leader.live(2)
+    leader.has_quorum = False
+    leader.live(gap_seconds)
+    leader.keep_alive(7)
+    leader.grant(8, ttl=5)
+    leader.live(2 * TICK)
+    leader.has_quorum, gap_end = True, leader.now
+    leader.live(gap_seconds + 10)
+    for lease, remaining_seconds in ((6, 3), (7, 5), (8, 5)):
+        assert ELECTION <= leader.ended[lease] - gap_end - remaining_seconds <= LATE + lessor_module.SLOT_SECONDS
+
+
 def test_e2_a_lease_whose_end_is_proposed_is_answered_when_it_is_gone(leader: Leader) -> None:
     leader.grant(7, ttl=2)
     leader.has_log = False
