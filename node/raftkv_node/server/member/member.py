@@ -435,7 +435,7 @@ class Member:
         self._proposer.leader_rejects = False
         self._proposer.fail(self.writes.expire(now, self.leader_id != 0))
         self.reads.expire(now)
-        self.pending_requests.tick(now)
+        self.pending_requests.tick(now, self.leader_id)
         self.lessor.tick(now)
         if self.replica.committed:
             self.lessor.renew_ahead_of(self.replica.committed)

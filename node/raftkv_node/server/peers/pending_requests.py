@@ -4,16 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
-from raftkv_node.api.errors import TIMEOUT
+from raftkv_node.api.errors import NOT_LEADER, TIMEOUT
+from raftkv_node.api.methods import Method
 from raftkv_node.server.peers.links import Peers
 from raftkv_node.store.errors import EtcdError
 
 Done = Callable[[bytes | EtcdError], None]
+LEADER_QUERIES: Final = frozenset({int(Method.LEASE_TIME_TO_LIVE), int(Method.LEASE_LEASES)})
+"""Methods that only the leader answers, and that are safe to repeat."""
 
 
 @dataclass(slots=True)
 class _Request:
+    member: int
+    method: int
     done: Done
     deadline: float
 
@@ -32,7 +38,7 @@ class PendingRequests:
         if not member or not self._peers.forward(member, number, method, message, user):
             return False
         self._next_number += 1
-        self._pending[number] = _Request(done, deadline)
+        self._pending[number] = _Request(member, method, done, deadline)
         return True
 
     def deliver_responses(self) -> None:
@@ -47,7 +53,10 @@ class PendingRequests:
             else:
                 request.done(EtcdError(response.status, response.message.decode(errors="replace")))
 
-    def tick(self, now: float) -> None:
-        """Fails the requests whose deadline has passed."""
-        for number in [candidate for candidate, request in self._pending.items() if request.deadline <= now]:
-            self._pending.pop(number).done(TIMEOUT)
+    def tick(self, now: float, leader_id: int = 0) -> None:
+        """Fails the requests whose deadline has passed, and the queries to a former leader, which may be stalled."""
+        for number, request in list(self._pending.items()):
+            if request.deadline <= now:
+                self._pending.pop(number).done(TIMEOUT)
+            elif request.method in LEADER_QUERIES and leader_id not in (0, request.member):
+                self._pending.pop(number).done(NOT_LEADER)
