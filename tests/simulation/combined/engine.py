@@ -208,11 +208,10 @@ class LoopEngine:
 class LoopWorkers:
     """Implements `Workers`. Each job is an event, and its exceptions fail the run."""
 
-    failures = ()
-
     def __init__(self, node: CombinedNode) -> None:
         self._node = node
         self.done: deque[Callable[[], None]] = deque()
+        self.failures: deque[Exception] = deque()
 
     def submit(self, job: Callable[[], None]) -> None:
         self._node.world.later(self._node, 0, 2, self._node.work, job)
