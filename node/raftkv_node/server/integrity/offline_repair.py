@@ -9,7 +9,7 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
@@ -17,6 +17,7 @@ from raftkv_node.adr import Files, Log, Newer, Recovered, records
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb.admin_pb2 import ReadSnapshotRequest, ReadSnapshotResponse
 from raftkv_node.raft import Snapshot
+from raftkv_node.server.consensus.log_replay import open_for_replay, replay_log
 from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.damage import DamageMarker
 from raftkv_node.server.integrity.records import (
@@ -36,7 +37,6 @@ from raftkv_node.store.backend.database import Backend, map_bytes_for
 from raftkv_node.store.backend.defragment import rewrite
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import StoreCorrupt, StoreError
-from raftkv_node.store.store import Store
 from raftkv_node.store.verify import verify_backend
 
 REPEAT_PAUSE_SECONDS: Final = 10.0
@@ -178,11 +178,16 @@ class OfflineRepair:
             shutil.rmtree(directory, ignore_errors=True)
 
     def _verify(self, sink: SnapshotSink) -> Snapshot:
-        """Loads a received snapshot as a start would, and makes it durable. Runs on a worker thread."""
-        snapshot, quota_bytes = sink.finish(), self._config.quota_backend_bytes
-        Store.open(sink.directory, quota_backend_bytes=quota_bytes, value_cache_bytes=0, start_thread=False).close(
-            False
-        )
+        """Loads a received snapshot, applies the later committed entries, and makes it durable. Runs on a worker.
+
+        A start loads all unapplied entries at once, and a lagging peer's snapshot may lack the whole retained log.
+        """
+        snapshot, recovered = sink.finish(), self._recovered
+        with closing(open_for_replay(self._config, sink.directory)) as store:
+            if continues_log(self._log, recovered, snapshot.index, snapshot.term):
+                replay_log(store, self._log, min(recovered.hard_state.commit, recovered.last_index))
+        if store.failed is not None:
+            raise store.failed
         install.complete(Files(), self._config.data_dir)
         return snapshot
 

@@ -32,7 +32,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 from dataclasses import replace
-from time import sleep
 from typing import Final
 
 from raftkv_node.adr import EXIT_MISMATCH, Files, Level, Log, LogError, LogOptions, adopt_log, adoption_begun, records
@@ -41,8 +40,7 @@ from raftkv_node.adr.loss import LOSS_FILE
 from raftkv_node.adr.ring_directories import leave_rings
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
-from raftkv_node.server.consensus.applier import apply_offline
-from raftkv_node.server.consensus.replica import initial_state
+from raftkv_node.server.consensus.log_replay import open_for_replay, replay_log
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.damage import read_marker
 from raftkv_node.server.datadir.identity import Identity
@@ -50,13 +48,11 @@ from raftkv_node.server.member.storage import log_options, resolve_snapshot_inst
 from raftkv_node.server.peers import generations
 from raftkv_node.server.recovery.force_new_cluster import configurations, single_member_configuration
 from raftkv_node.store.backend import install
-from raftkv_node.store.store import Store
 
 REVISION_STEP: Final = 1_000_000_000_000
 """Amount added to the revision. It far exceeds any lead that the lost members can have had: at 60,000 revisions per
 second, it corresponds to half a year. Thousands of such steps fit in the 53 bits of precision that many programs have
 for JSON numbers."""
-_WAIT_SECONDS: Final = 0.01
 
 
 class RecreateError(LogError):
@@ -162,14 +158,11 @@ def _rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: Lo
         stack.callback(log.close)
         resolve_snapshot_install(Files(), config.data_dir, recovered)
         bootstrap = Configuration.decode(old.founding) if old.founding else Configuration()
-        store = Store.open(config.data_dir / install.BACKEND, quota_backend_bytes=config.quota_backend_bytes)
+        store = open_for_replay(config, config.data_dir / install.BACKEND)
         try:
             known = configurations(recovered, log, store, bootstrap)
             if not store.configuration or Configuration.decode(store.configuration).voters != {new.member_id}:
-                if store.applied_index <= recovered.last_index:
-                    for entry in initial_state(recovered, log, store, bootstrap).entries:
-                        _wait_for_backend(store)
-                        apply_offline(store, entry)
+                replay_log(store, log, recovered.last_index)
                 single = single_member_configuration(known, new)
                 store.begin_anew(
                     store.applied_index + 1,
@@ -192,8 +185,3 @@ def _rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: Lo
                     records.configuration(term, index, configuration),
                 ]
             )
-
-
-def _wait_for_backend(store: Store) -> None:
-    while store.backpressure and store.failed is None:
-        sleep(_WAIT_SECONDS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +16,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
 from raftkv_node.store.backend.defragment import stable_files
 
+from tests.support.machine import memory_bytes
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
 from tests.support.store.divergence import diverge
 from tests.support.store.page_faults import replace_bytes
@@ -128,6 +130,32 @@ def test_a_snapshot_from_a_lagging_member_keeps_the_acknowledged_entries(running
     lagging.start()
     await_repair(victim, 1)
     assert call(victim, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"late")).kvs[0].value == b"acknowledged"
+
+
+def test_a_repair_from_a_lagging_member_stays_within_the_memory_limit(running: Cluster) -> None:
+    limit_bytes, puts, value = 160 << 20, 160, random.Random(1).randbytes(1 << 20)
+    leader = running.leader()
+    victim, lagging = (member for member in running.members if member is not leader)
+    lagging.stop()
+    for _ in range(puts):
+        put(leader, b"large", value)
+    leader.kill()
+    victim.kill()
+    os.truncate(file_of(victim), 8192)
+    victim.arguments = [*victim.arguments, f"--memory-limit={limit_bytes}"]
+    victim.start()
+    lagging.start()
+
+    def has_restarted() -> bool:
+        assert memory_bytes(victim.pid, "RssAnon") < limit_bytes
+        return "repaired the database" in victim.log_text() and victim.leads()
+
+    wait_until("restart", has_restarted)
+    await_repair(victim, 1)
+    for member in (victim, lagging):
+        wait_until("catch-up", member.healthy)
+        (found,) = call(member, rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(key=b"large")).kvs
+        assert (found.version, found.value) == (puts, value)
 
 
 @pytest.mark.parametrize("running", [1], indirect=True)
