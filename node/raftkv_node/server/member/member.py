@@ -200,7 +200,9 @@ class Member:
         self.replica = environment.create_replica(
             self.raft, self.log, self.peers, workers, self.metrics, self._transport.flush
         )
-        self.snapshot_sender = SnapshotSender(self.raft, workers, self.metrics, self._logger, self._open_source)
+        self.snapshot_sender = SnapshotSender(
+            self.raft, workers, self.metrics, self._logger, self._open_source, config.election_timeout / 1000
+        )
         self.admin_reads = AdminReads(workers, self.log, self._open_source, identity.cluster_id)
         self.snapshot_receiver = SnapshotReceiver(self.raft, workers, self.metrics, self._logger, self.storage)
         self._retention = LogRetention(

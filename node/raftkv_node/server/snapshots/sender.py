@@ -40,6 +40,8 @@ SLOWEST_BYTES_PER_SECOND = 1 << 20
 """A transfer may take `BASE_TIMEOUT_SECONDS` plus the time that its size needs at this rate. A distant member, or one
 with a slow disk, must still be able to receive a large backend."""
 RESEND_SECONDS = 0.5
+"""Time without a response after which chunks are resent. It grows with an election timeout above one second, because a
+longer round trip would otherwise count as a loss and keep the window from growing."""
 RESEND_MAXIMUM_SECONDS = 5.0
 RETRY_SECONDS = 1.0
 RETRY_MAXIMUM_SECONDS = 30.0
@@ -72,7 +74,7 @@ class Chunk(NamedTuple):
 class OutgoingTransfer:
     """The state of one outgoing snapshot transfer."""
 
-    def __init__(self, peer: int, number: int, source: SnapshotSource, now: float) -> None:
+    def __init__(self, peer: int, number: int, source: SnapshotSource, now: float, resend_seconds: float) -> None:
         self.peer = peer
         self.number = number
         self.source = source
@@ -87,8 +89,8 @@ class OutgoingTransfer:
         self.window = CHUNK_BYTES
         """The send window in bytes. It doubles with each acknowledgement, and drops to one chunk on a suspected
         loss."""
-        self.resend_at = now + RESEND_SECONDS
-        self.resend_seconds = RESEND_SECONDS
+        self.resend_at = now + resend_seconds
+        self.resend_seconds = resend_seconds
         self.last: Chunk | None = None
 
     @property
@@ -107,6 +109,7 @@ class SnapshotSender:
         metrics: Metrics,
         logger: Logger,
         open_source: Callable[[], SnapshotSource],
+        election_seconds: float = 1.0,
     ) -> None:
         """Initializes the sender. `open_source` is called on a worker thread."""
         self._raft = raft
@@ -114,6 +117,7 @@ class SnapshotSender:
         self._metrics = metrics
         self._logger = logger
         self._open_source = open_source
+        self._resend_seconds = min(RESEND_SECONDS * max(election_seconds, 1.0), RESEND_MAXIMUM_SECONDS)
         self._running: dict[int, OutgoingTransfer] = {}
         self._opening: set[int] = set()
         self._failures: dict[int, tuple[int, float]] = {}
@@ -170,7 +174,8 @@ class SnapshotSender:
             source.close()
             return
         self._last_transfer_number += 1
-        self._running[peer] = transfer = OutgoingTransfer(peer, self._last_transfer_number, source, now)
+        transfer = OutgoingTransfer(peer, self._last_transfer_number, source, now, self._resend_seconds)
+        self._running[peer] = transfer
         self._metrics.snapshots.sending[peer] = 1
         self._logger.info(
             "sending a snapshot", to=member(peer), index=source.index, term=source.term, bytes=source.size_bytes
@@ -282,8 +287,8 @@ class SnapshotSender:
             transfer.sent = max(0, transfer.sent - 1)
         transfer.acknowledged_bytes = acknowledged
         transfer.progressed_at = now
-        transfer.resend_seconds = RESEND_SECONDS
-        transfer.resend_at = now + RESEND_SECONDS
+        transfer.resend_seconds = self._resend_seconds
+        transfer.resend_at = now + self._resend_seconds
         transfer.window = min(2 * transfer.window, WINDOW_BYTES)
         self._pump(transfer)
 

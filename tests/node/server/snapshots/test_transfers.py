@@ -74,7 +74,7 @@ class Core:
 class Scene:
     """A sender, a receiver, and what is between them."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, election_seconds: float = 1.0) -> None:
         self.folder = folder
         self.now = 0.0
         self.network: list[Message] = []
@@ -94,7 +94,7 @@ class Scene:
         logger = Logger("error", stream=io.StringIO())
         core: Any = self.core
         workers: Any = self.workers
-        self.sending = SnapshotSender(core, workers, self.metrics, logger, self.open_source)
+        self.sending = SnapshotSender(core, workers, self.metrics, logger, self.open_source, election_seconds)
         self.places = SnapshotStorage(folder / "receiver")
         self.start_receiver()
 
@@ -167,6 +167,18 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
     made = Scene(tmp_path)
     made.sending.start(RECEIVER, 0.0)
     return made
+
+
+def test_a_round_trip_that_fits_the_election_timeout_causes_no_resends(scene: Scene, tmp_path: Path) -> None:
+    distant = Scene(tmp_path / "distant", election_seconds=8.0)
+    distant.sending.start(RECEIVER, 0.0)
+    while not distant.arrived:
+        distant.tick(0.4)
+        distant.deliver()
+        while distant.workers.work():
+            pass
+    scene.run()
+    assert distant.metrics.snapshots.sent_bytes == scene.metrics.snapshots.sent_bytes
 
 
 def test_a_snapshot_arrives_whole_and_its_end_is_the_cores(scene: Scene) -> None:
