@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.server.consensus.writes import Writes
+from raftkv_node.server.services.defragmentation import Defragmenter
 from raftkv_node.store.commands import COPY_LIMIT_PAYLOAD
 
 from tests.simulation.checks import Violation
@@ -73,6 +74,13 @@ def test_a_lost_call_is_found_although_it_may_wait(method: Method, monkeypatch: 
 
     monkeypatch.setattr(LoopEngine, "begin", begin_or_lose)
     assert any("has no response" in play(run_of(seed)).text for seed in SEEDS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("omitted", "finding"), [("request", "Defragment {}"), ("_start", "defragmentations")])
+def test_a_defragmentation_that_never_responds_or_starts_is_found(omitted, finding, monkeypatch) -> None:
+    monkeypatch.setattr(Defragmenter, omitted, lambda *_: None)
+    assert any(finding in play(run_of(seed)).text for seed in SEEDS)
 
 
 def test_a_needless_refusal_by_the_copy_limit_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

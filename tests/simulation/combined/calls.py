@@ -30,6 +30,7 @@ class Call:
     client: int = 0
     member: int = 0
     sent_at: int = 0
+    deadline: int = 0
     revision: int = 0
     compacted: int = 0
     index: int = 0

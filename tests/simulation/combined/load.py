@@ -198,8 +198,7 @@ class Load:
 
     def _maintain(self) -> Steps:
         method = self._rng.choice((Method.DEFRAGMENT, Method.HASH_KV, Method.STATUS, Method.LEASE_LEASES))
-        # A defragmentation waits until the compactions pause.
-        yield Call(method, method.request(), timeout=self._up_to(5) if method == Method.DEFRAGMENT else 0)
+        yield Call(method, method.request())
 
     def _change_quota(self) -> Steps:
         rng = self._rng

@@ -163,8 +163,9 @@ class CombinedWorld(LeaseWorld):
             self._renewed_at[call.request.ID] = self.now + DEADLINE_TIMEOUTS * self.election_timeout
         elif call.method in (Method.PUT, Method.DELETE_RANGE, Method.TXN, Method.LEASE_REVOKE) and not is_read(call):
             self.checks.write_sent(call.request)
+        call.deadline = self.now + (call.timeout or call.stalls_for + DEADLINE_TIMEOUTS * self.election_timeout)
         node.begin(call, token)
-        self.at(call.timeout or call.stalls_for + DEADLINE_TIMEOUTS * self.election_timeout, self._cancel, call)
+        self.at(call.deadline - self.now, self._cancel, call)
 
     def _expect_response(self, call: Call, has_response: Callable[[], bool] = lambda: False) -> None:
         """Starts the deadline of a call whose own timeout excuses any wait."""
@@ -345,10 +346,15 @@ class CombinedWorld(LeaseWorld):
         self.wait_for("end of the calls", lambda: all(call.timeout for call in self._open_calls.values()))
         for call in list(self._open_calls.values()):
             self._cancel(call)
+        # A Defragment call also succeeds if its deadline comes first, so its response proves no progress.
+        self.wait_for("end of the defragmentations", lambda: not any(map(self._is_defragmenting, self.nodes)))
         super().liveness()
         for node in self.nodes.values():
             if node.up and self.has_removed(node.id) and node.member.store.backend.damage is not None:
                 node.crash()
+
+    def _is_defragmenting(self, member: int) -> bool:
+        return self._is_healthy(member) and self.nodes[member].member.metrics.defragmentation.active
 
     def written(self) -> bool:
         """`AVAILABLE` has already checked the writes."""
