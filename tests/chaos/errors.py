@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
 from dataclasses import dataclass
 
 from grpc import StatusCode
@@ -15,10 +16,12 @@ from raftkv_node.store import errors
 
 from tests.chaos.configuration import Epoch
 from tests.chaos.members import ChaosMember
+from tests.chaos.schedule import LARGE_VALUE_KINDS, Kind
 from tests.support.combined.requests import STATE_ERRORS
 
 NEVER_SENT = "failed to connect to all addresses"
 QUOTA_EXCEEDED = "raftkv: quota exceeded"
+NO_SPACE_FOR_COPY = "raftkv: defragmentation needs"
 LOGIN_REQUIRED = (errors.INVALID_AUTH_TOKEN.message, errors.AUTH_OLD_REVISION.message)
 REFUSALS = (
     *STATE_ERRORS,
@@ -62,9 +65,13 @@ class Failure:
         return f"{call} failed after {self.seconds:.2f} s with {self.code.name}: {self.message}"
 
 
-def explanation(failure: Failure, epoch: Epoch, during_faults: bool) -> str | None:
-    """Returns the cause of a failure, or None if the cluster should have served the call."""
+def explanation(failure: Failure, epoch: Epoch, faults: Set[Kind] | None) -> str | None:
+    """Returns the cause of a failure, or None if the cluster should have served the call.
+
+    `faults` holds the kinds that the round had injected when the call failed. It is None after the recovery.
+    """
     message, setup = failure.message, failure.member.setup
+    during_faults, kinds = faults is not None, faults or frozenset()
     overloaded, no_space = message == errors.TOO_MANY_REQUESTS.message, message == errors.NO_SPACE.message
     too_large = message in (EXCEEDS_MEMORY.message, COPIES_EXCEED_MEMORY.message, APPLIED_BUT_EXCEEDS_MEMORY.message)
     timed_out = failure.code is StatusCode.DEADLINE_EXCEEDED
@@ -73,17 +80,18 @@ def explanation(failure: Failure, epoch: Epoch, during_faults: bool) -> str | No
     )
     disconnected = failure.code is StatusCode.UNKNOWN and message.startswith("Stream removed")  # from gRPC itself
     unavailable = disconnected or (failure.code is StatusCode.UNAVAILABLE and not premature)
-    disk_full = no_space or (failure.rpc == "Defragment" and failure.code is StatusCode.RESOURCE_EXHAUSTED)
     causes = {
         "state of the store": message in STATE_ERRORS,
-        "held lock": failure.rpc == "Lock" and (timed_out or message == SESSION_EXPIRED.message),
+        "expired lock session": failure.rpc == "Lock" and message == SESSION_EXPIRED.message,
         "outdated token": epoch.auth and message in LOGIN_REQUIRED,
         "permissions": failure.user != "root" and message == errors.PERMISSION.message,
         "prefix quota": epoch.prefix_quota_keys and message.startswith(QUOTA_EXCEEDED),
         "database quota": epoch.database_quota_mib and no_space,
-        "memory limit": setup.memory_limit_mib and during_faults and too_large,
-        "fault": during_faults and (unavailable or timed_out or overloaded or disk_full),
-        "damaged database": during_faults and message == DAMAGED.message,
+        "memory limit": setup.memory_limit_mib and kinds & LARGE_VALUE_KINDS and too_large,
+        "full queue": kinds & LARGE_VALUE_KINDS and overloaded,
+        "full disk": Kind.DISK_FULL in kinds and message.startswith(NO_SPACE_FOR_COPY),
+        "fault": during_faults and (unavailable or timed_out),
+        "damaged database": Kind.DAMAGE in kinds and message == DAMAGED.message,
         "removed member": failure.member.gone and failure.code is StatusCode.UNAVAILABLE,
         "previous release": setup.previous_release,
     }

@@ -146,8 +146,9 @@ class Round:
     def _explain_failures(self) -> None:
         unexplained = {}
         for failure in self._record.failures:
-            during_faults = not self._calm[0] < failure.invoked < self._calm[1]
-            if cause := explanation(failure, self._cluster.epoch, during_faults):
+            is_calm = self._calm[0] < failure.invoked < self._calm[1]
+            faults = {one.kind for one in self.injector.struck if one.began < failure.invoked + failure.seconds}
+            if cause := explanation(failure, self._cluster.epoch, None if is_calm else faults):
                 self.causes[cause] += 1
             else:
                 unexplained.setdefault((failure.rpc, failure.message), str(failure))

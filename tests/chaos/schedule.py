@@ -48,6 +48,8 @@ class Kind(StrEnum):
 
 
 DISK_KINDS = frozenset({Kind.DISK_FULL, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DISK_STALLED})
+LARGE_VALUE_KINDS = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
+"""The faults that write up to 75 MB. The other load is too small to fill a queue or a memory limit."""
 SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.KILL_ONE: (0.2, 4.0),
     Kind.KILL_SEVERAL: (0.2, 4.0),

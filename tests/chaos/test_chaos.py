@@ -19,6 +19,8 @@ from unittest.mock import patch
 import pytest
 from grpc import StatusCode
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.runtime.faults import DAMAGED
+from raftkv_node.store.errors import NO_SPACE, TOO_MANY_REQUESTS
 
 from tests.chaos import disks
 from tests.chaos.configuration import Epoch, Medium, MemberSetup, draw_epoch
@@ -32,7 +34,7 @@ from tests.chaos.members import LIMITED, ChaosMember, build_clock, free_peer_por
 from tests.chaos.report import table
 from tests.chaos.response_counters import compare
 from tests.chaos.run import Settings, run
-from tests.chaos.schedule import SECONDS, Deck, Kind, plan_round, usable_kinds
+from tests.chaos.schedule import LARGE_VALUE_KINDS, SECONDS, Deck, Kind, plan_round, usable_kinds
 from tests.support.combined import thresholds
 from tests.support.combined.coverage import never_ran
 from tests.support.histories.checker import Contradiction
@@ -48,10 +50,6 @@ SEEDS = random.SystemRandom() if os.environ.get("FRESH") else random.Random(1)
 # -- the whole -------------------------------------------------------------------------------------------------------
 
 
-LONG = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
-"""Up to 75 MB for one watcher take longer than this test has: `make chaos` brings them."""
-
-
 @pytest.mark.slow
 def test_chaos_for_a_minute_loses_nothing_and_lies_never() -> None:
     seed = SEEDS.randrange(1 << 32)
@@ -62,7 +60,7 @@ def test_chaos_for_a_minute_loses_nothing_and_lies_never() -> None:
         MemberSetup(Medium.DISK, wal_dir=True, probed=True, thresholds=thresholds.draw(random.Random(seed), 1.0)),
     )
     epochs = (Epoch(members, tls=True, auth=True, prefix_quota_keys=4, archive=True, replica="cutover"),)
-    kinds = frozenset(Kind) - LONG
+    kinds = frozenset(Kind) - LARGE_VALUE_KINDS  # They take too long here. `make chaos` injects them.
     totals = run(Settings(seed, epochs=epochs, round_seconds=18.0, only=kinds, disks=not NO_DISKS, calm_seconds=0))
     assert not totals.findings, f"seed {seed}:\n{table(totals)}\n" + "\n".join(totals.findings)
     assert totals.injected == totals.survived
@@ -182,22 +180,28 @@ def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "message", "epoch", "during_faults", "cause"),
+    ("code", "message", "epoch", "faults", "cause"),
     [
-        (StatusCode.UNAVAILABLE, "etcdserver: leader changed", Epoch(), True, "fault"),
-        (StatusCode.UNAVAILABLE, "etcdserver: leader changed", Epoch(), False, None),
-        (StatusCode.UNAVAILABLE, "raftkv: this node has no identity yet", Epoch(), True, None),
-        (StatusCode.INTERNAL, "Received RST_STREAM with error code 2", Epoch(), True, None),
-        (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(prefix_quota_keys=4), False, "prefix quota"),
-        (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(), True, None),
-        (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied", Epoch(auth=True), True, None),
+        (StatusCode.UNAVAILABLE, "etcdserver: leader changed", Epoch(), {Kind.KILL_ONE}, "fault"),
+        (StatusCode.UNAVAILABLE, "etcdserver: leader changed", Epoch(), None, None),
+        (StatusCode.UNAVAILABLE, "raftkv: this node has no identity yet", Epoch(), set(Kind), None),
+        (StatusCode.INTERNAL, "Received RST_STREAM with error code 2", Epoch(), set(Kind), None),
+        (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(prefix_quota_keys=4), None, "prefix quota"),
+        (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(), set(Kind), None),
+        (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(database_quota_mib=8), None, "database quota"),
+        (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(), set(Kind), None),
+        (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.LARGE_VALUES}, "full queue"),
+        (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.KILL_ONE}, None),
+        (StatusCode.UNAVAILABLE, DAMAGED.message, Epoch(), {Kind.DAMAGE}, "damaged database"),
+        (StatusCode.UNAVAILABLE, DAMAGED.message, Epoch(), {Kind.KILL_ONE}, None),
+        (StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", Epoch(), None, None),
+        (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied", Epoch(auth=True), set(Kind), None),
     ],
 )
-def test_an_error_requires_a_matching_fault_or_limit(
-    code: StatusCode, message: str, epoch: Epoch, during_faults: bool, cause: str | None
-) -> None:
-    failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", "Put", 0.0, 0.01, code, message)
-    assert explanation(failure, epoch, during_faults) == cause
+@pytest.mark.parametrize("rpc", ["Put", "Lock"])
+def test_an_error_requires_a_matching_fault_or_limit(rpc, code, message, epoch, faults, cause) -> None:
+    failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", rpc, 0.0, 0.01, code, message)
+    assert explanation(failure, epoch, faults) == cause
 
 
 # -- links -----------------------------------------------------------------------------------------------------------
