@@ -76,11 +76,18 @@ def test_a_lost_call_is_found_although_it_may_wait(method: Method, monkeypatch: 
     assert any("has no response" in play(run_of(seed)).text for seed in SEEDS)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("omitted", "finding"), [("request", "Defragment {}"), ("_start", "defragmentations")])
-def test_a_defragmentation_that_never_responds_or_starts_is_found(omitted, finding, monkeypatch) -> None:
-    monkeypatch.setattr(Defragmenter, omitted, lambda *_: None)
-    assert any(finding in play(run_of(seed)).text for seed in SEEDS)
+@pytest.mark.parametrize(
+    ("method", "replacement", "rule"),
+    [
+        pytest.param("request", lambda *_: None, "AVAILABLE", id="no response", marks=pytest.mark.long),
+        pytest.param("request", lambda _, call, _now: call.ok(b""), "LIVENESS", id="only a response"),
+        pytest.param("_start", lambda *_: None, "LIVENESS", id="no start"),
+    ],
+)
+def test_an_omitted_defragmentation_is_found(method, replacement, rule, monkeypatch) -> None:
+    monkeypatch.setattr(Defragmenter, method, replacement)
+    outcomes = (play(run_of(seed)) for seed in SEEDS)
+    assert any(outcome.rule == rule and "defragment" in outcome.text.lower() for outcome in outcomes)
 
 
 def test_a_needless_refusal_by_the_copy_limit_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -198,7 +198,8 @@ class Load:
 
     def _maintain(self) -> Steps:
         method = self._rng.choice((Method.DEFRAGMENT, Method.HASH_KV, Method.STATUS, Method.LEASE_LEASES))
-        yield Call(method, method.request())
+        may_cancel = method == Method.DEFRAGMENT and self._rng.random() < 0.3
+        yield Call(method, method.request(), timeout=self._up_to(1) if may_cancel else 0)
 
     def _change_quota(self) -> Steps:
         rng = self._rng

@@ -14,6 +14,7 @@ from raftkv_node import adr
 from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.ring_log import DrainedLog
 from raftkv_node.adr.segments import SEGMENT_SUFFIX
+from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Message
 from raftkv_node.server.member.environment import MemberEnvironment
@@ -66,7 +67,7 @@ class CombinedNode(LeaseNode):
     world: CombinedWorld
     is_stalled = False
     is_full = False
-    _damaged_record = b""
+    damaged_record = b""
     crowded_at = 0
     """The latest time at which open calls may have filled a queue that the memory limit bounds."""
     reloaded_at = 0
@@ -86,6 +87,8 @@ class CombinedNode(LeaseNode):
 
     def create_member(self) -> None:
         self._wake_times: set[int] = set()
+        self._defragment_calls: dict[Call, int] = {}
+        """The Defragment calls to this process, each with the number of defragmentations that had ended before it."""
         self.used_bytes, self.reloaded_at = INTERPRETER_BYTES, self.world.now
         self._measured_buffer_bytes, self._is_commit_urgent = 0, False
         self.engine: Any = LoopEngine(self)
@@ -113,6 +116,8 @@ class CombinedNode(LeaseNode):
     def begin(self, call: Call, token: bytes | None) -> None:
         """Receives a client's call."""
         self.engine.begin(call, token)
+        if call.method == Method.DEFRAGMENT:
+            self._defragment_calls[call] = self._defragmentations()
         self.wake_after(0)
         self._note_crowding(self.world.now)
 
@@ -120,6 +125,15 @@ class CombinedNode(LeaseNode):
         """Cancels a client's call. It keeps its space in a queue until the member's next tick."""
         self._note_crowding(self.world.now + SECOND // 10)
         self.engine.cancel(call)
+
+    def owes_defragmentation(self) -> bool:
+        """Whether no defragmentation has ended since a successful call. A call also succeeds at its deadline."""
+        ended = self._defragmentations()
+        return any(call.error == "" and before == ended for call, before in self._defragment_calls.items())
+
+    def _defragmentations(self) -> int:
+        stats = self.member.metrics.defragmentation
+        return sum(stats.seconds.counts) + (stats.failures if self.damaged_record else 0)
 
     def _note_crowding(self, until: int) -> None:
         if self.engine.request_bytes() > self.member.memory.write_queue_bytes // 2:
@@ -233,8 +247,8 @@ class CombinedNode(LeaseNode):
         ids = backend.checksums.records.ids(FIRST_ID, AFTER_LAST_ID, 100_000)[-20:]
         # Each member has its own share of the revisions, so that an intact copy remains.
         ids = [rid for rid in ids if main_of(rid) % 5 == self.id - 1]
-        if ids and not self._damaged_record and not self.member.snapshot_receiver.in_progress:
-            self._damaged_record = record = backend.read(self.rng.choice(ids)) or b""
+        if ids and not self.damaged_record and not self.member.snapshot_receiver.in_progress:
+            self.damaged_record = record = backend.read(self.rng.choice(ids)) or b""
             self.world.note(f"{self.id} has a damaged record")
             replace_bytes(self._config.data_dir / BACKEND / DATA_FILE, record, _flipped(record))
 
@@ -249,14 +263,14 @@ class CombinedNode(LeaseNode):
 
     def _has_found_damage(self) -> bool:
         damage = self.member.store.backend.damage
-        if damage is not None and not self._damaged_record:
+        if damage is not None and not self.damaged_record:
             raise Violation("NO_FALSE_ALARM", str(damage))
         return damage is not None
 
     def crash(self) -> None:
         """Also undoes the damage, because repair mode runs only in real processes."""
         super().crash()
-        record, self._damaged_record = self._damaged_record, b""
+        record, self.damaged_record = self.damaged_record, b""
         for file in self._config.data_dir.glob(f"{BACKEND}/{DATA_FILE}") if record else ():
             replace_bytes(file, _flipped(record), record)
 

@@ -40,19 +40,8 @@ TIMEOUTS = {CONNECTION_LOST, DEADLINE_EXCEEDED} | _texts(
 )
 MAY_HAVE_APPLIED = TIMEOUTS | _texts(APPLIED_BUT_EXCEEDS_MEMORY, DAMAGED)
 """Every other error is a definite refusal."""
-UNAVAILABLE = (
-    TIMEOUTS
-    | _texts(
-        api.NO_LEADER,
-        api.LEADER_CHANGED,
-        api.STOPPED,
-        api.NOT_SUPPORTED_FOR_LEARNER,
-        WAS_REMOVED,
-        errors.TOO_MANY_REQUESTS,
-    )
-    | _texts(DAMAGED)
-)
-"""The errors that a fault explains."""
+UNAVAILABLE = TIMEOUTS | _texts(api.NO_LEADER, api.LEADER_CHANGED, api.STOPPED, api.NOT_SUPPORTED_FOR_LEARNER)
+"""The errors that any fault explains."""
 ALREADY_DONE = _texts(errors.USER_EXISTS, errors.ROLE_EXISTS, errors.PERMISSION_NOT_GRANTED)
 ALWAYS_FITS_SHARE = 1 / 64
 """A memory limit does not explain the refusal of a call that touches less than this share of it."""
@@ -86,7 +75,7 @@ class ResponseChecks:
 
     def check(self, call: Call) -> None:
         """Raises `Violation` if the call's result is wrong."""
-        if call.method == Method.TXN and call.error not in UNAVAILABLE and self._logged_results(call):
+        if call.method == Method.TXN and not self._is_fault_outcome(call) and self._logged_results(call):
             self._applied_txns[call.member].append((call.sent_at, self._world.now))
         if not call.error:
             self._check_response(call)
@@ -95,10 +84,7 @@ class ResponseChecks:
             self._checks.write_settled(call.request)
         cause = self._limit_behind(call) or self._state_behind(call)
         if not cause:
-            # A call must wait while its member starts.
-            may_fail = self._world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND
-            is_starting = may_fail and call.error == INITIAL_CHECK_PENDING.message
-            self._require("UNEXPLAINED_ERROR", call.error in UNAVAILABLE or is_starting, call)
+            self._require("UNEXPLAINED_ERROR", self._is_fault_outcome(call), call)
             self._require("AVAILABLE", not self._world.must_serve(call), call)
         self._checks.count(f"errors explained by {cause or 'a fault'}")
 
@@ -174,6 +160,16 @@ class ResponseChecks:
 
     # -- errors --------------------------------------------------------------------------------------------------------
 
+    def _is_fault_outcome(self, call: Call) -> bool:
+        world = self._world
+        requirements = {
+            # A call must wait while its member starts.
+            INITIAL_CHECK_PENDING.message: world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND,
+            DAMAGED.message: bool(world.nodes[call.member].damaged_record),
+            WAS_REMOVED.message: world.has_removed(call.member),
+        }
+        return requirements.get(call.error or "", call.error in UNAVAILABLE)
+
     def _limit_behind(self, call: Call) -> str:
         """Returns the configured limit that explains the call's error, or "" if there is none."""
         node = self._world.nodes[call.member]
@@ -215,7 +211,7 @@ class ResponseChecks:
         if call.error in _texts(*logged) or self._is_revision_unavailable(call):
             return "the data"
         if call.method == Method.LOCK and call.error in _texts(SESSION_EXPIRED, errors.LEASE_NOT_FOUND):
-            return "the data"
+            return "" if call.request.lease in self._model.leases else "the data"
         if call.error == DEADLINE_EXCEEDED and call.timeout:
             return "a cancellation"
         return "the users" if self._world.features.has_users and self._is_auth_outcome(call) else ""

@@ -346,7 +346,6 @@ class CombinedWorld(LeaseWorld):
         self.wait_for("end of the calls", lambda: all(call.timeout for call in self._open_calls.values()))
         for call in list(self._open_calls.values()):
             self._cancel(call)
-        # A Defragment call also succeeds if its deadline comes first, so its response proves no progress.
         self.wait_for("end of the defragmentations", lambda: not any(map(self._is_defragmenting, self.nodes)))
         super().liveness()
         for node in self.nodes.values():
@@ -354,7 +353,7 @@ class CombinedWorld(LeaseWorld):
                 node.crash()
 
     def _is_defragmenting(self, member: int) -> bool:
-        return self._is_healthy(member) and self.nodes[member].member.metrics.defragmentation.active
+        return self._is_healthy(member) and self.nodes[member].owes_defragmentation()
 
     def written(self) -> bool:
         """`AVAILABLE` has already checked the writes."""
