@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from grpc import StatusCode
@@ -16,12 +16,11 @@ from raftkv_node.store import errors
 
 from tests.chaos.configuration import Epoch
 from tests.chaos.members import ChaosMember
-from tests.chaos.schedule import LARGE_VALUE_KINDS, Kind
+from tests.chaos.schedule import DISK_KINDS, LARGE_VALUE_KINDS, Kind, Struck
 from tests.support.combined.requests import STATE_ERRORS
 
 NEVER_SENT = "failed to connect to all addresses"
 QUOTA_EXCEEDED = "raftkv: quota exceeded"
-NO_SPACE_FOR_COPY = "raftkv: defragmentation needs"
 LOGIN_REQUIRED = (errors.INVALID_AUTH_TOKEN.message, errors.AUTH_OLD_REVISION.message)
 REFUSALS = (
     *STATE_ERRORS,
@@ -35,8 +34,15 @@ REFUSALS = (
 """Beginnings of the errors after which a write must never take effect."""
 MIN_WAIT_SECONDS = 1.0
 """etcd's client does not retry a write after an error that only RaftKV has, so a member must hold the call first."""
-_NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Defragment")
-"""Streams, which clients reopen after any error, and the RPC that reports the errors of a disk."""
+_NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Watch")
+"""Streams, which clients reopen after any error."""
+_LOCAL_CAUSES = {
+    DAMAGED.message: {Kind.DAMAGE},
+    WRITE_NOT_ACCEPTED.message: {Kind.DAMAGE},
+    "raftkv: defragmentation needs": {Kind.DISK_FULL},
+    "raftkv: cannot write the defragmented database": DISK_KINDS | {Kind.DAMAGE},
+}
+"""Beginnings of the errors that require one of these faults on the member that returns them."""
 CLIENT_CODES = ("Canceled", "DeadlineExceeded")
 """A client decides on these statuses itself, possibly while the response is on its way."""
 NO_RESPONSE = "no response"
@@ -65,13 +71,20 @@ class Failure:
         return f"{call} failed after {self.seconds:.2f} s with {self.code.name}: {self.message}"
 
 
-def explanation(failure: Failure, epoch: Epoch, faults: Set[Kind] | None) -> str | None:
+def explanation(failure: Failure, epoch: Epoch, faults: Sequence[Struck] | None) -> str | None:
     """Returns the cause of a failure, or None if the cluster should have served the call.
 
-    `faults` holds the kinds that the round had injected when the call failed. It is None after the recovery.
+    `faults` holds the faults of the round. It is None for a call that began after the recovery.
     """
     message, setup = failure.message, failure.member.setup
-    during_faults, kinds = faults is not None, faults or frozenset()
+    if setup.previous_release:
+        return "previous release"
+    earlier = [one for one in faults or () if one.began < failure.invoked + failure.seconds]
+    local = {one.kind for one in earlier if failure.member.name in one.members}
+    for beginning, kinds in _LOCAL_CAUSES.items():
+        if message.startswith(beginning):
+            return "fault of the member's storage" if kinds & local else None
+    has_large_values = any(one.kind in LARGE_VALUE_KINDS for one in earlier)
     overloaded, no_space = message == errors.TOO_MANY_REQUESTS.message, message == errors.NO_SPACE.message
     too_large = message in (EXCEEDS_MEMORY.message, COPIES_EXCEED_MEMORY.message, APPLIED_BUT_EXCEEDS_MEMORY.message)
     timed_out = failure.code is StatusCode.DEADLINE_EXCEEDED
@@ -87,12 +100,9 @@ def explanation(failure: Failure, epoch: Epoch, faults: Set[Kind] | None) -> str
         "permissions": failure.user != "root" and message == errors.PERMISSION.message,
         "prefix quota": epoch.prefix_quota_keys and message.startswith(QUOTA_EXCEEDED),
         "database quota": epoch.database_quota_mib and no_space,
-        "memory limit": setup.memory_limit_mib and kinds & LARGE_VALUE_KINDS and too_large,
-        "full queue": kinds & LARGE_VALUE_KINDS and overloaded,
-        "full disk": Kind.DISK_FULL in kinds and message.startswith(NO_SPACE_FOR_COPY),
-        "fault": during_faults and (unavailable or timed_out),
-        "damaged database": Kind.DAMAGE in kinds and message == DAMAGED.message,
-        "removed member": failure.member.gone and failure.code is StatusCode.UNAVAILABLE,
-        "previous release": setup.previous_release,
+        "memory limit": setup.memory_limit_mib and has_large_values and too_large,
+        "full queue": has_large_values and overloaded,
+        "fault": faults is not None and (unavailable or timed_out),
+        "removed member": failure.member.gone and message.startswith(NEVER_SENT),
     }
     return next((cause for cause, applies in causes.items() if applies), None)

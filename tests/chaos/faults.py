@@ -36,7 +36,7 @@ from tests.chaos.disks import Trouble
 from tests.chaos.links import FREE, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
 from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
-from tests.chaos.schedule import Kind, Planned
+from tests.chaos.schedule import Kind, Planned, Struck
 from tests.support.server.processes import wait_until
 from tests.support.store import page_faults
 
@@ -49,16 +49,6 @@ STRANGER = 65534
 """A user ID that differs from the members' user."""
 NEEDED_FILES = ("", "identity", "manifest.json", "wal", "backend")
 """The data directory itself, and the entries in it that a member requires to start."""
-
-
-@dataclass
-class Struck:
-    """A fault that was injected."""
-
-    kind: Kind
-    began: float
-    ended: float = 0.0
-    detail: str = ""
 
 
 @dataclass
@@ -199,9 +189,9 @@ class Injector:
                 self.problems.append(f"{planned.kind}: {type(error).__name__}: {error}")
 
     @contextmanager
-    def _standing(self, kind: Kind, detail: str = "") -> Iterator[Struck]:
+    def _standing(self, kind: Kind, detail: str = "", *members: ChaosMember) -> Iterator[Struck]:
         """Records a fault as active for the duration of the block."""
-        struck = Struck(kind, time.monotonic(), detail=detail)
+        struck = Struck(kind, time.monotonic(), detail=detail, members=tuple(one.name for one in members))
         with self._lock:
             self.struck.append(struck)
         try:
@@ -377,7 +367,8 @@ class Injector:
             Kind.DISK_STALLED: Trouble(stalled=True),
         }[planned.kind]
         with ExitStack() as stack:
-            stack.enter_context(self._standing(planned.kind, f"{' '.join(one.name for one in members)} {trouble}"))
+            detail = f"{' '.join(one.name for one in members)} {trouble}"
+            stack.enter_context(self._standing(planned.kind, detail, *members))
             for member in members:
                 if member.disk is not None:
                     stack.enter_context(member.disk.trouble(trouble))
@@ -410,7 +401,7 @@ class Injector:
             protected = [one for one in self._shuffled(rng) if "checksums_stored 1.0" in one.get("/metrics")[1]]
             for member in self._take(stack, protected, 1):
                 file, kind = member.data_dir / "backend" / "data.mdb", rng.choice(page_faults.KINDS)
-                with self._standing(planned.kind, member.name) as struck:
+                with self._standing(planned.kind, member.name, member) as struck:
                     with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
                         earlier = file.read_bytes()
                         self._stand(planned)

@@ -18,7 +18,7 @@ import time
 from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count, pairwise
 from typing import Any
@@ -198,8 +198,8 @@ class Session:
     def _exchange(self, rpc: str, request: Message, seconds: float, stall_seconds: float = 0.0) -> Operation:
         assert self.member is not None and self._line is not None
         life, login, tokens = self.member.life, (self.member.name, self._user), self._record.tokens
-        seconds = max(seconds, self._record.min_call_seconds)
         operation = Operation(self.name, request, time.monotonic())
+        seconds = max(seconds, self._record.min_call_seconds)
         sent, status = "Authenticate", "OK"
         try:
             token = tokens.get(login, ())
@@ -393,12 +393,27 @@ class Watcher(threading.Thread):
         while not self._ending.is_set():
             member = self._rng.choice(self._cluster.members)
             if member.running:
-                with member.line() as line, suppress(grpc.RpcError):
-                    token = log_in(line, "root", CALL_SECONDS) if self._record.auth else ()
-                    self._follow(rpc_pb2_grpc.WatchStub(line), token)
+                self._watch_on(member)
             self._ending.wait(0.1)
 
-    def _follow(self, stub: rpc_pb2_grpc.WatchStub, token: Metadata) -> None:
+    def _watch_on(self, member: ChaosMember) -> None:
+        """Runs one stream, and records its error unless this watcher has ended it."""
+        rpc, invoked, code = "Authenticate", time.monotonic(), grpc.StatusCode.OK
+        with member.line() as line:
+            try:
+                seconds = max(CALL_SECONDS, self._record.min_call_seconds)
+                token = log_in(line, "root", seconds) if self._record.auth else ()
+                rpc = "Watch"
+                message = self._follow(rpc_pb2_grpc.WatchStub(line), token)
+            except grpc.RpcError as error:
+                code, message = error.code(), error.details() or "no details"
+        has_expired = rpc == "Watch" and code is grpc.StatusCode.DEADLINE_EXCEEDED
+        if message and not has_expired and not (self._ending.is_set() and code is grpc.StatusCode.CANCELLED):
+            failure = Failure(member, "root", rpc, invoked, time.monotonic() - invoked, code, message)
+            self._record.failures.append(failure)
+
+    def _follow(self, stub: rpc_pb2_grpc.WatchStub, token: Metadata) -> str:
+        """Records the responses of one stream. Returns the member's reason for ending the watch, if any."""
         create = rpc_pb2.WatchCreateRequest(
             key=self._key,
             range_end=self._end,
@@ -422,7 +437,8 @@ class Watcher(threading.Thread):
                 self._reading.wait()
                 self._take(watch, response)
                 if response.canceled or self._ending.is_set():
-                    return
+                    return response.cancel_reason.rpartition(" desc = ")[2]
+            return "the stream ended without an error"
         finally:
             asks_no_more.set()
             self._call.cancel()

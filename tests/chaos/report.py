@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 
 from tests.chaos import api_clients, copies
 from tests.chaos.configuration import Epoch
-from tests.chaos.faults import Injector, Struck
+from tests.chaos.faults import Injector
 from tests.chaos.load import Record
-from tests.chaos.schedule import Kind
+from tests.chaos.schedule import Kind, Struck
 from tests.support.combined.coverage import PROBES, Coverage
 from tests.support.histories.checker import Checked
 

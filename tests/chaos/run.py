@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import faulthandler
 import itertools
+import math
 import os
 import random
 import re
@@ -80,7 +81,7 @@ class Settings:
     follow_release: str = ""
     """An injected bug: the release whose `raftkv follow` runs in place of this checkout's."""
     calm_seconds: float = 3.0
-    """Time under load after each recovery, in which no call may time out or be unavailable. 0 disables the check."""
+    """Time under load after each recovery. If 0, calls may time out or be unavailable even after the recovery."""
     round_seconds: float = ROUND_SECONDS
     faults_a_round: int = FAULTS_A_ROUND
     only: frozenset[Kind] = frozenset()
@@ -104,7 +105,7 @@ class Round:
         self.name, self._settings, self._cluster, self._record = name, settings, cluster, record
         self.injector = Injector(cluster, record, copies, settings.watcher)
         self._copies = copies
-        self._calm = (0.0, 0.0)
+        self._calm_since = math.inf
         self.causes: Counter[str] = Counter()
         self.began = self.healed = self.recovered = 0.0
         self.checked: Checked | None = None
@@ -113,7 +114,7 @@ class Round:
     def play(self, deck: Deck) -> None:
         """Injects faults under load, heals them, and runs all checks."""
         planned = plan_round(self.name, deck, self._settings.round_seconds, self._settings.faults_a_round)
-        self.began = time.monotonic()
+        self.began, self._record.min_call_seconds = time.monotonic(), 0.0
         self._copies.start()
         with self.injector.long_round_trips(), self._witnesses:
             self.injector.run(planned, self._settings.round_seconds)
@@ -129,7 +130,7 @@ class Round:
         self._raise_problems()
         checked = check(self._record.history)
         check_prefix_quota(checked.timeline, self._cluster.epoch.prefix_quota_keys)
-        self._explain_failures()
+        self.causes = self.explain_failures()
         self.checked = checked
 
     def _run_without_faults(self) -> None:
@@ -138,23 +139,22 @@ class Round:
             return
         time.sleep(RECONNECT_SECONDS)
         self._record.min_call_seconds = LONG_CALL_SECONDS
-        began = time.monotonic()
+        self._calm_since = time.monotonic()
         time.sleep(self._settings.calm_seconds)
-        self._calm = (began, time.monotonic())
-        self._record.min_call_seconds = 0.0
 
-    def _explain_failures(self) -> None:
-        unexplained = {}
+    def explain_failures(self) -> Counter[str]:
+        """Counts the causes of the new failures. Raises `Contradiction` for a failure without a cause."""
+        causes, unexplained = Counter[str](), {}
         for failure in self._record.failures:
-            is_calm = self._calm[0] < failure.invoked < self._calm[1]
-            faults = {one.kind for one in self.injector.struck if one.began < failure.invoked + failure.seconds}
-            if cause := explanation(failure, self._cluster.epoch, None if is_calm else faults):
-                self.causes[cause] += 1
+            faults = self.injector.struck if failure.invoked < self._calm_since else None
+            if cause := explanation(failure, self._cluster.epoch, faults):
+                causes[cause] += 1
             else:
                 unexplained.setdefault((failure.rpc, failure.message), str(failure))
         self._record.failures.clear()
         if unexplained:
             raise Contradiction("ERRORS_ARE_EXPLAINED", "\n".join(unexplained.values()))
+        return causes
 
     def _raise_problems(self) -> None:
         if self.injector.problems:
@@ -227,6 +227,7 @@ def _play_epoch(name: str, epoch: Epoch, settings: Settings, totals: Totals, beg
                 if 0 < settings.seconds <= time.monotonic() - began:
                     break
             copies.verify()
+            totals.causes += one.explain_failures()
             record.raise_problems()
         except (Undecided, AssertionError) as error:
             rule = getattr(error, "rule", type(error).__name__)

@@ -88,6 +88,18 @@ class Planned:
     seed: str
 
 
+@dataclass
+class Struck:
+    """A fault that was injected."""
+
+    kind: Kind
+    began: float
+    ended: float = 0.0
+    detail: str = ""
+    members: tuple[str, ...] = ()
+    """The members whose storage the fault affects."""
+
+
 class Deck:
     """Deals fault kinds so that all occur equally often."""
 

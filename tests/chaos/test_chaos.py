@@ -34,7 +34,7 @@ from tests.chaos.members import LIMITED, ChaosMember, build_clock, free_peer_por
 from tests.chaos.report import table
 from tests.chaos.response_counters import compare
 from tests.chaos.run import Settings, run
-from tests.chaos.schedule import LARGE_VALUE_KINDS, SECONDS, Deck, Kind, plan_round, usable_kinds
+from tests.chaos.schedule import LARGE_VALUE_KINDS, SECONDS, Deck, Kind, Struck, plan_round, usable_kinds
 from tests.support.combined import thresholds
 from tests.support.combined.coverage import never_ran
 from tests.support.histories.checker import Contradiction
@@ -192,8 +192,6 @@ def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
         (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(), set(Kind), None),
         (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.LARGE_VALUES}, "full queue"),
         (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.KILL_ONE}, None),
-        (StatusCode.UNAVAILABLE, DAMAGED.message, Epoch(), {Kind.DAMAGE}, "damaged database"),
-        (StatusCode.UNAVAILABLE, DAMAGED.message, Epoch(), {Kind.KILL_ONE}, None),
         (StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", Epoch(), None, None),
         (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied", Epoch(auth=True), set(Kind), None),
     ],
@@ -201,7 +199,17 @@ def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
 @pytest.mark.parametrize("rpc", ["Put", "Lock"])
 def test_an_error_requires_a_matching_fault_or_limit(rpc, code, message, epoch, faults, cause) -> None:
     failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", rpc, 0.0, 0.01, code, message)
-    assert explanation(failure, epoch, faults) == cause
+    assert explanation(failure, epoch, faults and [Struck(kind, 0.0) for kind in faults]) == cause
+
+
+@pytest.mark.parametrize(
+    ("message", "kind"), [(DAMAGED.message, Kind.DAMAGE), ("raftkv: defragmentation needs 9 bytes", Kind.DISK_FULL)]
+)
+def test_a_storage_error_requires_an_earlier_fault_on_the_same_member(message, kind) -> None:
+    failure = Failure(ChaosMember("n1", Path(), 0, 0), "root", "Defragment", 1.0, 2.0, StatusCode.UNAVAILABLE, message)
+    assert explanation(failure, Epoch(), [Struck(kind, 2.0, members=("n1",))])
+    for other_kind, began, member in ((Kind.DISK_SLOW, 2.0, "n1"), (kind, 4.0, "n1"), (kind, 2.0, "n2")):
+        assert not explanation(failure, Epoch(), [Struck(other_kind, began, members=(member,))])
 
 
 # -- links -----------------------------------------------------------------------------------------------------------
