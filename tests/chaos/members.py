@@ -380,7 +380,8 @@ class ChaosCluster:
         found = self._listed(stub, member)
         if found is not None and found.isLearner:
             stub.MemberPromote(rpc_pb2.MemberPromoteRequest(ID=found.ID))
-        return found is not None and not found.isLearner
+        # The member rejects clients until it has received its own promotion, which a quorum can commit without it.
+        return found is not None and not found.isLearner and "etcd_server_is_learner 0" in member.get("/metrics")[1]
 
     @staticmethod
     def _forget(member: ChaosMember) -> None:
