@@ -71,22 +71,27 @@ def test_a_large_response_is_sent_completely_while_the_inbox_is_full(launch: Cal
     raw.sock.close()
 
 
-def test_a_large_answer_does_not_refuse_the_next_call(server: Harness) -> None:
-    """While more was unsent than a connection may hold, all further calls on it were turned down."""
+def test_a_call_waits_while_unread_responses_exceed_the_limit(launch: Callable[..., Harness]) -> None:
+    server = launch(max_queued_bytes_per_connection=64 << 20).start()
     raw = Raw(server.port)
     raw.auto_window = False
-    large = [raw.request(SIZE, message(b"30000000")) for _ in range(4)]
-    wait_for(lambda: len(server.unary) == len(large), "the large answers")
-    server.pause()  # returns when they are handed over
-    server.resume()
-    raw.pump(lambda: raw.of(h2.events.DataReceived))
+    # Only the last response may cross the limit. Otherwise, the engine could hold back one of these requests too.
+    large = [raw.request(SIZE, message(b"30000000")) for _ in range(3)]
+    raw.pump(lambda: len(raw.of(h2.events.ResponseReceived)) == len(large))
     small = raw.request(ECHO, message(b"small"))
+    raw.h2.ping(bytes(8))  # The acknowledgement proves that the engine has read the request.
+    raw.flush()
+    raw.pump(lambda: raw.of(h2.events.PingAckReceived))
+    other = Raw(server.port)
+    other.answer(other.request(ECHO, message(b"later")))
+    other.sock.close()
+    assert [request for method, _, request, _ in server.unary if method == ECHO] == [b"later"]
     raw.auto_window = True
     raw.h2.increment_flow_control_window(1 << 30)
     for stream in large:
         raw.h2.increment_flow_control_window(1 << 30, stream)
     raw.flush()
-    assert raw.answer(small) == (message(b"small"), raw.answer(small)[1])
+    assert raw.answer(small)[0] == message(b"small")
     assert all(len(raw.answer(stream)[0]) == 30_000_005 for stream in large)
     raw.sock.close()
 
