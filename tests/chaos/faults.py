@@ -26,6 +26,7 @@ from itertools import permutations
 from pathlib import Path
 
 from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
+from raftkv_node.adr.manifest import State, read_manifest
 from raftkv_node.pb.rpc_pb2 import DefragmentRequest
 from raftkv_node.pb.rpc_pb2_grpc import MaintenanceStub
 from raftkv_node.store.verify import CRASH_SIGNALS
@@ -375,21 +376,29 @@ class Injector:
             self._stand(planned)
 
     def _lose_ring(self, planned: Planned, rng: random.Random) -> None:
-        """Kills a member and deletes its log buffer. The member must refuse to start, and is then replaced."""
+        """Kills a member and deletes its log buffer. The member must refuse to start, and is then replaced.
+
+        A member that is killed between two generations has its whole log on disk and must start (row 8).
+        """
         if not self._ring.acquire(blocking=False):
             self._skip()
             return
         with ExitStack() as stack:
             stack.callback(self._ring.release)
             for member in self._take(stack, [one for one in self._shuffled(rng) if one.ring is not None], 1):
-                with self._standing(planned.kind, member.name):
+                with self._standing(planned.kind, member.name) as struck:
                     member.kill()
-                    assert member.ring is not None
+                    manifest = read_manifest(member.data_dir)
+                    assert member.ring is not None and manifest is not None
+                    struck.detail += f", manifest {manifest.state}"
                     shutil.rmtree(member.ring)
                     member.ring.mkdir()
                     self._stand(planned)
-                    self._expect_refusal(member, "without its ring", EXIT_ABSENT)
-                    self._cluster.replace(member)
+                    if manifest.state is State.DIRTY:
+                        self._expect_refusal(member, "without its ring", EXIT_ABSENT)
+                        self._cluster.replace(member)
+                    else:
+                        member.start()
 
     def _damage(self, planned: Planned, rng: random.Random) -> None:
         """Damages a page of a running or killed member. One member at a time is damaged, so that a copy is left."""

@@ -1,0 +1,39 @@
+"""Tests the fault injector in states that a random schedule rarely reaches."""
+
+import pytest
+from raftkv_node.adr.manifest import State, read_manifest
+from raftkv_node.pb.rpc_pb2 import PutRequest, RangeRequest
+from raftkv_node.pb.rpc_pb2_grpc import KVStub
+
+from tests.chaos import disks
+from tests.chaos.configuration import Epoch, Medium, MemberSetup
+from tests.chaos.copies import Copies
+from tests.chaos.faults import Injector
+from tests.chaos.load import Record
+from tests.chaos.members import CALL_SECONDS
+from tests.chaos.run import Settings, founded
+from tests.chaos.schedule import Kind, Planned
+from tests.support.server.processes import wait_until
+
+
+@pytest.mark.long
+def test_a_member_killed_between_two_generations_keeps_its_data_without_its_log_buffer():
+    if reason := disks.usable():
+        pytest.skip(reason)
+    record = Record()
+    with founded(Epoch((MemberSetup(Medium.MEMORY),)), Settings(1)) as cluster:
+        (member,) = cluster.members
+        with member.line() as line:
+            KVStub(line).Put(PutRequest(key=b"k", value=b"acknowledged"), timeout=CALL_SECONDS)
+        member.kill()
+        with member.disk.trouble(disks.Trouble(flush_ms=500)):
+            member.start()
+            wait_until("prepared manifest", lambda: read_manifest(member.data_dir).state is State.PREPARED)
+            member.freeze()
+        injector = Injector(cluster, record, Copies(cluster, record, "1", ""))
+        injector.run([Planned(Kind.RING_LOST, 0.0, 0.0, "1")], 0.0)
+        assert injector.struck and not injector.problems
+        cluster.wait_healthy()
+        assert " row=8 " in member.log_text()
+        with member.line() as line:
+            assert KVStub(line).Range(RangeRequest(key=b"k"), timeout=CALL_SECONDS).kvs[0].value == b"acknowledged"
