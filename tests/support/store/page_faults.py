@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import mmap
 import random
+import re
 import struct
 from pathlib import Path
 
@@ -84,9 +85,9 @@ def inject(path: Path, kind: str, rng: random.Random, earlier: bytes) -> str:
 
 def replace_bytes(path: Path, old: bytes, new: bytes) -> int:
     """Overwrites every occurrence of `old` in place, and returns their number."""
-    count = position = 0
     with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as data:
-        while (position := data.find(old, position)) >= 0:
-            data[position : position + len(old)] = new
-            count, position = count + 1, position + len(old)
-    return count
+        # In Python 3.11.2, `mmap.find` can read one byte past the mapping, which crashes the process.
+        spans = [match.span() for match in re.finditer(re.escape(old), data)]
+        for start, end in spans:
+            data[start:end] = new
+    return len(spans)
