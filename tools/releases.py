@@ -22,7 +22,7 @@ from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable
 
 BUILD_SECONDS = 1800
 _QUICK_PROFILE = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false"}
-RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3", "0.3.0": "11a0865"}
+RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3", "0.3.0": "11a0865", "0.4.0": "67de943"}
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]
 
