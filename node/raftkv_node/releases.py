@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-FIRST_RELEASE: Final[Mapping[int, str]] = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0"}
+FIRST_RELEASE: Final[Mapping[int, str]] = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0", 4: "0.5.0"}
 """Maps each feature level to the release that introduced it."""
 
 FEATURE_LEVEL: Final = max(FIRST_RELEASE)

@@ -275,7 +275,7 @@ def test_the_pod_mounts_disk_ring_and_token_and_knows_its_member() -> None:
     arguments = container["args"]
     for wished in ("--operated", "--number=2", "--name=demo-2", "--minimum-durability=kernel", "--adr-size=64Mi"):
         assert wished in arguments
-    assert container["image"] == "ghcr.io/raftkv/raftkv:0.4.0"
+    assert container["image"] == "ghcr.io/raftkv/raftkv:0.5.0"
     assert container["terminationMessagePolicy"] == "FallbackToLogsOnError"
 
 
@@ -351,7 +351,7 @@ NEEDS_NO_RESTART = [
 ]
 NEEDS_RESTART = [
     {"pod": {"labels": {"team": "a"}}},
-    {"version": "0.5.0"},
+    {"version": "0.6.0"},
     {"image": {"repository": "elsewhere/raftkv"}},
     {"consensus": {"electionTimeout": "2s"}},
     {"logBuffer": {**PMEM, "size": "32Mi"}},
@@ -443,7 +443,7 @@ def test_a_pod_of_a_later_release_is_compared_by_what_is_known_of_it() -> None:
     later = replace(made, pod_hash="x", settings={**made.settings, "consensus.later": 1})
     assert Template.read(later.annotations()) == later
     assert not made.outdates(later)
-    assert _template(version="0.5.0").outdates(later)
+    assert _template(version="0.6.0").outdates(later)
 
 
 @pytest.mark.parametrize("text", ["no JSON", "[]", '"text"'])
@@ -493,11 +493,11 @@ def test_the_pod_has_what_its_user_adds() -> None:
     assert (pod["imagePullSecrets"], pod["priorityClassName"]) == ([{"name": "registry"}], "high")
     (spread,) = pod["topologySpreadConstraints"]
     assert spread["labelSelector"]["matchLabels"].items() <= made["labels"].items()
-    assert pod["containers"][0]["image"] == f"ghcr.io/raftkv/raftkv:0.4.0@{digest}"
+    assert pod["containers"][0]["image"] == f"ghcr.io/raftkv/raftkv:0.5.0@{digest}"
     body["metadata"]["uid"] = "u"
     view = StatefulSetView.read(body)
     assert view is not None
-    assert view.version == "0.4.0"
+    assert view.version == "0.5.0"
 
 
 def test_the_service_for_clients_can_be_reached_from_outside() -> None:

@@ -129,17 +129,17 @@ def test_settings_for_directories_identity_and_certificates_are_refused_for_ever
     ("given", "version", "words"),
     [
         (["--no-such-flag=1"], "0.2.0", "--no-such-flag is not a supported flag"),
-        (["--no-such-flag=1"], "0.5.0", ""),
+        (["--no-such-flag=1"], "0.6.0", ""),
         (["--quota-backend-bytes=1"], "0.2.0", "--quota-backend-bytes is not allowed. Set options.quotaBackendBytes"),
         (["--corrupt-check-time=soon"], "0.2.0", "--corrupt-check-time must be a duration such as 1h, but is soon"),
         (["--corrupt-check-time"], "0.2.0", "but is empty"),
         (["--corrupt-check-time=1h"], "0.1.0", "version 0.1.0 does not support --corrupt-check-time"),
         (["--pre-vote"], "0.1.0", ""),
         (["--tls-min-version=TLS1.3"], "0.2.0", "version 0.2.0 does not support --tls-min-version"),
-        (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "0.4.0", "higher than --tls-max-version"),
+        (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "0.5.0", "higher than --tls-max-version"),
         (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens require key files"),
         (["--client-tls=url"], "0.2.0", "--client-tls is not allowed. Set tls.clients"),
-        (["--peer-tls=both"], "0.5.0", "--peer-tls is not allowed. Set tls"),
+        (["--peer-tls=both"], "0.6.0", "--peer-tls is not allowed. Set tls"),
     ],
 )
 def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:
@@ -215,7 +215,7 @@ def test_what_a_new_cluster_has_where_its_user_says_nothing(
 ) -> None:
     whole = ClusterSpec.parse(complete({"replicas": 3, **spec}, initial_defaults(spec, "mirror/raftkv")))
     assert (whole.storage_size, whole.compaction_mode, whole.compaction_retention) == (size, *compaction)
-    assert whole.image == "mirror/raftkv:0.4.0"
+    assert whole.image == "mirror/raftkv:0.5.0"
     assert complete(spec, {}) == spec
 
 
@@ -226,7 +226,7 @@ def test_it_holds_for_ever_whatever_a_later_operator_or_chart_gives(monkeypatch:
     (claim,) = world.of(CLAIMS)
     assert claim["spec"]["resources"]["requests"]["storage"] == "5Gi"
     (pod,) = world.of(PODS)
-    assert pod["spec"]["containers"][0]["image"] == "mirror/raftkv:0.4.0"
+    assert pod["spec"]["containers"][0]["image"] == "mirror/raftkv:0.5.0"
     before = pods(world)
     monkeypatch.setitem(os.environ, "RAFTKV_NODE_IMAGE", "elsewhere/raftkv")
     world.settle(loop)

@@ -45,7 +45,7 @@ from tests.support.operator.move import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
 
 NAMESPACE = "default"
-FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0", "0.4.0")
+FIRST_OF_LEVEL = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
 """The release that introduced each feature level."""
 UNMOUNTED = "raftkv: the log buffer is missing: mount it and start again"
 SIDECAR = "istio-proxy"

@@ -41,7 +41,7 @@ def test_l6_it_is_noted_by_a_worker_and_found_by_the_next_start(folder: Path) ->
     made.write()
     assert not workers.jobs
     document = read_document(folder / LEVEL_FILE)
-    assert document is not None and document["oldest_release"] == "0.4.0"
+    assert document is not None and document["oldest_release"] == "0.5.0"
 
 
 def test_l6_a_failure_is_told_once_and_tried_again(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

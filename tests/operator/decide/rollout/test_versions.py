@@ -102,10 +102,10 @@ def test_a_cluster_at_level_1_can_roll_back_until_it_reaches_the_highest_level()
     assert world.condition("UpgradeFinal")["status"] == "False"
     world.now += timedelta(hours=25)
     turns(world, loop)
-    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (3, "0.4.0")
+    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (4, "0.5.0")
     world.apply(previous)
     turns(world, loop)
-    assert set(pods(world).values()) == {"0.4.0"}
+    assert set(pods(world).values()) == {"0.5.0"}
     assert_refused(world)
 
 
@@ -179,7 +179,7 @@ def test_how_long_an_upgrade_can_be_taken_back(upgrade: Object, seconds: int) ->
 # --- too far back ---
 
 
-def assert_refused(world: World, oldest: str = "0.4.0") -> None:
+def assert_refused(world: World, oldest: str = "0.5.0") -> None:
     stalled = world.condition("Stalled")
     assert (stalled["status"], stalled["reason"]) == ("True", "VersionTooOld")
     assert f"this cluster requires {oldest} or later" in stalled["message"]
@@ -189,7 +189,7 @@ def assert_refused(world: World, oldest: str = "0.4.0") -> None:
 
 def test_a_version_that_is_too_old_is_refused_before_anything_follows_from_it() -> None:
     world = settled(3)
-    assert (level(world), world.status["oldestVersion"]) == (3, "0.4.0")
+    assert (level(world), world.status["oldestVersion"]) == (4, "0.5.0")
     loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
     world.apply({**sample(3), "version": "0.2.9"})
     turns(world, loop)
@@ -199,8 +199,8 @@ def test_a_version_that_is_too_old_is_refused_before_anything_follows_from_it() 
     world.objects.pop((PODS.plural, f"{NAME}-2-0"))
     turns(world, loop, 80)
     assert world.status["readyReplicas"] == 5, "all else that is wished goes on to hold"
-    assert set(pods(world).values()) == {"0.4.0"}
-    world.apply({**sample(5), "version": "0.4.0"})
+    assert set(pods(world).values()) == {"0.5.0"}
+    world.apply({**sample(5), "version": "0.5.0"})
     world.settle(loop)
     world.check_settled()
 
@@ -214,7 +214,7 @@ def test_a_version_is_refused_in_sleep_and_at_the_waking_though_no_member_can_sa
     turns(world, loop)
     world.scale(3)
     turns(world, world.operator(), 60)
-    assert set(pods(world).values()) == {"0.4.0"}
+    assert set(pods(world).values()) == {"0.5.0"}
     assert_refused(world)
 
 
@@ -227,7 +227,7 @@ def test_a_version_is_refused_for_the_disks_that_a_deleted_cluster_has_left() ->
     world.objects.pop(("raftkvclusters", NAME))
     world.apply({**sample(3), "version": "0.1.0"})
     turns(world, world.operator(), 60)
-    assert set(pods(world).values()) == {"0.4.0"}
+    assert set(pods(world).values()) == {"0.5.0"}
     assert world.status["readyReplicas"] == 3
     assert_refused(world)
 
@@ -235,12 +235,12 @@ def test_a_version_is_refused_for_the_disks_that_a_deleted_cluster_has_left() ->
 def test_while_a_version_is_refused_no_member_moves_on_to_the_one_before_it() -> None:
     world = settled(3)
     loop = world.operator()
-    world.apply({**sample(3), "version": "0.5.0"})
-    while set(pods(world).values()) != {"0.4.0", "0.5.0"}:
+    world.apply({**sample(3), "version": "0.6.0"})
+    while set(pods(world).values()) != {"0.5.0", "0.6.0"}:
         world.step(loop)
     world.apply({**sample(3), "version": "0.1.0"})
     turns(world, loop)
-    assert sorted(pods(world).values()) == ["0.4.0", "0.4.0", "0.5.0"]
+    assert sorted(pods(world).values()) == ["0.5.0", "0.5.0", "0.6.0"]
     assert_refused(world)
 
 
@@ -270,19 +270,19 @@ def test_files_of_a_newer_release_stop_the_rollout_and_cost_nobody_its_place() -
         world.step(loop)
     claim = world.get(CLAIMS, f"data-{NAME}-3")
     assert claim is not None
-    words = "raftkv: manifest was written by release 0.5.0: start that one or newer"
+    words = "raftkv: manifest was written by release 0.6.0: start that one or newer"
     world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_NEWER, words)
     for _ in range(60):
         world.step(loop)
         world.now += timedelta(minutes=5)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
     assert not any("condemned" in m or "missingSince" in m for m in world.status["members"])
-    assert sorted(pods(world).values()) == ["0.4.0", "0.4.0"], "the others run on, untouched"
+    assert sorted(pods(world).values()) == ["0.5.0", "0.5.0"], "the others run on, untouched"
     assert world.condition("Stalled")["reason"] == "WrittenByNewerRelease"
     assert words in world.condition("Stalled")["message"]
     assert any(words in told for told in events(world, "WrittenByNewerRelease"))
     world.refusals.clear()
-    world.apply({**sample(3), "version": "0.5.0"})
+    world.apply({**sample(3), "version": "0.6.0"})
     world.settle(loop)
     world.check_settled()
 
@@ -296,7 +296,7 @@ def test_an_operator_of_release_0_1_0_that_went_too_far_back_is_put_right_by_tod
         world.step(first)
     turns(world, world.operator(), 60)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
-    assert sorted(pods(world).values()) == ["0.4.0"] * 3, "the oldest startable version replaces it"
+    assert sorted(pods(world).values()) == ["0.5.0"] * 3, "the oldest startable version replaces it"
     assert world.status["readyReplicas"] == 3
     assert_refused(world)
 
