@@ -123,7 +123,7 @@ class DescribeRequest(_message.Message):
     def __init__(self, peer_addresses: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class DescribeResponse(_message.Message):
-    __slots__ = ("phase", "identity", "version", "durability", "medium", "ring_size_bytes", "ring_used_bytes", "host", "leader_id", "term", "commit_index", "applied_index", "role", "revision", "db_size_bytes", "uptime_milliseconds", "alarms", "voter_ids", "feature_level", "highest_feature_level", "oldest_release", "last_index", "last_term", "writes_stopped", "log_buffer_risk", "defragmentation", "integrity")
+    __slots__ = ("phase", "identity", "version", "durability", "medium", "ring_size_bytes", "ring_used_bytes", "host", "leader_id", "term", "commit_index", "applied_index", "role", "revision", "db_size_bytes", "uptime_milliseconds", "alarms", "voter_ids", "feature_level", "highest_feature_level", "oldest_release", "last_index", "last_term", "writes_stopped", "log_buffer_risk", "defragmentation", "integrity", "volume")
     PHASE_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -151,6 +151,7 @@ class DescribeResponse(_message.Message):
     LOG_BUFFER_RISK_FIELD_NUMBER: _ClassVar[int]
     DEFRAGMENTATION_FIELD_NUMBER: _ClassVar[int]
     INTEGRITY_FIELD_NUMBER: _ClassVar[int]
+    VOLUME_FIELD_NUMBER: _ClassVar[int]
     phase: Phase
     identity: Identity
     version: str
@@ -178,7 +179,20 @@ class DescribeResponse(_message.Message):
     log_buffer_risk: str
     defragmentation: Defragmentation
     integrity: Integrity
-    def __init__(self, phase: _Optional[_Union[Phase, str]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., version: _Optional[str] = ..., durability: _Optional[str] = ..., medium: _Optional[str] = ..., ring_size_bytes: _Optional[int] = ..., ring_used_bytes: _Optional[int] = ..., host: _Optional[str] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., revision: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., uptime_milliseconds: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., feature_level: _Optional[int] = ..., highest_feature_level: _Optional[int] = ..., oldest_release: _Optional[str] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., writes_stopped: _Optional[bool] = ..., log_buffer_risk: _Optional[str] = ..., defragmentation: _Optional[_Union[Defragmentation, _Mapping]] = ..., integrity: _Optional[_Union[Integrity, _Mapping]] = ...) -> None: ...
+    volume: Volume
+    def __init__(self, phase: _Optional[_Union[Phase, str]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., version: _Optional[str] = ..., durability: _Optional[str] = ..., medium: _Optional[str] = ..., ring_size_bytes: _Optional[int] = ..., ring_used_bytes: _Optional[int] = ..., host: _Optional[str] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., revision: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., uptime_milliseconds: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., feature_level: _Optional[int] = ..., highest_feature_level: _Optional[int] = ..., oldest_release: _Optional[str] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., writes_stopped: _Optional[bool] = ..., log_buffer_risk: _Optional[str] = ..., defragmentation: _Optional[_Union[Defragmentation, _Mapping]] = ..., integrity: _Optional[_Union[Integrity, _Mapping]] = ..., volume: _Optional[_Union[Volume, _Mapping]] = ...) -> None: ...
+
+class Volume(_message.Message):
+    __slots__ = ("free_bytes", "total_bytes", "full", "paused")
+    FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FULL_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    free_bytes: int
+    total_bytes: int
+    full: bool
+    paused: bool
+    def __init__(self, free_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., full: _Optional[bool] = ..., paused: _Optional[bool] = ...) -> None: ...
 
 class Integrity(_message.Message):
     __slots__ = ("damage", "repair_error", "repairs", "repeated_damage", "scrubbed_unix_seconds", "scrub_overdue", "divergence", "verified_ids")
