@@ -195,7 +195,7 @@ class Volume(_message.Message):
     def __init__(self, free_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., full: _Optional[bool] = ..., paused: _Optional[bool] = ...) -> None: ...
 
 class Integrity(_message.Message):
-    __slots__ = ("damage", "repair_error", "repairs", "repeated_damage", "scrubbed_unix_seconds", "scrub_overdue", "divergence", "verified_ids")
+    __slots__ = ("damage", "repair_error", "repairs", "repeated_damage", "scrubbed_unix_seconds", "scrub_overdue", "divergence", "verified_ids", "cannot_restart")
     DAMAGE_FIELD_NUMBER: _ClassVar[int]
     REPAIR_ERROR_FIELD_NUMBER: _ClassVar[int]
     REPAIRS_FIELD_NUMBER: _ClassVar[int]
@@ -204,6 +204,7 @@ class Integrity(_message.Message):
     SCRUB_OVERDUE_FIELD_NUMBER: _ClassVar[int]
     DIVERGENCE_FIELD_NUMBER: _ClassVar[int]
     VERIFIED_IDS_FIELD_NUMBER: _ClassVar[int]
+    CANNOT_RESTART_FIELD_NUMBER: _ClassVar[int]
     damage: str
     repair_error: str
     repairs: int
@@ -212,7 +213,8 @@ class Integrity(_message.Message):
     scrub_overdue: bool
     divergence: str
     verified_ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, damage: _Optional[str] = ..., repair_error: _Optional[str] = ..., repairs: _Optional[int] = ..., repeated_damage: _Optional[bool] = ..., scrubbed_unix_seconds: _Optional[int] = ..., scrub_overdue: _Optional[bool] = ..., divergence: _Optional[str] = ..., verified_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    cannot_restart: str
+    def __init__(self, damage: _Optional[str] = ..., repair_error: _Optional[str] = ..., repairs: _Optional[int] = ..., repeated_damage: _Optional[bool] = ..., scrubbed_unix_seconds: _Optional[int] = ..., scrub_overdue: _Optional[bool] = ..., divergence: _Optional[str] = ..., verified_ids: _Optional[_Iterable[int]] = ..., cannot_restart: _Optional[str] = ...) -> None: ...
 
 class Defragmentation(_message.Message):
     __slots__ = ("reclaimable_bytes", "active", "finished_unix_seconds", "reclaimed_bytes", "error")

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19raftkv_node/pb/peer.proto\x12\x0eraftkv.peer.v1\"\x1d\n\x0eRecordsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x0c\"\x85\x01\n\x0fRecordsResponse\x12\x0f\n\x07records\x18\x01 \x03(\x0c\x12\x0f\n\x07\x64\x61maged\x18\x02 \x01(\x08\x12\x0f\n\x07offline\x18\x03 \x01(\x08\x12\x10\n\x08\x64isputed\x18\x04 \x01(\x08\x12\x15\n\rhas_checksums\x18\x05 \x01(\x08\x12\x16\n\x0esnapshot_index\x18\x06 \x01(\x04\"8\n\rDigestRequest\x12\x15\n\rapplied_index\x18\x01 \x01(\x04\x12\x10\n\x08\x64isputed\x18\x02 \x01(\x08\"~\n\x0e\x44igestResponse\x12\r\n\x05items\x18\x01 \x01(\x06\x12\x0f\n\x07history\x18\x02 \x01(\x06\x12\x16\n\tcompacted\x18\x03 \x01(\x06H\x00\x88\x01\x01\x12\x15\n\rhas_checksums\x18\x04 \x01(\x08\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\x42\x0c\n\n_compactedb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19raftkv_node/pb/peer.proto\x12\x0eraftkv.peer.v1\"?\n\x0eRecordsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x0c\x12\r\n\x05table\x18\x14 \x01(\x0c\x12\x11\n\tstart_key\x18\x15 \x01(\x0c\"\xc1\x01\n\x0fRecordsResponse\x12\x0f\n\x07records\x18\x01 \x03(\x0c\x12\x0f\n\x07\x64\x61maged\x18\x02 \x01(\x08\x12\x0f\n\x07offline\x18\x03 \x01(\x08\x12\x10\n\x08\x64isputed\x18\x04 \x01(\x08\x12\x15\n\rhas_checksums\x18\x05 \x01(\x08\x12\x16\n\x0esnapshot_index\x18\x06 \x01(\x04\x12\x11\n\titem_keys\x18\x14 \x03(\x0c\x12\x13\n\x0bitem_values\x18\x15 \x03(\x0c\x12\x12\n\ndependable\x18\x16 \x01(\x08\"8\n\rDigestRequest\x12\x15\n\rapplied_index\x18\x01 \x01(\x04\x12\x10\n\x08\x64isputed\x18\x02 \x01(\x08\"~\n\x0e\x44igestResponse\x12\r\n\x05items\x18\x01 \x01(\x06\x12\x0f\n\x07history\x18\x02 \x01(\x06\x12\x16\n\tcompacted\x18\x03 \x01(\x06H\x00\x88\x01\x01\x12\x15\n\rhas_checksums\x18\x04 \x01(\x08\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\x42\x0c\n\n_compactedb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,11 +32,11 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'raftkv_node.pb.peer_pb2', _
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RECORDSREQUEST']._serialized_start=45
-  _globals['_RECORDSREQUEST']._serialized_end=74
-  _globals['_RECORDSRESPONSE']._serialized_start=77
-  _globals['_RECORDSRESPONSE']._serialized_end=210
-  _globals['_DIGESTREQUEST']._serialized_start=212
-  _globals['_DIGESTREQUEST']._serialized_end=268
-  _globals['_DIGESTRESPONSE']._serialized_start=270
-  _globals['_DIGESTRESPONSE']._serialized_end=396
+  _globals['_RECORDSREQUEST']._serialized_end=108
+  _globals['_RECORDSRESPONSE']._serialized_start=111
+  _globals['_RECORDSRESPONSE']._serialized_end=304
+  _globals['_DIGESTREQUEST']._serialized_start=306
+  _globals['_DIGESTREQUEST']._serialized_end=362
+  _globals['_DIGESTRESPONSE']._serialized_start=364
+  _globals['_DIGESTRESPONSE']._serialized_end=490
 # @@protoc_insertion_point(module_scope)

@@ -7,26 +7,36 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class RecordsRequest(_message.Message):
-    __slots__ = ("ids",)
+    __slots__ = ("ids", "table", "start_key")
     IDS_FIELD_NUMBER: _ClassVar[int]
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    START_KEY_FIELD_NUMBER: _ClassVar[int]
     ids: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, ids: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    table: bytes
+    start_key: bytes
+    def __init__(self, ids: _Optional[_Iterable[bytes]] = ..., table: _Optional[bytes] = ..., start_key: _Optional[bytes] = ...) -> None: ...
 
 class RecordsResponse(_message.Message):
-    __slots__ = ("records", "damaged", "offline", "disputed", "has_checksums", "snapshot_index")
+    __slots__ = ("records", "damaged", "offline", "disputed", "has_checksums", "snapshot_index", "item_keys", "item_values", "dependable")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
     OFFLINE_FIELD_NUMBER: _ClassVar[int]
     DISPUTED_FIELD_NUMBER: _ClassVar[int]
     HAS_CHECKSUMS_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    ITEM_KEYS_FIELD_NUMBER: _ClassVar[int]
+    ITEM_VALUES_FIELD_NUMBER: _ClassVar[int]
+    DEPENDABLE_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedScalarFieldContainer[bytes]
     damaged: bool
     offline: bool
     disputed: bool
     has_checksums: bool
     snapshot_index: int
-    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ..., disputed: _Optional[bool] = ..., has_checksums: _Optional[bool] = ..., snapshot_index: _Optional[int] = ...) -> None: ...
+    item_keys: _containers.RepeatedScalarFieldContainer[bytes]
+    item_values: _containers.RepeatedScalarFieldContainer[bytes]
+    dependable: bool
+    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., damaged: _Optional[bool] = ..., offline: _Optional[bool] = ..., disputed: _Optional[bool] = ..., has_checksums: _Optional[bool] = ..., snapshot_index: _Optional[int] = ..., item_keys: _Optional[_Iterable[bytes]] = ..., item_values: _Optional[_Iterable[bytes]] = ..., dependable: _Optional[bool] = ...) -> None: ...
 
 class DigestRequest(_message.Message):
     __slots__ = ("applied_index", "disputed")
