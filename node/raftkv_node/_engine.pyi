@@ -165,6 +165,7 @@ class Engine:
         max_calls: int = 1_048_576,
         keepalive_interval_seconds: float = 0.0,
         keepalive_timeout_seconds: float = 20.0,
+        max_partial_request_bytes: int = 1_073_741_824,
     ) -> None:
         """Creates the engine. The list describes each parameter and what happens when a limit is reached.
 
@@ -182,6 +183,8 @@ class Engine:
         max_queued_bytes_of_streams: the limit for the unsent messages of all streaming calls. A stream's quota is half
             of the unused part of this limit or of its connection's max_queued_bytes_per_connection, whichever is less,
             but at least 16 KiB. See stream_send.
+        max_partial_request_bytes: the limit for the requests of all clients that are not passed to Python yet. Above
+            it, those that have stalled longest fail with RESOURCE_EXHAUSTED. An HTTP/1.1 connection is closed instead.
         max_http_body_bytes: a larger plain HTTP request body is rejected with 413, or with 429 by the JSON gateway.
         max_inbox_bytes, max_inbox_events: limits for data waiting for poll(). Above them, sockets are not read.
         stream_queue_high_bytes: see EV_STREAM_DRAINED.
@@ -349,6 +352,13 @@ class Engine:
         connection 0. The result for a call that has ended is unspecified.
         """
 
+    def handling_seconds(self) -> list[tuple[int, list[int], float]]:
+        """Returns (method ID, calls in each bucket, total seconds) for the calls that have ended.
+
+        The twelve buckets are not cumulative. They end at 5, 10, 25, 50, 100, 250 and 500 ms, at 1, 2.5, 5 and 10 s,
+        and at infinity.
+        """
+
     def handled_calls(self) -> list[tuple[int, int, int]]:
         """Returns (method_id, status code, calls) for the calls that have begun and ended. See report_calls."""
 
@@ -415,9 +425,9 @@ class Engine:
     def stats(self) -> dict[str, int]:
         """Returns the engine's gauges and its counters since startup.
 
-        The gauges are connections, calls, peer_connections, streams_queued_bytes and room_for_clients, which is 1 while
-        another client connection would be accepted. Each link adds "link.<id>.bytes_in", "link.<id>.bytes_out",
-        "link.<id>.queued_bytes" and "link.<id>.up".
+        The gauges are connections, calls, peer_connections, partial_request_bytes, streams_queued_bytes and
+        room_for_clients, which is 1 while another client connection would be accepted. Each link adds
+        "link.<id>.bytes_in", "link.<id>.bytes_out", "link.<id>.queued_bytes" and "link.<id>.up".
         """
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -233,6 +233,16 @@ def test_broken_frames_end_the_connection_only(server: Harness, garbage: bytes) 
     assert (side, times) == ("client", 1) and remote.startswith("127.0.0.1:") and reason.startswith("http")
 
 
+def test_the_goaway_of_a_closing_go_client_is_not_reported(server: Harness, raw: Raw) -> None:
+    stream = raw.request(ECHO, message(b"x"))
+    raw.answer(stream)
+    raw.h2.close_connection(last_stream_id=stream, additional_data=b"client transport shutdown")
+    raw.flush()
+    while raw.sock.recv(65536):
+        pass
+    assert server.engine.connection_failures() == ([], 0)
+
+
 METHOD, SCHEME, PATH = HEAD = [(":method", "POST"), (":scheme", "http"), (":path", ECHO)]
 GRPC = ("content-type", "application/grpc")
 

@@ -47,6 +47,18 @@ class Raw:
         self.flush()
         return stream
 
+    def send(self, stream: int, data: bytes) -> None:
+        """Sends `data` as flow control allows, without ending the request. Stops if the server ends the stream."""
+        sent = 0
+        while sent < len(data):
+            self.pump(lambda: self.ended(stream) or self.h2.local_flow_control_window(stream))
+            if self.ended(stream):
+                return
+            size = min(self.h2.local_flow_control_window(stream), 16_384)
+            self.h2.send_data(stream, data[sent : sent + size])
+            self.flush()
+            sent += size
+
     def pump(self, until: Callable[[], object], seconds: float = 20) -> None:
         deadline = time.monotonic() + seconds
         while not until():

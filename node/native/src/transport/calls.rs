@@ -6,6 +6,7 @@
 use super::gateway::JsonAnswer;
 use super::gauge::StreamGauge;
 use super::h2::request::RequestCheck;
+use super::partial::Progress;
 use super::reports::{Reporting, Trace};
 use super::shared::{HttpRequest, Metadata};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ const SLOT_BITS: u32 = 24;
 pub const MAX_SLOTS: usize = 1 << SLOT_BITS;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 /// A buffer with a larger capacity is freed when its call closes, instead of staying with the slot.
-const KEPT_BUFFER_BYTES: usize = 16 << 10;
+pub const KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// Capacity to which the send buffer of an open call shrinks after a burst. A stream may stay open for weeks.
 const KEPT_STREAM_BUFFER_BYTES: usize = 128 << 10;
 
@@ -82,6 +83,9 @@ pub struct Call {
     /// reserved for it (see `intake`).
     pub asked: bool,
     pub reserved_bytes: usize,
+    /// Memory of the call and its headers while the request is partial, otherwise 0.
+    pub head_bytes: usize,
+    pub progress: Progress,
     pub half_closed: bool,
     /// The send buffer. The bytes from offset `sent` on are still unsent.
     pub out: Vec<u8>,

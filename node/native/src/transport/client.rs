@@ -7,6 +7,7 @@ use super::gateway;
 use super::grpc::status;
 use super::h2::{code, Body, Session, Template};
 use super::http1::{self, Limits, Parsed, Reading};
+use super::partial::Progress;
 use super::scope::Scope;
 use super::serve::{ConnectionState, Server, World, GOAWAY_NOTICE};
 use super::shared::{add, HttpReply, HttpRequest};
@@ -63,6 +64,7 @@ struct Http1 {
     /// Number of bytes at the start of `buf` that belong to requests already parsed.
     done: usize,
     reading: Reading,
+    progress: Progress,
     /// Slot of the request that is being answered.
     call: Option<usize>,
     answer: wire::Answer,
@@ -89,6 +91,8 @@ pub struct Client {
     pub state: ConnectionState,
     /// A flush has used up the write budget. No writable event will follow, so the reactor must flush again.
     pub flush_due: bool,
+    /// The bytes of this connection that the total of partial requests includes.
+    pub counted_bytes: usize,
     sock: Sock,
     protocol: Protocol,
     template: Arc<Template>,
@@ -118,6 +122,7 @@ impl Client {
             serial,
             state: ConnectionState::new(token, scope),
             flush_due: false,
+            counted_bytes: 0,
             sock,
             protocol: Protocol::Sniffing(Vec::new()),
             template,
@@ -179,6 +184,17 @@ impl Client {
                 self.flush(w)
             }
             _ => Disposition::Keep,
+        }
+    }
+
+    /// Returns the memory and the progress of the HTTP/1.1 input that has not become a call yet.
+    pub fn unparsed(&self) -> (usize, Progress) {
+        match &self.protocol {
+            Protocol::Http1(http1) => (
+                http1.buf.len() + http1.reading.copied_bytes(),
+                http1.progress,
+            ),
+            _ => (0, Progress::default()),
         }
     }
 
@@ -283,6 +299,7 @@ impl Client {
                 received.is_ok()
             }
             Protocol::Http1(http1) => {
+                http1.progress.advance(w.now, http1.buf.len(), bytes.len());
                 http1.buf.extend_from_slice(bytes);
                 self.next_request(w)
             }

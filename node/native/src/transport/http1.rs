@@ -59,6 +59,14 @@ pub struct Reading {
 }
 
 impl Reading {
+    /// Returns the size of the decoded part of a chunked body, which is a copy of the caller's buffer.
+    pub fn copied_bytes(&self) -> usize {
+        match self.head.as_ref().map(|head| &head.length) {
+            Some(BodyLength::Chunked(chunks)) => chunks.body.len(),
+            _ => 0,
+        }
+    }
+
     /// Tries to parse a request from the start of `buf` into `request`. Until the request is complete or found invalid,
     /// the caller may only append to `buf` between calls.
     pub fn advance(

@@ -8,9 +8,10 @@
 //!
 //! `max_queued_bytes_per_connection` is the limit, and applies to each of the two separately.
 
-use super::calls::Kind;
+use super::calls::{Kind, KEPT_BUFFER_BYTES};
 use super::grpc;
 use super::h2::{Ops, FIRST_WINDOW_BYTES};
+use super::partial::{Progress, CALL_BYTES};
 use super::serve::Server;
 use std::collections::VecDeque;
 
@@ -19,6 +20,8 @@ use std::collections::VecDeque;
 pub struct Intake {
     /// Request bytes that have been received but not yet passed to Python.
     pub received: usize,
+    /// The sum of `Call::head_bytes`.
+    head_bytes: usize,
     /// Bytes reserved for large messages that have been admitted.
     reserved_bytes: usize,
     /// Ids of the calls whose message exceeds the initial window and waits for admission.
@@ -29,7 +32,30 @@ pub struct Intake {
     complete: VecDeque<u64>,
 }
 
+impl Intake {
+    /// Returns the memory of the connection's partial requests.
+    pub fn held_bytes(&self) -> usize {
+        self.received + self.head_bytes
+    }
+}
+
 impl Server<'_> {
+    /// Counts a call as partial. Calls that stall after their headers would otherwise have no limit in bytes.
+    pub fn await_body(&mut self, slot: usize) {
+        let call = self.w.calls.get(slot);
+        call.head_bytes = CALL_BYTES + call.header_bytes;
+        call.progress = Progress::start(self.w.now);
+        self.c.intake.head_bytes += call.head_bytes;
+    }
+
+    /// Removes a request from the connection's counts. The caller must empty its buffer.
+    pub fn release_request(&mut self, slot: usize) {
+        let call = self.w.calls.get(slot);
+        self.c.intake.received -= call.received.len();
+        self.c.intake.head_bytes -= std::mem::take(&mut call.head_bytes);
+        self.c.intake.reserved_bytes -= std::mem::take(&mut call.reserved_bytes);
+    }
+
     /// Queues a unary call for admission if its incomplete message is larger than the initial window.
     pub fn reserve_request_bytes(&mut self, slot: usize) {
         let call = self.w.calls.get(slot);
@@ -63,6 +89,7 @@ impl Server<'_> {
                     break;
                 }
                 call.reserved_bytes = bytes;
+                call.progress = Progress::start(self.w.now);
                 self.c.intake.reserved_bytes += bytes;
                 ops.grow_window(call.stream_id, bytes);
                 admitted = true;
@@ -81,10 +108,11 @@ impl Server<'_> {
 
     /// Discards a call's request data and releases the space reserved for it.
     pub fn drop_request(&mut self, slot: usize) {
+        self.release_request(slot);
         let call = self.w.calls.get(slot);
-        self.c.intake.received -= call.received.len();
-        self.c.intake.reserved_bytes -= std::mem::take(&mut call.reserved_bytes);
         call.received.clear();
+        // The call stays open for as long as its client does not read the response.
+        call.received.shrink_to(KEPT_BUFFER_BYTES);
     }
 
     /// Returns whether the client's unread responses take at most 1/`part` of `max_queued_bytes_per_connection`.
@@ -100,9 +128,8 @@ impl Server<'_> {
 
     fn deliver(&mut self, slot: usize) {
         let metadata = self.metadata(slot);
+        self.release_request(slot);
         let call = self.w.calls.get(slot);
-        self.c.intake.received -= call.received.len();
-        self.c.intake.reserved_bytes -= std::mem::take(&mut call.reserved_bytes);
         let (id, method) = (call.id, call.method.map_or(0, |m| m.id));
         let inbox = &mut self.w.inbox;
         let message = inbox.arena.take(&mut call.received, grpc::PREFIX_BYTES);

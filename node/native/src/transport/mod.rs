@@ -14,6 +14,7 @@
 //!
 //! - [`client`] handles one client connection, and [`serve`] interprets its streams as calls.
 //! - [`calls`] stores the calls, [`intake`] decides which of them wait, and [`answer`] completes them.
+//! - [`partial`] limits the memory of the requests that are still arriving.
 //! - [`callers`] records the connection of each call.
 //! - [`reports`] reports the end of slow and audited calls.
 //! - [`links`] manages the outbound connections to peers.
@@ -47,6 +48,7 @@ mod http1;
 mod intake;
 mod json;
 mod links;
+mod partial;
 mod peer;
 mod python;
 mod reactor;

@@ -76,7 +76,8 @@ impl Engine {
         handshake_timeout_seconds=10.0, idle_http1_timeout_seconds=120.0, peer_backoff_min_seconds=0.05,
         peer_backoff_max_seconds=2.0, capture_metadata=Vec::new(), rounds="auto",
         poll_patience_seconds=0.02, deferrable_frames=Vec::new(), reserved_descriptors=256,
-        max_calls=1_048_576, keepalive_interval_seconds=0.0, keepalive_timeout_seconds=20.0))]
+        max_calls=1_048_576, keepalive_interval_seconds=0.0, keepalive_timeout_seconds=20.0,
+        max_partial_request_bytes=1_073_741_824))]
     #[allow(clippy::too_many_arguments)]
     fn new(
         max_connections: usize,
@@ -104,6 +105,7 @@ impl Engine {
         max_calls: usize,
         keepalive_interval_seconds: f64,
         keepalive_timeout_seconds: f64,
+        max_partial_request_bytes: usize,
     ) -> PyResult<Self> {
         let choice = Choice::parse(rounds).ok_or_else(|| {
             PyValueError::new_err(format!(
@@ -119,6 +121,7 @@ impl Engine {
             max_header_bytes: max_header_bytes as usize,
             max_queued_bytes_per_connection,
             max_queued_bytes_of_streams,
+            max_partial_request_bytes,
             max_http_body_bytes,
             max_inbox_bytes,
             max_inbox_events,
@@ -485,6 +488,10 @@ impl Engine {
 
     fn handled_calls(&self) -> Vec<(u32, u32, u64)> {
         self.shared.statuses.each()
+    }
+
+    fn handling_seconds(&self) -> Vec<(u32, Vec<u64>, f64)> {
+        self.shared.statuses.durations()
     }
 
     fn answers_queued_by_connection(&self) -> HashMap<u32, usize> {

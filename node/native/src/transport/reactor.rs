@@ -284,6 +284,8 @@ impl Reactor {
             }
             Disposition::Close => self.close(token),
         }
+        self.count_partial_bytes(token);
+        self.limit_partial_bytes();
     }
 
     pub(super) fn mark_dirty(dirty: &mut Vec<usize>, token: usize, slot: &mut Slot) {
@@ -431,6 +433,10 @@ impl Reactor {
                 let _ = self.poll.registry().deregister(client.source());
                 client.teardown(&mut self.w);
                 sub(&shared.counters.connections, 1);
+                sub(
+                    &shared.counters.partial_request_bytes,
+                    client.counted_bytes as u64,
+                );
             }
             Conn::Peer(peer) => {
                 let _ = self.poll.registry().deregister(peer.source());
@@ -461,7 +467,11 @@ impl Reactor {
 
     // Commands from Python.
 
-    fn with_call(&mut self, id: u64, run: impl FnOnce(&mut Server<'_>, &mut dyn Wire, usize)) {
+    pub(super) fn with_call(
+        &mut self,
+        id: u64,
+        run: impl FnOnce(&mut Server<'_>, &mut dyn Wire, usize),
+    ) {
         self.with_client(id, |client, w, call| {
             client.with_call(w, |server, ops| run(server, ops, call))
         });

@@ -10,7 +10,7 @@
 //!   `gauge` counts the bytes queued on streams, and `Shared::answers_queued` counts all other unsent responses. Python
 //!   uses both counts for backpressure.
 
-use super::calls::{Call, Calls, Ending, Kind, Method};
+use super::calls::{Call, Calls, Ending, Kind, Method, KEPT_BUFFER_BYTES};
 use super::failures::{Reporter, Side};
 use super::gateway::Gateway;
 use super::gauge::StreamGauge;
@@ -41,6 +41,10 @@ const MAX_PING_STRIKES: u32 = 2;
 /// the data that many requests can send within their initial windows.
 const MAX_RECEIVED_FACTOR: usize = 4;
 const TOO_MANY_PARTIAL_REQUESTS: &str = "too many partially sent requests on this connection";
+
+/// nghttp2's objection to the GOAWAY with which grpc-go closes a connection normally. That frame names a stream of the
+/// client, although RFC 9113 requires one of the server.
+const CLOSED_BY_GO_CLIENT: &str = "GOAWAY: invalid last_stream_id";
 
 const GRPC_STATUS_OK: Header = Header::fixed(b"grpc-status", b"0");
 
@@ -194,7 +198,7 @@ impl Handler for Server<'_> {
                 );
             }
             add(&counters.http_calls, 1);
-            return;
+            return self.await_body(key);
         }
         if !self.c.scope.serves_grpc() {
             let text = "this address serves only HTTP";
@@ -209,7 +213,10 @@ impl Handler for Server<'_> {
             self.w.wheel.set(at, Timer::Call(call.id));
         }
         match method.streaming {
-            false => self.begin_unary(key),
+            false => {
+                self.begin_unary(key);
+                self.await_body(key);
+            }
             true => self.begin_stream(key, method),
         }
     }
@@ -232,6 +239,8 @@ impl Handler for Server<'_> {
             );
         }
         self.c.intake.received += chunk.len();
+        call.progress
+            .advance(self.w.now, call.received.len(), chunk.len());
         call.received.extend_from_slice(chunk);
         if !matches!(call.kind, Kind::Unary) {
             ops.taken(call.stream_id, chunk.len());
@@ -295,13 +304,14 @@ impl Handler for Server<'_> {
             }
             Kind::Stream => self.w.inbox.push(Event::StreamHalfClose { call: call.id }),
             Kind::Http => {
+                self.release_request(key);
+                let call = self.w.calls.get(key);
                 let mut request = call.http.take().unwrap_or_default();
                 if request.method.is_empty() {
                     request.method.push_str("POST");
                 }
                 request.body = std::mem::take(&mut call.received);
                 request.metadata = call.metadata.take();
-                self.c.intake.received -= received;
                 self.requested(ops, key, request);
             }
             Kind::Free | Kind::New | Kind::Over => {}
@@ -368,7 +378,9 @@ impl Handler for Server<'_> {
     }
 
     fn terminated(&mut self, reason: &str) {
-        self.report(Side::Client, format!("http2: {reason}"));
+        if !reason.ends_with(CLOSED_BY_GO_CLIENT) {
+            self.report(Side::Client, format!("http2: {reason}"));
+        }
     }
 }
 
@@ -634,7 +646,11 @@ impl Server<'_> {
                 bad => break Some(bad),
             }
         };
-        self.w.calls.get(slot).received.drain(..at);
+        let received = &mut self.w.calls.get(slot).received;
+        received.drain(..at);
+        if at > 0 {
+            received.shrink_to(2 * KEPT_BUFFER_BYTES);
+        }
         self.c.intake.received -= at;
         if let Some(bad) = bad {
             self.fail_message(ops, slot, bad);
