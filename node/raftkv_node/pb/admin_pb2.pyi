@@ -195,7 +195,7 @@ class Volume(_message.Message):
     def __init__(self, free_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., full: _Optional[bool] = ..., paused: _Optional[bool] = ...) -> None: ...
 
 class Integrity(_message.Message):
-    __slots__ = ("damage", "repair_error", "repairs", "repeated_damage", "scrubbed_unix_seconds", "scrub_overdue", "divergence", "verified_ids", "cannot_restart")
+    __slots__ = ("damage", "repair_error", "repairs", "repeated_damage", "scrubbed_unix_seconds", "scrub_overdue", "divergence", "verified_ids", "dispute", "missing_files", "cannot_restart")
     DAMAGE_FIELD_NUMBER: _ClassVar[int]
     REPAIR_ERROR_FIELD_NUMBER: _ClassVar[int]
     REPAIRS_FIELD_NUMBER: _ClassVar[int]
@@ -204,6 +204,8 @@ class Integrity(_message.Message):
     SCRUB_OVERDUE_FIELD_NUMBER: _ClassVar[int]
     DIVERGENCE_FIELD_NUMBER: _ClassVar[int]
     VERIFIED_IDS_FIELD_NUMBER: _ClassVar[int]
+    DISPUTE_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FILES_FIELD_NUMBER: _ClassVar[int]
     CANNOT_RESTART_FIELD_NUMBER: _ClassVar[int]
     damage: str
     repair_error: str
@@ -213,8 +215,37 @@ class Integrity(_message.Message):
     scrub_overdue: bool
     divergence: str
     verified_ids: _containers.RepeatedScalarFieldContainer[int]
+    dispute: Dispute
+    missing_files: str
     cannot_restart: str
-    def __init__(self, damage: _Optional[str] = ..., repair_error: _Optional[str] = ..., repairs: _Optional[int] = ..., repeated_damage: _Optional[bool] = ..., scrubbed_unix_seconds: _Optional[int] = ..., scrub_overdue: _Optional[bool] = ..., divergence: _Optional[str] = ..., verified_ids: _Optional[_Iterable[int]] = ..., cannot_restart: _Optional[str] = ...) -> None: ...
+    def __init__(self, damage: _Optional[str] = ..., repair_error: _Optional[str] = ..., repairs: _Optional[int] = ..., repeated_damage: _Optional[bool] = ..., scrubbed_unix_seconds: _Optional[int] = ..., scrub_overdue: _Optional[bool] = ..., divergence: _Optional[str] = ..., verified_ids: _Optional[_Iterable[int]] = ..., dispute: _Optional[_Union[Dispute, _Mapping]] = ..., missing_files: _Optional[str] = ..., cannot_restart: _Optional[str] = ...) -> None: ...
+
+class Dispute(_message.Message):
+    __slots__ = ("id", "groups", "decided")
+    class Group(_message.Message):
+        __slots__ = ("member_ids", "names", "rejected")
+        MEMBER_IDS_FIELD_NUMBER: _ClassVar[int]
+        NAMES_FIELD_NUMBER: _ClassVar[int]
+        REJECTED_FIELD_NUMBER: _ClassVar[int]
+        member_ids: _containers.RepeatedScalarFieldContainer[int]
+        names: _containers.RepeatedScalarFieldContainer[str]
+        rejected: bool
+        def __init__(self, member_ids: _Optional[_Iterable[int]] = ..., names: _Optional[_Iterable[str]] = ..., rejected: _Optional[bool] = ...) -> None: ...
+    ID_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    DECIDED_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    groups: _containers.RepeatedCompositeFieldContainer[Dispute.Group]
+    decided: bool
+    def __init__(self, id: _Optional[str] = ..., groups: _Optional[_Iterable[_Union[Dispute.Group, _Mapping]]] = ..., decided: _Optional[bool] = ...) -> None: ...
+
+class ResolveDisputeRequest(_message.Message):
+    __slots__ = ("dispute_id", "member_id")
+    DISPUTE_ID_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    dispute_id: str
+    member_id: int
+    def __init__(self, dispute_id: _Optional[str] = ..., member_id: _Optional[int] = ...) -> None: ...
 
 class Defragmentation(_message.Message):
     __slots__ = ("reclaimable_bytes", "active", "finished_unix_seconds", "reclaimed_bytes", "error")
@@ -559,7 +590,7 @@ class ReadSnapshotRequest(_message.Message):
     def __init__(self, number: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class ReadSnapshotResponse(_message.Message):
-    __slots__ = ("number", "cluster_id", "index", "term", "revision", "data", "last")
+    __slots__ = ("number", "cluster_id", "index", "term", "revision", "data", "last", "disputed")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -567,6 +598,7 @@ class ReadSnapshotResponse(_message.Message):
     REVISION_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
+    DISPUTED_FIELD_NUMBER: _ClassVar[int]
     number: int
     cluster_id: int
     index: int
@@ -574,7 +606,8 @@ class ReadSnapshotResponse(_message.Message):
     revision: int
     data: bytes
     last: bool
-    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., revision: _Optional[int] = ..., data: _Optional[bytes] = ..., last: _Optional[bool] = ...) -> None: ...
+    disputed: bool
+    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., revision: _Optional[int] = ..., data: _Optional[bytes] = ..., last: _Optional[bool] = ..., disputed: _Optional[bool] = ...) -> None: ...
 
 class ContentsRequest(_message.Message):
     __slots__ = ("depth", "latest")

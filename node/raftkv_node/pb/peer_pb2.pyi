@@ -1,8 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable
-from typing import ClassVar as _ClassVar, Optional as _Optional
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -59,3 +59,25 @@ class DigestResponse(_message.Message):
     has_checksums: bool
     damaged: bool
     def __init__(self, items: _Optional[int] = ..., history: _Optional[int] = ..., compacted: _Optional[int] = ..., has_checksums: _Optional[bool] = ..., damaged: _Optional[bool] = ...) -> None: ...
+
+class DisputeRecord(_message.Message):
+    __slots__ = ("entries",)
+    class Entry(_message.Message):
+        __slots__ = ("version", "group", "rejected")
+        VERSION_FIELD_NUMBER: _ClassVar[int]
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        REJECTED_FIELD_NUMBER: _ClassVar[int]
+        version: int
+        group: int
+        rejected: bool
+        def __init__(self, version: _Optional[int] = ..., group: _Optional[int] = ..., rejected: _Optional[bool] = ...) -> None: ...
+    class EntriesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: DisputeRecord.Entry
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[DisputeRecord.Entry, _Mapping]] = ...) -> None: ...
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.MessageMap[int, DisputeRecord.Entry]
+    def __init__(self, entries: _Optional[_Mapping[int, DisputeRecord.Entry]] = ...) -> None: ...
