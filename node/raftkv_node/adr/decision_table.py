@@ -46,6 +46,7 @@ class RingDirectoryState:
     unsafe_shutdowns: int | None
     rings: Sequence[RingFile]
     kind: str = ""
+    failure_flags: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,8 @@ class Observed:
     """The manifest's log buffer directory, if it is not the configured one and exists on the recorded file system."""
     kind: str = ""
     """The type of `file_system`."""
+    failure_flags: str = ""
+    """The failure flags of the memory modules beneath `file_system`."""
 
     def all_rings(self) -> list[RingFile]:
         """Returns this member's log buffers in the configured and the recorded directory.
@@ -273,6 +276,16 @@ def _decide_in_use(observed: Observed, manifest: Manifest) -> Verdict:
             REPLACE,
             matching,
         )
+    flags = next((place.failure_flags for place in here if place.failure_flags), "")
+    if on_recorded_host and flags and observed.boot_id != manifest.boot_id:
+        return _refuse(
+            10,
+            Refusal.PROVEN_LOST,
+            f"the host was rebooted while this member's log buffer was in use, and the persistent memory reports a "
+            f"failure ({flags}): the log buffer may have lost data",
+            REPLACE,
+            matching,
+        )
     if matching is None:
         return _refuse(11, Refusal.ABSENT, *_absent(observed, manifest, bool(here)))
     if matching.header.reclaimed_lsn > manifest.drained_lsn:
@@ -290,7 +303,9 @@ def _directories_on_recorded_file_system(observed: Observed, manifest: Manifest)
     places = []
     if observed.file_system is not None:
         places.append(
-            RingDirectoryState(observed.file_system, observed.unsafe_shutdowns, observed.rings, observed.kind)
+            RingDirectoryState(
+                observed.file_system, observed.unsafe_shutdowns, observed.rings, observed.kind, observed.failure_flags
+            )
         )
     if observed.recorded_directory is not None:
         rings = [ring for ring in observed.recorded_directory.rings if _is_own(observed, ring)]

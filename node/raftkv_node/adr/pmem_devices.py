@@ -19,6 +19,9 @@ from raftkv_node.adr.os_errors import is_repairable, with_path
 
 SECTOR_BYTES = 512
 POWER_DOMAINS = frozenset({"memory_controller", "cpu_cache"})
+SHUTDOWN_FAILURE_FLAGS = frozenset({"flush_fail", "save_fail"})
+RESTORE_FAILURE_FLAG = "restore_fail"
+_DRIVERS = ("nfit", "papr", "cxl")
 
 #: struct fiemap {u64 start, length; u32 flags, mapped, count, reserved} and its extents: _IOWR('f', 11, ...).
 _FS_IOC_FIEMAP = 0xC020660B
@@ -97,15 +100,23 @@ class Media:
 
     def unsafe_shutdowns(self, directory: Path) -> int | None:
         """Returns the sum of the memory modules' unsafe shutdown counts, or None if no module reports a count."""
-        counts: dict[Path, int] = {}
-        for region in self.regions(directory):
-            for module in self._modules(region):
-                for kind in ("nfit", "papr", "cxl"):
-                    text = _read_text(module / kind / "dirty_shutdown")
-                    with contextlib.suppress(ValueError):
-                        if text is not None:
-                            counts[module] = int(text, 0)
-        return sum(counts.values()) if counts else None
+        counts = [count for count in map(_shutdown_count, self._all_modules(directory)) if count is not None]
+        return sum(counts) if counts else None
+
+    def failure_flags(self, directory: Path) -> str:
+        """Returns the flags by which modules report lost contents, such as "nmem0 save_fail". Empty if none is set.
+
+        A flag can stay set, so a module's shutdown count is used instead wherever it covers the same failure.
+        """
+        found = []
+        for module in self._all_modules(directory):
+            relevant = {RESTORE_FAILURE_FLAG, *(SHUTDOWN_FAILURE_FLAGS if _shutdown_count(module) is None else ())}
+            flags = " ".join(_read_text(module / driver / "flags") or "" for driver in _DRIVERS).split()
+            found += [f"{module.name} {flag}" for flag in flags if flag in relevant]
+        return ", ".join(found)
+
+    def _all_modules(self, directory: Path) -> list[Path]:
+        return sorted({module for region in self.regions(directory) for module in self._modules(region)})
 
     def _modules(self, region: Path) -> list[Path]:
         """Returns the memory modules that a region spans, or all modules on its bus if the region lists none."""
@@ -198,6 +209,13 @@ def readable(path: Path, chunk_bytes: int = 1 << 20) -> bool:
             raise with_path(path, error) from error
         return False
     return True
+
+
+def _shutdown_count(module: Path) -> int | None:
+    for driver in _DRIVERS:
+        with contextlib.suppress(ValueError):
+            return int(_read_text(module / driver / "dirty_shutdown") or "", 0)
+    return None
 
 
 def _read_text(path: Path) -> str | None:

@@ -123,6 +123,11 @@ def _findings(directory: Path, ring: Probe, environment: Environment) -> list[Fi
             if counted is None
             else "if the count rises while a log buffer is in use, that buffer is treated as lost",
         ),
+        Finding(
+            "failure flags",
+            media.failure_flags(directory) or "none",
+            "while a memory module has one, a log buffer that was in use during a reboot is treated as lost",
+        ),
     ]
 
 

@@ -86,7 +86,8 @@ def inspect_recorded_directory(
         if manifest.state == State.DIRTY and is_repairable(error):
             raise
         return None
-    return RingDirectoryState(found.file_system, found.unsafe_shutdowns, find_rings(directory), found.kind)
+    flags = environment.media.failure_flags(path)
+    return RingDirectoryState(found.file_system, found.unsafe_shutdowns, find_rings(directory), found.kind, flags)
 
 
 def _is_on_recorded_file_system(place: RingDirectory, environment: Environment) -> bool:

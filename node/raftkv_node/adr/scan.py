@@ -78,9 +78,10 @@ def scan_log(state: OpenState) -> ScanResult:
     recorded_directory = None
     if isinstance(manifest, Manifest):
         recorded_directory = inspect_recorded_directory(manifest, options.adr_path, environment, state.locks)
-    ring_probe = None
+    ring_probe, failure_flags = None, ""
     if options.adr_path is not None and is_directory(options.adr_path):
         ring_probe = _probe_buffer(options, options.adr_path)
+        failure_flags = environment.media.failure_flags(options.adr_path)
     observed = Observed(
         member=options.identity.member,
         manifest=manifest,
@@ -92,6 +93,7 @@ def scan_log(state: OpenState) -> ScanResult:
         file_system=ring_probe.identity if ring_probe is not None else None,
         kind=ring_probe.file_system if ring_probe is not None else "",
         unsafe_shutdowns=ring_probe.unsafe_shutdowns if ring_probe is not None else None,
+        failure_flags=failure_flags,
         begun=options.begun,
         recorded_directory=recorded_directory,
         holds_records=lambda ring: isinstance(manifest, Manifest) and _holds_records(ring, manifest),

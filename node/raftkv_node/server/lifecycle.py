@@ -396,6 +396,12 @@ def _warn_about_file_systems(config: NodeConfig, logger: Logger) -> None:
         )
     if reason := log_buffer_risk(config):
         logger.warn("a power loss can damage acknowledged writes in the log buffer", reason=reason)
+    if config.adr_path and config.adr_path.is_dir() and (flags := Environment().media.failure_flags(config.adr_path)):
+        logger.warn(
+            "the persistent memory reports an earlier failure",
+            flags=flags,
+            remedy="check the module with ndctl list -DH, and stop this member before every reboot",
+        )
 
 
 def _clear_stale_log_buffers(node: Node, logger: Logger) -> None:

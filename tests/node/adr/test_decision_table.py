@@ -29,6 +29,7 @@ from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import MEMBER, Member, contents, durably, entries
+from tests.support.adr.sysfs import Sysfs
 
 EXITS = {
     Refusal.ABSENT: EXIT_ABSENT,
@@ -290,6 +291,25 @@ def test_row_10_needs_a_dirty_manifest(member: Member) -> None:
     used(member, clean=True)
     member.machine.shutdowns = 5
     used(member, clean=True)
+
+
+@pytest.mark.parametrize("flag", ["flush_fail", "save_fail", "restore_fail"])
+def test_row_10_a_failure_flag_proves_a_loss_only_for_a_buffer_in_use_during_a_reboot(
+    member: Member, tmp_path_factory: pytest.TempPathFactory, flag: str
+) -> None:
+    sysfs = Sysfs(tmp_path_factory.mktemp("sys"), member.pmem)
+    member.machine.sysfs, module = sysfs.root, sysfs.bus / "nmem1" / "nfit"
+    (module / "flags").write_text(f"smart_notify {flag} \n")
+    assert bool(member.machine.media.failure_flags(member.pmem)) == (flag == "restore_fail"), "the count is more exact"
+    (module / "dirty_shutdown").unlink()
+    used(member, clean=False)
+    used(member, clean=True)
+    member.machine.boot = "boot-2"
+    used(member, clean=False)
+    member.machine.boot = "boot-3"
+    refused(member, 10, Refusal.PROVEN_LOST, f"(nmem1 {flag})")
+    member.place = "pmem-2"
+    refused(member, 10, Refusal.PROVEN_LOST, f"(nmem1 {flag})")
 
 
 @pytest.mark.parametrize("what", ["gone", "no mount", "other file system", "other uuid", "older", "no header"])
