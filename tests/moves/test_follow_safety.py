@@ -122,7 +122,7 @@ def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path)
         ahead.target.step(LOADING, [first])
         behind.target.fetch_state()
         ahead.target.step(LOADING, others)
-        continuity.check_snapshot_continues(snapshot, behind.target, tmp_path / "keys")
+        continuity.check_snapshot_continues(snapshot, behind.target, tmp_path)
         behind.target.source = ahead.target.source
         with pytest.raises(Overtaken):
             behind.target.step(LOADING)

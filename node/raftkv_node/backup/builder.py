@@ -16,14 +16,11 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from pathlib import Path
 
-import lmdb
-
 from raftkv_node.adr import Files
-from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
+from raftkv_node.backup.databases import create_database
 from raftkv_node.store.backend.schema import (
     APPLIED,
     APPLIED_KEY,
-    LMDB_LIB_VERSION,
     QUOTAS_KEY,
     QUOTAS_VERSION,
     REVISION_KEY,
@@ -59,15 +56,7 @@ class BackendBuilder:
         self._content, self._lengths = hashlib.sha256(), hashlib.sha256()
         """Contents and lengths are hashed separately, so the digest does not depend on transaction boundaries."""
         directory.mkdir(mode=0o700)
-        self._env = lmdb.open(
-            str(directory),
-            map_size=UNLIMITED_QUOTA_BYTES,
-            max_dbs=8,
-            mode=0o600,
-            readahead=False,
-            sync=False,
-            lib_version=LMDB_LIB_VERSION,
-        )
+        self._env = create_database(directory)
         names = (b"revisions", b"meta", b"members", b"leases", b"accounts")
         self._revisions, self._meta, _, self._leases, self._accounts = [self._env.open_db(name) for name in names]
 

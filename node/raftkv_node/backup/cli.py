@@ -32,6 +32,7 @@ def main(arguments: Sequence[str]) -> int:
         rows = [(command, what) for command, (_, what) in COMMANDS.items()]
         print(f"usage: raftkv snapshot COMMAND [ARGUMENT ...]\n\n{table(rows, max(map(len, COMMANDS)))}")
         return 0
+    name = name.partition("=")[0]  # The value of a misplaced flag may be a password.
     near = did_you_mean(name, COMMANDS) or "; see raftkv snapshot --help"
     print_error(f"raftkv snapshot: {name!r} is not a command of raftkv snapshot{near}")
     return EXIT_USAGE

@@ -5,9 +5,14 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 
-from .save import PART, run_command
-from .storage import is_remote, remove
+from raftkv_node.util.scratch import delete_abandoned
+
+from .command import run_command
+from .storage import StorageError, is_remote, local_path, open_storage, split_file
 from .stored import mark_incomplete
+
+PART = ".part"
+"""Suffix of the file that an interrupted save by etcdctl, or by a release before 0.5.0, leaves behind."""
 
 
 def delete_main(arguments: Sequence[str]) -> int:
@@ -28,11 +33,19 @@ def delete_parser() -> argparse.ArgumentParser:
 
 def _delete(args: argparse.Namespace) -> None:
     for place in args.files:
-        path, mark, options = place.partition("?") if is_remote(place) else (place, "", "")
         # Require the suffix, so that a mistyped command cannot delete a directory, a key file or a binary.
-        if not path.endswith(".db"):
+        if not split_file(place)[1].endswith(".db"):
             raise ValueError(f"{place} was not deleted, because a snapshot's name must end in .db")
-        remove(place)
-        remove(f"{path}{PART}{mark}{options}")
+    for place in args.files:
+        directory, name = split_file(place)
+        storage = open_storage(directory)
+        try:
+            outcome = "deleted" if storage.find(name) else "does not exist"
+        except StorageError:
+            outcome = "deleted, if it existed"
+        storage.delete(name)
+        storage.delete(name + PART)
+        if not is_remote(place):
+            delete_abandoned(local_path(directory))
         mark_incomplete(place, False)
-        print(f"{place}: deleted")
+        print(f"{place}: {outcome}")

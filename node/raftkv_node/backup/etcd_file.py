@@ -57,6 +57,15 @@ _ALIGN_BYTES = 512
 _BATCH_BYTES = 512 << 10
 _NEWEST_STORAGE = (3, 8)
 """The newest supported etcd storage version. Later versions are rejected, because their additions are unknown."""
+_PACKED = (
+    (0, b"\x1f\x8b", "gzip", "gunzip"),
+    (0, b"BZh", "bzip2", "bunzip2"),
+    (0, b"\xfd7zXZ", "xz", "unxz"),
+    (0, b"\x28\xb5\x2f\xfd", "zstd", "unzstd"),
+    (0, b"PK\x03\x04", "zip", "unzip"),
+    (257, b"ustar", "tar", "tar -xf"),
+)
+"""Formats in which backup jobs pack snapshots: the offset and bytes of the signature, the name, and the tool."""
 
 _KEY, _META, _LEASE, _AUTH = b"key", b"meta", b"lease", b"auth"
 _USERS, _ROLES = b"authUsers", b"authRoles"
@@ -85,6 +94,7 @@ class SnapshotFile:
 
     def __init__(self, path: Path, *, has_digest: bool | None = None) -> None:
         self.path = path
+        self._check_not_packed()
         size = path.stat().st_size
         size_has_digest = size % _ALIGN_BYTES == DIGEST_BYTES
         self.has_digest = size_has_digest if has_digest is None else has_digest
@@ -204,6 +214,15 @@ class SnapshotFile:
         if len(value) != _U64.size:
             raise self._damaged("a metadata field is not a valid number")
         return int(_U64.unpack(value)[0])
+
+    def _check_not_packed(self) -> None:
+        if not self.path.is_file():
+            return
+        with self.path.open("rb") as file:
+            head = file.read(_ALIGN_BYTES)
+        for offset, magic, name, tool in _PACKED:
+            if head.startswith(magic, offset) and head[0]:  # A Bolt file starts with the page number 0.
+                raise self._error(Kind.FOREIGN, f"it is in the {name} format; unpack it with {tool} first")
 
     def _check_storage(self, version: bytes) -> None:
         found = re.match(rb"(\d+)\.(\d+)", version)

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Sequence
 from pathlib import Path
 
-from .save import run_command
+from .command import run_command
 from .stored import MAX_RESULT_FILES, matching, write_result
 
 

@@ -26,6 +26,7 @@ identity file is then moved into `restoring/` during the restore (`server/datadi
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -39,12 +40,14 @@ from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.builder import BackendBuilder
+from raftkv_node.backup.storage import make_folder
 from raftkv_node.config import EXIT_USAGE, Address, check_founders
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir import etcd_guard, unfinished_restore
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, Identity, IdentityError
+from raftkv_node.server.datadir.wal_dir import create_linked
 from raftkv_node.server.membership.members import (
     bootstrap_configuration,
     desired_settings,
@@ -95,6 +98,7 @@ class NewMember:
     initial_cluster: tuple[tuple[str, tuple[str, ...]], ...]
     token: str
     bump_revision: int = 0
+    wal_dir: Path | None = None
 
 
 def restore(source: Source, member: NewMember) -> Identity:
@@ -105,6 +109,8 @@ def restore(source: Source, member: NewMember) -> Identity:
     anyway from bootstrapping an empty cluster.
     """
     check_founders(member.name, member.peer_urls, member.initial_cluster)
+    if member.wal_dir is not None:
+        _check_wal_dir(member.data_dir, member.wal_dir)
 
     def derive_identity(digest: bytes) -> Identity:
         derived = initial_cluster_of(member.initial_cluster, f"{member.token} {digest.hex()}", FEATURE_LEVEL)
@@ -117,7 +123,7 @@ def restore(source: Source, member: NewMember) -> Identity:
             founding=derived.configuration.encode(),
         )
 
-    return _create_data_dir(source, member.data_dir, member.bump_revision, derive_identity)
+    return _create_data_dir(source, member.data_dir, member.bump_revision, derive_identity, wal_dir=member.wal_dir)
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,6 +193,7 @@ def _create_data_dir(
     identify: Callable[[bytes], Identity],
     place: tuple[str, str] = ("", ""),
     disk_uuid: bytes = b"",
+    wal_dir: Path | None = None,
 ) -> Identity:
     """Builds the backend, the log and finally the identity file in `data_dir`, and returns the identity.
 
@@ -201,7 +208,12 @@ def _create_data_dir(
         write_feature_level(files, data_dir, FEATURE_LEVEL)
         files.rename(work / install.BACKEND, data_dir / install.BACKEND)
         files.sync_folder(data_dir)
+        if wal_dir is not None:
+            _move_segments(data_dir / SEGMENT_DIRECTORY, wal_dir)
         identities.save(data_dir, identity)
+    if wal_dir is not None:  # The link comes last, so that clearing an unfinished restore never follows it.
+        create_linked(data_dir, wal_dir)
+        files.sync_folder(data_dir)
     with suppress(OSError):  # The restore is complete. The member retries this at its start, and logs a failure.
         etcd_guard.create(data_dir)
     return identity
@@ -251,6 +263,26 @@ def _check_empty(directory: Path, disk_uuid: bytes) -> None:
             f"the data directory {directory} is not empty (it contains {shown}); nothing was changed. Use an empty "
             "--data-dir"
         )
+
+
+def _check_wal_dir(data_dir: Path, wal_dir: Path) -> None:
+    if data_dir.resolve().is_relative_to(wal_dir.resolve()):
+        raise NotEmpty(f"--wal-dir {wal_dir} contains the data directory; use a separate directory")
+    if wal_dir.exists() and any(path.name != unfinished_restore.LOST_AND_FOUND for path in wal_dir.iterdir()):
+        raise NotEmpty(f"--wal-dir {wal_dir} is not empty; nothing was changed. Use an empty directory")
+
+
+def _move_segments(directory: Path, wal_dir: Path) -> None:
+    """Durably moves a closed log's segments to `wal_dir`, which may be on another file system."""
+    if directory.resolve() == wal_dir.resolve():
+        return
+    files, segments = Files(), list(directory.iterdir())
+    make_folder(wal_dir)
+    for segment in segments:
+        with Path(shutil.move(segment, wal_dir)).open("rb") as moved:
+            files.fsync(moved.fileno())
+    files.sync_folder(wal_dir)
+    files.sync_folder(directory)
 
 
 def _awaits_ids(directory: Path, disk_uuid: bytes) -> bool:

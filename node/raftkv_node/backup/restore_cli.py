@@ -5,35 +5,29 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any
 
-import lmdb
 from google.protobuf import json_format
 
-from raftkv_node.adr import EXIT_UNUSABLE, LogError, os_errors
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import is_archive
 from raftkv_node.backup.archive.replay import Point, parse_time, restored
-from raftkv_node.backup.errors import Kind, SnapshotFileError
+from raftkv_node.backup.command import run_command
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.restore import IssuedMember, NewMember, Source, is_restored, restore, restore_issued
 from raftkv_node.backup.save import warn_if_incomplete
-from raftkv_node.backup.storage import NotStored, StorageError, downloaded, is_remote, open_storage
+from raftkv_node.backup.storage import NotStored, downloaded, is_remote, local_path, open_storage
 from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
-from raftkv_node.config import EXIT_USAGE, FLAGS, ConfigError
+from raftkv_node.config import FLAGS, ConfigError
 from raftkv_node.pb import admin_pb2
-from raftkv_node.server.datadir.identity import IdentityError
-from raftkv_node.store import StoreCorrupt, StoreError
 from raftkv_node.util.usage import add_json
 
 _NODE_FLAGS = {flag.name: flag for flag in FLAGS}
 _SHARED_FLAG_NAMES = ("name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
-_SWITCHES = ("--skip-hash-check", "--mark-compacted", "--json")
 _SKIP_HASH_CHECK = "accept a file whose SHA-256 is missing or wrong, such as a db file copied from a data directory"
 _ETCD_DATA_DIR = (
     "{} is part of an etcd data directory, whose newest writes may be only in the WAL. Start etcd on "
@@ -43,7 +37,7 @@ _ETCD_DATA_DIR = (
 
 def restore_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot restore ARGUMENTS`` and returns the exit code."""
-    return _run_command(restore_parser(), arguments, _restore)
+    return run_command(restore_parser(), arguments, _restore)
 
 
 def restore_parser() -> argparse.ArgumentParser:
@@ -57,6 +51,9 @@ def restore_parser() -> argparse.ArgumentParser:
     for name in _SHARED_FLAG_NAMES:
         flag = _NODE_FLAGS[name]
         parser.add_argument(f"--{name}", default=flag.default or "", help=flag.help)
+    parser.add_argument(
+        "--wal-dir", default="", help="empty directory for the member's log segments (default: wal in --data-dir)"
+    )
     parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
     parser.add_argument(
         "--bump-revision",
@@ -100,7 +97,7 @@ def restore_parser() -> argparse.ArgumentParser:
 
 def verify_main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv snapshot verify ARGUMENTS`` and returns the exit code."""
-    return _run_command(verify_parser(), arguments, _verify)
+    return run_command(verify_parser(), arguments, _verify)
 
 
 def verify_parser() -> argparse.ArgumentParser:
@@ -147,41 +144,6 @@ def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _run_command(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Callable[[Any], None]) -> int:
-    """Parses the arguments, calls `run`, and returns the exit code. Expected errors are printed as one line."""
-    try:
-        args = parser.parse_args(list(_normalize_switches(arguments)))
-    except SystemExit as end:
-        return EXIT_USAGE if end.code else 0
-    try:
-        run(args)
-        return 0
-    except (SnapshotFileError, LogError, IdentityError, StorageError) as error:
-        text, code = str(error), error.exit_code
-    except ConfigError as error:
-        text, code = str(error), EXIT_USAGE
-    except StoreCorrupt as error:
-        text, code = f"{args.file} is complete, but its data cannot be restored: {error}", Kind.CHANGED.value
-    except BrokenPipeError:
-        raise  # the reader of standard output has exited
-    except OSError as error:
-        text, code = os_errors.describe_error(error), EXIT_UNUSABLE
-    except (lmdb.Error, StoreError) as error:
-        text, code = f"the database cannot be written: {error}", EXIT_UNUSABLE
-    print(f"{parser.prog}: {text}", file=sys.stderr)
-    return code
-
-
-def _normalize_switches(arguments: Sequence[str]) -> Iterator[str]:
-    """Rewrites Go-style boolean flags, such as ``--mark-compacted=true``, into the form that argparse accepts."""
-    for argument in arguments:
-        name, _, value = argument.partition("=")
-        if name not in _SWITCHES or value not in ("true", "false"):
-            yield argument
-        elif value == "true":
-            yield name
-
-
 def _open_snapshot(path: Path, skip_hash_check: bool) -> SnapshotFile:
     """Opens a snapshot file. Raises `ConfigError` if `path` is a directory.
 
@@ -198,7 +160,7 @@ def _open_snapshot(path: Path, skip_hash_check: bool) -> SnapshotFile:
 
 
 def _is_archive(place: str) -> bool:
-    return (is_remote(place) or Path(place).is_dir()) and is_archive(open_storage(place))
+    return (is_remote(place) or local_path(place).is_dir()) and is_archive(open_storage(place))
 
 
 @contextmanager
@@ -229,6 +191,8 @@ def _restore(args: argparse.Namespace) -> None:
         )
     if args.served_revision and not args.bump_revision:
         raise ConfigError("--served-revision requires --bump-revision")
+    if args.wal_dir and args.bootstrap:
+        raise ConfigError("--wal-dir and --bootstrap must not be set together")
     member = _issued_member(args) if args.bootstrap else _new_member(args)
     if isinstance(member, IssuedMember) and is_restored(member):
         print(f"{member.data_dir}: member {member.request.identity.member_id:x} is already restored")
@@ -261,6 +225,7 @@ def _new_member(args: argparse.Namespace) -> NewMember:
         peer_urls=urls,
         initial_cluster=given["initial_cluster"] or ((name, tuple(url.url for url in urls)),),
         token=given["initial_cluster_token"],
+        wal_dir=Path(args.wal_dir) if args.wal_dir else None,
         bump_revision=args.bump_revision,
     )
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
+from raftkv_node.backup.databases import open_store
 from raftkv_node.backup.restore import Source, build
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store import Store
 from raftkv_node.store.reads.hash_kv import hash_records
+from raftkv_node.util.scratch import scratch_directory
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,10 @@ def verify(source: Source, scratch: Path | None = None, hash_at: tuple[int, int]
     `hash_at` is a revision and a compact revision. If it is set, the hash is that of a member that has compacted that
     far.
     """
-    with TemporaryDirectory(prefix="raftkv-verify-", dir=scratch) as temporary:
-        directory = Path(temporary) / "backend"
+    with scratch_directory("verify", scratch) as temporary:
+        directory = temporary / "backend"
         build(source, directory)
-        store = Store.open(directory, quota_backend_bytes=-1, start_thread=False)
+        store = open_store(directory, start_thread=False)
         try:
             hashed = hash_records(store.mvcc, b"", *hash_at) if hash_at else store.start_hash().run()
             found = rpc_pb2.HashKVResponse.FromString(hashed)

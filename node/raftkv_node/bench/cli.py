@@ -6,7 +6,6 @@ import argparse
 import json
 import sys
 from collections.abc import Sequence
-from getpass import getpass
 from typing import Any
 
 from raftkv_node.bench import nodes, report, workloads
@@ -14,8 +13,9 @@ from raftkv_node.bench.max_nodes import find
 from raftkv_node.bench.runner import Progress, Size, fill, grant, run
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.workloads import LoadPlan, Watchers
-from raftkv_node.remote.client import RemoteError
-from raftkv_node.remote.flags import parse_endpoints
+from raftkv_node.remote.client import Access, RemoteError
+from raftkv_node.remote.connection import access_from
+from raftkv_node.remote.flags import DEFAULT_PORT, parse_endpoints
 
 from ..config import EXIT_USAGE
 from .options import bounded_integer, common, node_count, ratio, seconds
@@ -167,10 +167,6 @@ def _check(parser: argparse.ArgumentParser, args: argparse.Namespace, shape: Sha
         parser.error("argument --rate: must be above 0")
     if not 0 <= getattr(args, "new_keys", 0.0) <= 1:
         parser.error("argument --new-keys: must be between 0 and 1")
-    if args.password is not None and args.user is None:
-        parser.error("argument --password: requires --user")
-    if (args.cert is None) != (args.key is None):
-        parser.error("--cert and --key must be set together")
     if shape.key_bytes <= len(shape.prefix):
         parser.error(
             f"argument --key-size: {shape.key_bytes} bytes leave no room after the prefix; "
@@ -190,27 +186,19 @@ def _check(parser: argparse.ArgumentParser, args: argparse.Namespace, shape: Sha
         parser.error(f"argument --val-size: watched values need at least {_STAMP_BYTES} bytes for a timestamp")
 
 
-def _target(parser: argparse.ArgumentParser, args: argparse.Namespace) -> Target:
-    try:
-        endpoints, secure = parse_endpoints(args.endpoints)
-    except ValueError as error:
-        parser.error(f"argument --endpoints: {error}")
-    given = args.cacert is not None or args.cert is not None
-    if given and not secure and "http://" in args.endpoints:
+def _access(parser: argparse.ArgumentParser, args: argparse.Namespace) -> Access:
+    if (args.cacert or args.cert) and "http://" in args.endpoints:  # The result would pass for a measurement of TLS.
         parser.error("--cacert and --cert require https endpoints")
-    return Target(endpoints, secure or given, args.cacert, args.cert, args.key, args.dial_timeout)
+    try:
+        return access_from(args, one_scheme=True, tls_port=DEFAULT_PORT)
+    except ValueError as error:
+        parser.error(str(error))
 
 
-def _log_in(target: Target, args: argparse.Namespace) -> Target:
-    """Returns the target authenticated as ``--user``, if that is set. The password is read as in etcdctl."""
-    if args.user is None:
-        return target
-    name, separator, password = args.user.partition(":")
-    if args.password is not None:
-        name, password = args.user, args.password
-    elif not separator:
-        password = getpass("Password: ")
-    return target.logged_in(name, password)
+def _target(access: Access, timeout_seconds: float) -> Target:
+    endpoints, secure = parse_endpoints(",".join(access.endpoints))
+    target = Target(endpoints, secure, access.cacert, access.cert, access.key, timeout_seconds)
+    return target.logged_in(access.user, access.current_password()) if access.user else target
 
 
 def _size(args: argparse.Namespace) -> Size:
@@ -240,12 +228,12 @@ def main(arguments: Sequence[str]) -> int:
         args = parser.parse_args(arguments)
         shape = Shape(args.key_prefix.encode(), args.key_size, args.val_size)
         _check(parser, args, shape)
-        target = _target(parser, args)
+        return _run(_target(_access(parser, args), args.dial_timeout), args, shape)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
-    try:
-        return _run(target, args, shape)
-    except (RemoteError, ValueError) as error:
+    except BrokenPipeError:
+        raise  # the reader of standard output has exited
+    except (RemoteError, ValueError, OSError) as error:
         print(f"raftkv bench: {error}", file=sys.stderr)
         return EXIT_ERRORS
     except KeyboardInterrupt:
@@ -254,7 +242,6 @@ def main(arguments: Sequence[str]) -> int:
 
 def _run(target: Target, args: argparse.Namespace, shape: Shape) -> int:
     plan, size = _plan(args), _size(args)
-    target = _log_in(target, args)
     if args.target_leader:
         target = target.leader_only()
     terminal = sys.stderr.isatty()

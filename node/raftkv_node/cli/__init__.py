@@ -265,6 +265,7 @@ def _unknown(name: str) -> int:
         print_error(f"{_program()}: {name!r} is not part of this installation; use the full raftkv image or package")
         return EXIT_USAGE
     is_flag = name.startswith("-")
+    name = name.partition("=")[0] if is_flag else name  # The value may be a password.
     known = ("--help", "--version") if is_flag else {*OWN_COMMANDS, *_installed()}
     suggestion = did_you_mean(name, known) or f"; see {_program()} --help"
     print_error(f"{_program()}: {name!r} is not a {'flag' if is_flag else 'command'}{suggestion}")

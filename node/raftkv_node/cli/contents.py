@@ -4,25 +4,24 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from google.protobuf import json_format
 
+from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.cli.tables import format_table
-from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.remote import flags
-from raftkv_node.remote.client import Access, Remote, RemoteError, stub
+from raftkv_node.remote.client import Access, Remote, Unreachable, stub
+from raftkv_node.remote.connection import access_from
 from raftkv_node.util.key_text import key_text
 from raftkv_node.util.scans import scan_timeout_seconds
-from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.units import format_bytes
-from raftkv_node.util.usage import add_json
+from raftkv_node.util.usage import add_json, print_error
 
-EXIT_REFUSED: Final = 1
 CONTENTS_TIMEOUT_SECONDS: Final = 600.0
 """Timeout of the Contents RPC, in addition to the time for the database's size."""
 _ORDERS: Final = {
@@ -62,41 +61,37 @@ def parser() -> argparse.ArgumentParser:
         metavar="N",
         help="count writes in the last N revisions (default 100,000)",
     )
-    flags.add_root_user(command)
-    flags.add_admin_token(command, "--admin-token-file")
-    flags.add_tls(command)
+    flags.add_credentials(command)
+    flags.add_admin_token(command)
     add_json(command)
     return command
 
 
 def main(arguments: Sequence[str]) -> int:
     """Queries the members, prints the report, and returns the exit code."""
-    try:
-        args = parser().parse_args(arguments)
-    except SystemExit as end:
-        return EXIT_USAGE if end.code else 0
-    try:
-        responses, names = _query_members(args)
-    except (RemoteError, OSError) as error:
-        print(f"raftkv contents: {error}", file=sys.stderr)
-        return EXIT_REFUSED
+    return run_command(parser(), arguments, _contents, EXIT_FAILED)
+
+
+def _contents(args: argparse.Namespace) -> int:
+    access = access_from(args)
+    responses, names = _query_members(args, access)
+    if not responses:
+        return EXIT_FAILED
     if args.json:
         print(json.dumps({url: json_format.MessageToDict(response) for url, response in responses.items()}, indent=2))
     else:
         print(_report(args, list(responses.values()), names))
-    return 0
+    return 0 if responses.keys() == set(access.endpoints) else EXIT_FAILED
 
 
-def _query_members(args: argparse.Namespace) -> tuple[dict[str, admin_pb2.ContentsResponse], dict[int, str]]:
-    """Returns each endpoint's Contents response by URL, and the members' names by ID."""
-    password = read_password(args.password_file) if args.password_file else ""
+def _query_members(
+    args: argparse.Namespace, access: Access
+) -> tuple[dict[str, admin_pb2.ContentsResponse], dict[int, str]]:
+    """Returns each reachable endpoint's Contents response by URL, and the members' names by ID."""
     responses: dict[str, admin_pb2.ContentsResponse] = {}
     names: dict[int, str] = {}
-    scheme = "https://" if args.cacert or args.cert else "http://"
-    for endpoint in flags.split_endpoints(args.endpoints):
-        url = endpoint if "://" in endpoint else scheme + endpoint
-        access = Access(url, (url,), args.cacert, args.cert, args.key, args.user, password, args.admin_token_file)
-        remote = Remote(access)
+    for url in access.endpoints:
+        remote = Remote(replace(access, name=url, endpoints=(url,)))
         try:
             # MemberList comes first because it has a short timeout, so an unreachable endpoint fails quickly.
             members = remote.call(lambda channel: stub("Cluster", channel), "MemberList", rpc_pb2.MemberListRequest())
@@ -105,10 +100,10 @@ def _query_members(args: argparse.Namespace) -> tuple[dict[str, admin_pb2.Conten
             status = remote.call(lambda channel: stub("Maintenance", channel), "Status", rpc_pb2.StatusRequest())
             timeout_seconds = scan_timeout_seconds(CONTENTS_TIMEOUT_SECONDS, status.dbSizeInUse)
             responses[url] = remote.call(admin_pb2_grpc.AdminStub, "Contents", request, timeout_seconds)
+        except Unreachable as error:
+            print_error(f"raftkv contents: {error}")
         finally:
             remote.close()
-    if not responses:
-        raise RemoteError("--endpoints is empty")
     return responses, names
 
 

@@ -8,17 +8,17 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
+from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.cli.tables import format_table
-from raftkv_node.config import EXIT_USAGE, values
+from raftkv_node.config import values
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc
 from raftkv_node.remote import flags
-from raftkv_node.remote.client import Access, Remote, RemoteError
+from raftkv_node.remote.client import Remote
+from raftkv_node.remote.connection import access_from
 from raftkv_node.util.key_text import key_text, text_key
-from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.units import format_bytes
-from raftkv_node.util.usage import add_json, print_error
+from raftkv_node.util.usage import add_json
 
-EXIT_REFUSED: Final = 1
 MAX_LIMIT: Final = (1 << 63) - 1
 
 
@@ -75,9 +75,8 @@ def parser() -> argparse.ArgumentParser:
     )
     for subcommand in (setting, deleting, listing):
         flags.add_endpoints(subcommand)
-        flags.add_root_user(subcommand)
-        flags.add_admin_token(subcommand, "--admin-token-file")
-        flags.add_tls(subcommand)
+        flags.add_credentials(subcommand)
+        flags.add_admin_token(subcommand)
     for subcommand in (setting, listing):
         add_json(subcommand)
     return command
@@ -85,30 +84,14 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str]) -> int:
     """Runs one subcommand and returns the exit code."""
-    try:
-        args = parser().parse_args(arguments)
-    except SystemExit as end:
-        return EXIT_USAGE if end.code else 0
-    scheme = "https://" if args.cacert or args.cert else "http://"
-    urls = tuple(url if "://" in url else scheme + url for url in flags.split_endpoints(args.endpoints))
-    if not urls:
-        print_error("raftkv quota: --endpoints is empty")
-        return EXIT_USAGE
+    return run_command(parser(), arguments, _quota, EXIT_FAILED)
+
+
+def _quota(args: argparse.Namespace) -> None:
     if args.command == "set" and not (args.max_bytes or args.max_keys):
-        print_error("raftkv quota: the quota has no limit; add --max-bytes, --max-keys or both")
-        return EXIT_USAGE
-    try:
-        password = read_password(args.password_file) if args.password_file else ""
-        access = Access(
-            ",".join(urls), urls, args.cacert, args.cert, args.key, args.user, password, args.admin_token_file
-        )
-        with closing(Remote(access)) as remote:
-            output = _run(args, remote)
-    except (RemoteError, OSError) as error:
-        print_error(f"raftkv quota: {error}")
-        return EXIT_REFUSED
-    print(output)
-    return 0
+        raise ValueError("the quota has no limit; add --max-bytes, --max-keys or both")
+    with closing(Remote(access_from(args, args.endpoints))) as remote:
+        print(_run(args, remote))
 
 
 def _run(args: argparse.Namespace, remote: Remote) -> str:

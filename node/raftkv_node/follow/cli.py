@@ -5,14 +5,13 @@ from __future__ import annotations
 import argparse
 import os
 import signal
-import sys
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+from raftkv_node.backup.command import EXIT_FAILED, run_command
 from raftkv_node.backup.errors import SnapshotFileError
-from raftkv_node.config import EXIT_USAGE
 from raftkv_node.follow.cutover import Cutover, promote
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
@@ -20,36 +19,25 @@ from raftkv_node.follow.source import Rate, Source
 from raftkv_node.follow.source_shutdown import CLOSED_SECONDS
 from raftkv_node.follow.target import Target
 from raftkv_node.remote import flags
-from raftkv_node.remote.client import Access, Interrupted, Remote, RemoteError, Unfinished
+from raftkv_node.remote.client import Interrupted, Remote, RemoteError, Unfinished
+from raftkv_node.remote.connection import access_from
 from raftkv_node.util.listen import listen_address
+from raftkv_node.util.scratch import delete_abandoned
 
-EXIT_REFUSED: Final = 1
-EXIT_UNFINISHED: Final = 2
-"""Exit code of a `--cutover` or `--promote` that did not finish and must be run again."""
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 _DESCRIPTION = """Replicates a running etcd or RaftKV cluster (the source) into an empty RaftKV cluster, and keeps it up
 to date. Every key keeps its revisions, version and lease. The command can safely be stopped and restarted. Until the
 cutover, the replica cluster serves reads and rejects writes."""
 
 
-def _urls(text: str) -> tuple[str, ...]:
-    try:
-        return Access.urls(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
-
-
 def parser() -> argparse.ArgumentParser:
     """Returns the argument parser of `raftkv follow`."""
     command = argparse.ArgumentParser(prog="raftkv follow", description=_DESCRIPTION)
-    command.add_argument("--source", type=_urls, default=(), metavar="URLS", help="endpoints of the cluster to follow")
-    command.add_argument(
-        "--endpoints", type=_urls, required=True, metavar="URLS", help="endpoints of the replica cluster"
-    )
+    command.add_argument("--source", default=(), metavar="URLS", help="endpoints of the cluster to follow")
+    command.add_argument("--endpoints", required=True, metavar="URLS", help="endpoints of the replica cluster")
     for prefix, cluster in (("source-", "the source"), ("", "the replica cluster")):
-        flags.add_tls(command, prefix, cluster)
-        flags.add_root_user(command, prefix, cluster)
-    flags.add_admin_token(command, "--admin-token-file")
+        flags.add_credentials(command, prefix, cluster)
+    flags.add_admin_token(command)
     command.add_argument(
         "--buffer",
         type=Path,
@@ -115,30 +103,26 @@ def _interrupt_once(*_: object) -> None:
 
 def main(arguments: Sequence[str]) -> int:
     """Runs `raftkv follow` until it is interrupted or the replica cluster accepts writes. Returns the exit code."""
-    try:
-        options = parser().parse_args(arguments)
-    except SystemExit as end:
-        return EXIT_USAGE if end.code else 0
+    return run_command(parser(), arguments, _follow, EXIT_FAILED)
+
+
+def _follow(options: argparse.Namespace) -> int:
     if not options.promote and not (options.source and options.buffer):
-        print("raftkv follow: --source and --buffer are required unless --promote is set", file=sys.stderr)
-        return EXIT_USAGE
+        raise ValueError("--source and --buffer are required unless --promote is set")
+    if options.buffer_size < 1 or options.rate < 0:
+        raise ValueError("--buffer-size must be at least 1, and --rate at least 0")
     try:
         for number in _SIGNALS:
             signal.signal(number, _interrupt_once if options.cutover else _interrupt)
-        source_access = Access(
-            "the source", options.source, options.source_cacert, options.source_cert, options.source_key,
-            options.source_user, options.source_password_file or "",
-        )  # fmt: skip
-        replica_access = Access(
-            "the cluster", options.endpoints, options.cacert, options.cert, options.key,
-            options.user, options.password_file or "", options.admin_token_file,
-        )  # fmt: skip
+        replica_access = access_from(options, one_scheme=True)
         progress, target = Progress(options.listen), Target(Remote(replica_access))
         if options.promote:
             promote(target, progress, options.buffer)
             return 0
+        source_access = access_from(options, "the source", "source-", endpoints_flag="source", one_scheme=True)
         os.umask(0o077)  # a snapshot contains all keys and all password hashes
         options.buffer.mkdir(parents=True, exist_ok=True)
+        delete_abandoned(options.buffer)
         source = Source(Remote(source_access), Rate(options.rate << 20))
         replicator = Replicator(source, target, options.buffer, options.buffer_size << 20, progress)
         with closing(replicator):
@@ -148,9 +132,7 @@ def main(arguments: Sequence[str]) -> int:
                 replicator.run(lambda: False)
     except Interrupted:
         if options.promote or options.cutover:
-            print("raftkv follow: interrupted; run the command again", file=sys.stderr)
-            return EXIT_UNFINISHED
-    except (RemoteError, SnapshotFileError, OSError) as error:
-        print(f"raftkv follow: {error}", file=sys.stderr)
-        return EXIT_UNFINISHED if isinstance(error, Unfinished) else EXIT_REFUSED
+            raise Unfinished("interrupted; run the command again") from None
+    except SnapshotFileError as error:
+        raise RemoteError(str(error)) from error
     return 0

@@ -10,24 +10,21 @@ histories, and no state needs to survive a restart of the command.
 from __future__ import annotations
 
 import heapq
-import shutil
 from itertools import groupby, takewhile
 from pathlib import Path
-from typing import Final
 
 import grpc
 import lmdb
 
+from raftkv_node.backup.databases import scratch_database
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.comparison import READ_SECONDS, ClustersDiffer, compare_keys
 from raftkv_node.follow.target import Overtaken, Record, Target
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Remote, RemoteError, stub
 from raftkv_node.store.apply.replica_cluster import record_digests
-from raftkv_node.store.backend.schema import LMDB_LIB_VERSION
 from raftkv_node.store.encoding import is_tombstone, main_of, record_id
 
-_INDEX_MAX_BYTES: Final = 1 << 40
 _SAME, _ABSENT, _DIFFERENT = b"s", b"a", b"d"
 """States of a snapshot's key in the replica cluster: it has the same newest record, no record, or another record."""
 
@@ -79,19 +76,15 @@ def check_staged(target: Target, records: list[Record]) -> None:
         raise Diverged(f"revision {state.revision + 1} differs")
 
 
-def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Path) -> None:
+def check_snapshot_continues(snapshot: SnapshotFile, target: Target, buffer: Path) -> None:
     """Raises `Diverged` unless the snapshot has the history of the records that the replica already holds."""
     state = target.state
     if not any(state.position):
         return
     if snapshot.revision < max(state.revision, main_of(state.position)):
         raise Diverged(f"its snapshot ends at revision {snapshot.revision}")
-    shutil.rmtree(scratch, ignore_errors=True)
     try:
-        with (
-            lmdb.open(str(scratch), map_size=_INDEX_MAX_BYTES, sync=False, lib_version=LMDB_LIB_VERSION) as index,
-            index.begin(write=True) as keys,
-        ):
+        with scratch_database(buffer) as index, index.begin(write=True) as keys:
             _compare_records(snapshot, target, keys)
     except Diverged as error:
         now = target.fetch_state()
@@ -100,8 +93,6 @@ def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Pa
                 f"{target.remote.access.name} was changed by another process during the comparison"
             ) from error
         raise
-    finally:
-        shutil.rmtree(scratch, ignore_errors=True)
 
 
 def _compare_records(snapshot: SnapshotFile, target: Target, keys: lmdb.Transaction) -> None:

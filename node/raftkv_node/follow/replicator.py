@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import RemoteError, Unreachable
 from raftkv_node.store.encoding import main_of
 from raftkv_node.store.errors import COMPACTED
+from raftkv_node.util.scratch import scratch_directory
 
 PROGRESS_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 2.0
@@ -170,7 +172,7 @@ class Replicator:
             self.leases.reset({}, 0)  # The skipped revisions may have reused lease IDs.
         self._watched_revision = revision - 1
         self._changes = Changes()
-        self._spool = Spool(self._buffer / "spool", self._buffer_bytes)
+        self._spool = Spool(self._buffer, self._buffer_bytes)
         self._watch = self.source.watch(revision, self._spool)
         self._watch.wait_created()
 
@@ -180,17 +182,17 @@ class Replicator:
         """Loads a snapshot of the source. The watch for later changes is opened first, so that none is missed."""
         _, revision = self.source.cluster_id_and_revision()
         self._open(revision + 1)
-        snapshot = self._proven_snapshot(SNAPSHOT, revision)
+        with self._proven_snapshot(revision) as snapshot:
+            # The file gets its name only after the proof, because `promote` may need the file that it replaces.
+            snapshot.path = snapshot.path.replace(self._buffer / SNAPSHOT)
         self.leases.reset(load_snapshot(snapshot, self.target, self.progress, self._buffer), snapshot.revision)
         self._auth_revision = 0
 
-    def _proven_snapshot(self, name: str, revision: int) -> SnapshotFile:
-        """Downloads a snapshot at `revision` or later that continues the replica's history.
-
-        The file gets its `name` only after the proof, because `promote` may need the file that it replaces.
-        """
-        path = self._buffer / "unproven.db"
-        try:
+    @contextmanager
+    def _proven_snapshot(self, revision: int) -> Iterator[SnapshotFile]:
+        """Yields a temporary snapshot at `revision` or later that continues the replica's history."""
+        with scratch_directory("follow", self._buffer) as directory:
+            path = directory / "snapshot.db"
             while (snapshot := self.source.snapshot(path)).revision < revision:  # it came from a lagging member
                 self.check_watch()
                 self.progress.log(f"the snapshot ends before revision {revision}; downloading another one")
@@ -198,11 +200,8 @@ class Replicator:
             self.check_watch()
             # The first step is refused if the replica follows a source with another ID.
             if not self._proven and self.target.state.source_cluster_id == self.target.source:
-                check_snapshot_continues(snapshot, self.target, self._buffer / "keys")
-            snapshot.path = path.replace(self._buffer / name)
-            return snapshot
-        finally:
-            path.unlink(missing_ok=True)
+                check_snapshot_continues(snapshot, self.target, self._buffer)
+            yield snapshot
 
     # -- live changes -------------------------------------------------------------------------------------------------
 
@@ -306,6 +305,5 @@ class Replicator:
 
     def _copy_users(self) -> None:
         self.progress.log("users or roles have changed; reading them from a snapshot")
-        snapshot = self._proven_snapshot("users.db", self.source.cluster_id_and_revision()[1])
-        self.target.step(FOLLOWING, accounts=accounts_of(snapshot))
-        snapshot.path.unlink()
+        with self._proven_snapshot(self.source.cluster_id_and_revision()[1]) as snapshot:
+            self.target.step(FOLLOWING, accounts=accounts_of(snapshot))

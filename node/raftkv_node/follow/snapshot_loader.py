@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-import lmdb
-
+from raftkv_node.backup.databases import scratch_database
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.continuity import check_snapshot_continues
 from raftkv_node.follow.leases import send_leases
@@ -16,10 +14,9 @@ from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.target import FOLLOWING, LOADING, Record, Target, in_steps
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import in_pages
-from raftkv_node.store.backend.schema import LMDB_LIB_VERSION
 from raftkv_node.store.encoding import main_of
 
-SNAPSHOT: Final = "snapshot.db"
+SNAPSHOT: Final = "raftkv-follow-snapshot.db"
 """Name of the snapshot in the buffer directory. The file is always complete, and is kept until it is fully loaded."""
 DELETES_PER_STEP: Final = 1000
 """Maximum number of keys deleted by one step."""
@@ -30,7 +27,7 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
     ID."""
     progress.log(f"loading a snapshot at revision {snapshot.revision}")
     target.step(LOADING, source_revision=snapshot.revision)
-    _delete_stale_keys(snapshot, target, buffer / "keys")
+    _delete_stale_keys(snapshot, target, buffer)
     leases = {lease: granted for lease, granted, _ in snapshot.leases()}
     send_leases(target, LOADING, list(leases.items()))
     position = target.state.position
@@ -52,19 +49,18 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
 def finish_loading(target: Target, progress: Progress, buffer: Path) -> None:
     """Loads the rest of the snapshot that an earlier command left in `buffer`, unless it has another history."""
     snapshot = SnapshotFile(buffer / SNAPSHOT)
-    check_snapshot_continues(snapshot, target, buffer / "keys")
+    check_snapshot_continues(snapshot, target, buffer)
     load_snapshot(snapshot, target, progress, buffer)
 
 
-def _delete_stale_keys(snapshot: SnapshotFile, target: Target, directory: Path) -> None:
+def _delete_stale_keys(snapshot: SnapshotFile, target: Target, buffer: Path) -> None:
     """Deletes the previously loaded keys whose newest record is no longer in the snapshot.
 
     Such a key was deleted or modified at the source in the meantime. Its new value, if any, is loaded afterwards.
     """
-    shutil.rmtree(directory, ignore_errors=True)
     if not any(target.state.position):
         return
-    with lmdb.open(str(directory), map_size=1 << 40, sync=False, metasync=False, lib_version=LMDB_LIB_VERSION) as known:
+    with scratch_database(buffer) as known:
         for page in in_steps(target.keys()):
             with known.begin(write=True) as txn:
                 txn.cursor().putmulti(page)
@@ -72,7 +68,6 @@ def _delete_stale_keys(snapshot: SnapshotFile, target: Target, directory: Path) 
             for gone in in_steps(_missing(iter(txn.cursor()), snapshot.records())):
                 for batch in in_pages(gone, DELETES_PER_STEP):
                     target.step(LOADING, gone=[key for _, key in batch])
-    shutil.rmtree(directory, ignore_errors=True)
 
 
 def accounts_of(snapshot: SnapshotFile) -> admin_pb2.FollowedAccounts:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import tempfile
 import threading
 from collections import deque
 from pathlib import Path
@@ -15,10 +16,8 @@ _LENGTH: Final = struct.Struct(">Q")
 class Spool:
     """A FIFO queue between two threads. It does not survive a restart, after which the source resends the data."""
 
-    def __init__(self, path: Path, limit_bytes: int) -> None:
-        path.unlink(missing_ok=True)
-        self._file = path.open("w+b")
-        path.unlink()  # the space is freed when the process exits
+    def __init__(self, directory: Path, limit_bytes: int) -> None:
+        self._file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115  # Items stay readable after `close`.
         self._limit_bytes = limit_bytes
         self._memory: deque[bytes] = deque()
         self._memory_bytes = 0

@@ -109,6 +109,9 @@ def in_steps(records: Iterable[Record]) -> Iterator[list[Record]]:
     batch: list[Record] = []
     size = 0
     for item in records:
+        if batch and len(item[1]) >= STEP_BYTES:  # Together, they could exceed the cluster's --max-request-bytes.
+            yield batch
+            batch, size = [], 0
         batch.append(item)
         size += len(item[1]) + RECORD_BYTES
         if size >= STEP_BYTES:

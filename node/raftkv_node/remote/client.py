@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import ssl
 import time
 from collections.abc import Callable, Sequence
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import grpc
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.flags import split_endpoints
+from raftkv_node.remote.failures import explain, is_permanent, is_tls_mismatch, is_transient
+from raftkv_node.remote.flags import endpoint_urls
 from raftkv_node.util.addresses import grpc_target
 from raftkv_node.util.secret_files import read_password, read_token
 
@@ -30,18 +32,8 @@ _OPTIONS: Final = (
     ("grpc.http2.max_pings_without_data", 0),  # By default, gRPC stops pinging on a stream that only receives.
     ("grpc.max_reconnect_backoff_ms", 1_000),
 )
-_RETRY_ON_NEXT_ENDPOINT: Final = (
-    grpc.StatusCode.UNAVAILABLE,
-    grpc.StatusCode.DEADLINE_EXCEEDED,
-    grpc.StatusCode.RESOURCE_EXHAUSTED,
-)
-"""Status codes after which a call is retried on the next endpoint."""
-_REJECTIONS: Final = (
-    grpc.StatusCode.INVALID_ARGUMENT,
-    grpc.StatusCode.PERMISSION_DENIED,
-    grpc.StatusCode.FAILED_PRECONDITION,
-    grpc.StatusCode.UNIMPLEMENTED,
-)
+_FAILOVER_OPTIONS: Final = (("grpc.min_reconnect_backoff_ms", 3_000),)
+"""Despite its name, this is gRPC's timeout for connecting. A frozen member accepts connections but sends nothing."""
 _CALLER_REJECTED: Final = (
     grpc.StatusCode.UNAUTHENTICATED,
     grpc.StatusCode.PERMISSION_DENIED,
@@ -56,6 +48,8 @@ PAUSE_SECONDS: Final = 0.2
 
 class RemoteError(Exception):
     """A cluster is unreachable or has rejected a call. The message is meant for the user."""
+
+    exit_code = 1
 
 
 class Unreachable(RemoteError):
@@ -73,6 +67,8 @@ class Interrupted(BaseException):
 class Unfinished(RemoteError):
     """A cutover stopped midway. It must be run again, or neither cluster may accept writes."""
 
+    exit_code = 2
+
 
 @dataclass(frozen=True)
 class Access:
@@ -85,9 +81,11 @@ class Access:
     cert: Path | None = None
     key: Path | None = None
     user: str = ""
-    password: str | Path = ""
+    password: str | Path = field(default="", repr=False)
     """The password, or a file that holds it. A file is read at each login, so that the password can be rotated."""
     admin_token_file: Path | None = None
+    flag_prefix: str = ""
+    """The prefix of this cluster's flags, such as `source-`, for the remedies in error messages."""
 
     def current_password(self) -> str:
         """Returns the password. Raises `OSError` if its file cannot be read."""
@@ -96,10 +94,7 @@ class Access:
     @staticmethod
     def urls(text: str) -> tuple[str, ...]:
         """Parses a comma-separated list of URLs. Raises `ValueError` if it is empty or mixes HTTP and HTTPS."""
-        found = tuple(split_endpoints(text))
-        if not found or len({url.startswith("https://") for url in found}) > 1:
-            raise ValueError("endpoints must be comma-separated URLs, either all http:// or all https://")
-        return found
+        return endpoint_urls(text)
 
 
 class Remote:
@@ -111,6 +106,7 @@ class Remote:
     def __init__(self, access: Access) -> None:
         self.access = access
         self._endpoint_index = 0
+        self._has_responded = False
         self._channel: grpc.Channel | None = None
         self._token: str | None = None
         """The token from the last login. It is empty if auth was disabled then, and None before the first login."""
@@ -137,7 +133,8 @@ class Remote:
 
     def _connect(self) -> grpc.Channel:
         if self._channel is None:
-            self._channel = connect(self.endpoint, self.access.cacert, self.access.cert, self.access.key)
+            access = self.access
+            self._channel = connect(self.endpoint, access.cacert, access.cert, access.key, len(access.endpoints) > 1)
         return self._channel
 
     def detach(self) -> Remote:
@@ -184,16 +181,30 @@ class Remote:
     ) -> Any:
         """Makes a unary call, and retries it across the endpoints for up to `seconds`.
 
+        Every endpoint is tried at least once, even if an unresponsive member has used up that time.
+
         Raises `Unreachable` if no endpoint responds, and `RemoteError` if the call is rejected. A write may be executed
         twice if the response to the first attempt was lost.
         """
-        deadline = time.monotonic() + seconds
+        deadline, min_seconds = time.monotonic() + seconds, 0.1
+        attempts = 0
         while True:
+            attempts += 1
             try:
-                method = getattr(service(self.channel()), rpc)
-                return method(request, timeout=max(0.1, deadline - time.monotonic()), metadata=self.metadata())
+                method, metadata = getattr(service(self.channel()), rpc), self.metadata()
+                response = method(request, timeout=max(min_seconds, deadline - time.monotonic()), metadata=metadata)
+                self._has_responded = True
+                return response
             except grpc.RpcError as error:
-                self._failed(error, rpc, deadline)
+                text = f"{self.access.name}: {rpc}: {explain(error, self.access.flag_prefix)}"
+                self._prepare_retry(error, text)
+                tried_all = attempts >= len(self.access.endpoints)
+                # After a successful call, a TLS error more likely means that certificates are being rotated.
+                misconfigured = is_tls_mismatch(error) and not self._has_responded
+                if tried_all and (misconfigured or time.monotonic() + PAUSE_SECONDS >= deadline):
+                    raise Unreachable(text) from error
+                min_seconds = 0.1 if tried_all else min(seconds, CALL_SECONDS)
+                time.sleep(PAUSE_SECONDS)
 
     def call_once(self, rpc: Callable[[grpc.Channel, Metadata], _Result]) -> _Result:
         """Runs `rpc` on the current endpoint, without failover, with the first credentials that the member accepts.
@@ -226,30 +237,29 @@ class Remote:
         header: rpc_pb2.ResponseHeader = self.call(rpc_pb2_grpc.KVStub, "Range", request).header
         return header
 
-    def _failed(self, error: grpc.RpcError, rpc: str, deadline: float) -> None:
-        """Handles a failed call. Returns after a pause if the call should be retried, and raises otherwise."""
-        text = f"{self.access.name}: {rpc}: {error.details() or error.code().name}"
+    def _prepare_retry(self, error: grpc.RpcError, text: str) -> None:
+        """Discards the login or the connection of a failed call. Raises `RemoteError` if a retry cannot succeed."""
         outdated = "auth token" in text or "revision of auth store is old" in text or "user name is empty" in text
         if self.access.user and (outdated or error.code() == grpc.StatusCode.UNAUTHENTICATED):
             self._token = ""
-        elif error.code() in _RETRY_ON_NEXT_ENDPOINT:
+        elif is_transient(error):
             self.use_next_endpoint()
         elif error.code() == grpc.StatusCode.UNIMPLEMENTED:
             raise Unsupported(text) from error
         else:
             raise RemoteError(text) from error
-        if time.monotonic() + PAUSE_SECONDS >= deadline:
-            raise Unreachable(text) from error
-        time.sleep(PAUSE_SECONDS)
 
 
-def connect(url: str, cacert: Path | None, cert: Path | None, key: Path | None) -> grpc.Channel:
+def connect(
+    url: str, cacert: Path | None, cert: Path | None, key: Path | None, fails_over: bool = False
+) -> grpc.Channel:
     """Returns a channel to one endpoint. Raises `OSError` if a certificate or the key cannot be read."""
     address, named = grpc_target(url.partition("://")[2].rstrip("/") if "://" in url else url)
+    options = [*_OPTIONS, *(_FAILOVER_OPTIONS if fails_over else ())]
     if not url.startswith("https://"):
-        return grpc.insecure_channel(address, _OPTIONS)
+        return grpc.insecure_channel(address, options)
     files = [None if path is None else path.read_bytes() for path in (cacert, key, cert)]
-    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), [*_OPTIONS, *named])
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), [*options, *named])
 
 
 def system_ca_file() -> Path:
@@ -265,7 +275,10 @@ def bearer(token_file: Path) -> tuple[str, str]:
 
     The file is read on every call, because the token may have been rotated. Raises `OSError` if it cannot be read.
     """
-    return "authorization", f"Bearer {read_token(token_file)}"
+    token = read_token(token_file)
+    if not (token.isascii() and token.isprintable()):  # gRPC's own error would contain the token.
+        raise OSError(errno.EINVAL, "the token is not one line of ASCII text; specify a token file", str(token_file))
+    return "authorization", f"Bearer {token}"
 
 
 def log_in(channel: grpc.Channel, user: str, password: str, seconds: float = CALL_SECONDS) -> str:
@@ -287,7 +300,7 @@ def stub(service: str, channel: grpc.Channel) -> Any:
 def describe(error: grpc.RpcError) -> str:
     """Returns a one-line description of a failed gRPC call."""
     if isinstance(error, grpc.Call):
-        return f"{error.code().name}: {error.details()}"
+        return f"{error.code().name}: {explain(error)}"
     return str(error)
 
 
@@ -296,8 +309,8 @@ def stream_error(error: grpc.RpcError, access: Access) -> RemoteError:
 
     `Unreachable` is the default, because a broken stream is reported with many different status codes.
     """
-    kind = RemoteError if error.code() in _REJECTIONS else Unreachable
-    return kind(f"{access.name}: {error.details() or error.code().name}")
+    kind = RemoteError if is_permanent(error) else Unreachable
+    return kind(f"{access.name}: {explain(error, access.flag_prefix)}")
 
 
 def in_pages(items: Sequence[Any], size: int) -> list[Sequence[Any]]:

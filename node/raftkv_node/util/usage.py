@@ -20,6 +20,7 @@ from typing import NoReturn, TextIO
 from raftkv_node.util.suggestions import did_you_mean
 
 _MISSING = "the following arguments are required: "
+_CREDENTIAL = re.compile(r"-[up]|--(\w+-)?(user|pass)")
 _MIN_COLUMNS = 20
 """The minimum width of the description beside a name, however narrow the terminal is."""
 
@@ -114,8 +115,14 @@ def _usage_error(parser: argparse.ArgumentParser, message: str, words: Sequence[
         if re.fullmatch(r"--[\w-]+", name) and not any(flag.startswith(name) for flag in known):
             return f"{name} is not a flag of {parser.prog}{did_you_mean(name, known) or more}"
     if (names := subcommands(parser)) and (wrong := re.search(r"invalid choice: '([^']*)'", message)):
+        if wrong[1] in words and any(map(_CREDENTIAL.match, words[: words.index(wrong[1])])):
+            return f"the command must come before its flags{more}"
         return f"{wrong[1]!r} is not a command of {parser.prog}{did_you_mean(wrong[1], names) or more}"
     if message.startswith(_MISSING):
         missing = message.removeprefix(_MISSING)
         return f"{missing} {'are' if ', ' in missing else 'is'} missing{more}"
+    if message.startswith("unrecognized arguments") and any(_CREDENTIAL.match(word) for word in words):
+        return f"an argument is not expected, and is not shown because it may be a password{more}"
+    if message.startswith("ambiguous option"):
+        return re.sub(r"=.* could match", " could match", message, flags=re.DOTALL)
     return message.removeprefix("argument ")

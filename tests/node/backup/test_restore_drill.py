@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import tempfile
 import threading
+from pathlib import Path
 
 import pytest
 from raftkv_node.backup.archive import drill as drill_module
 from raftkv_node.backup.archive.drill import Drill
 from raftkv_node.backup.archive.progress import Progress
+from raftkv_node.util.scratch import MARKER
 
 from tests.support.backup.archive_world import Endpoints, World, settle
 
@@ -98,6 +100,6 @@ def test_a_drill_that_kills_the_process_is_a_failure_and_is_not_repeated_at_once
 def test_the_scratch_directory_of_a_killed_drill_is_deleted(world):
     stale = world.folder / "raftkv-drill-stale"
     stale.mkdir()
-    (stale / "locked").touch()
+    (stale / MARKER).write_bytes(Path("/proc/sys/kernel/random/boot_id").read_bytes())
     run(*new_drill(world))
     assert not stale.exists()

@@ -75,7 +75,7 @@ def test_a_last_snapshot_that_is_not_the_last_is_refused(
     flags = ["--user=root:pw", "--endpoints", one.members[0].endpoint]
     assert run("save", old, *flags).returncode == 0
     client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
-    monkeypatch.setattr(save, "fetch", lambda _remote, part, _alone: copyfile(old, part))
+    monkeypatch.setattr(save, "fetch", lambda _remote, part, _alone: copyfile(old, part) and save.Origin("", 1, True))
     assert save.save_main([str(path), "--stop-writes", *flags]) == 1
     assert "list another member first" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == [old]
@@ -125,12 +125,12 @@ def test_one_that_has_lost_the_others_is_asked_last(
 ) -> None:
     asked = []
 
-    def fetch(_remote: object, part: Path, alone: bool) -> bool:
+    def fetch(_remote: object, part: Path, alone: bool) -> save.Origin:
         asked.append(alone)
         if len(asked) == 1:
             raise save.NoQuorumError
         copyfile(old, part)
-        return not alone
+        return save.Origin(endpoint, 1, not alone)
 
     old, endpoint = tmp_path / "old.db", one.members[0].endpoint
     assert run("save", old, "--user=root:pw", "--endpoints", endpoint).returncode == 0

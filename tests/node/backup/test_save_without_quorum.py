@@ -70,7 +70,7 @@ def test_the_survivor_that_has_applied_the_most_is_saved_and_a_later_whole_save_
         if asked[-1] in applied and not alone:
             raise save.NoQuorumError(applied[asked[-1]])
         part.write_bytes((saved[0] / "whole.db").read_bytes())
-        return not alone
+        return save.Origin(remote.endpoint, 1, not alone)
 
     monkeypatch.setattr(save, "fetch", fetch)
     assert main(["save", str(path), "--endpoints=a:1,b:1,c:1"]) == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import signal
 import sys
 import threading
@@ -12,12 +13,11 @@ from functools import partial
 from time import time
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient
-from raftkv_node.backup.storage import NotStored, StorageError, open_storage
-from raftkv_node.config import EXIT_USAGE
+from raftkv_node.backup.command import EXIT_FAILED, run_command
+from raftkv_node.backup.storage import NotStored, open_storage
 from raftkv_node.remote import flags
-from raftkv_node.remote.client import Access, RemoteError, connect, system_ca_file
+from raftkv_node.remote.connection import access_from
 from raftkv_node.util.listen import listen_address
-from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.units import parse_duration
 from raftkv_node.util.usage import add_json
 
@@ -54,9 +54,8 @@ def make_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("place", metavar="TO", help="a directory, or s3://BUCKET/PREFIX (docs/reference/storage.md)")
     flags.add_endpoints(parser)
-    flags.add_tls(parser)
+    flags.add_credentials(parser)
     flags.add_admin_token(parser, "--token-file")
-    flags.add_root_user(parser)
     parser.add_argument("--every", type=_seconds, default=5.0, help="how often new entries are stored (default 5s)")
     parser.add_argument(
         "--snapshot-every", type=_seconds, default=86400.0, help="how often a snapshot is taken (default 1d)"
@@ -80,52 +79,29 @@ def make_parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str]) -> int:
     """Runs ``raftkv archive ARGUMENTS`` and returns the exit code."""
     if arguments[:1] == ["status"]:
-        return _status(arguments[1:])
-    parser = make_parser()
-    try:
-        args = parser.parse_args(arguments)
-        endpoints, secure = flags.parse_endpoints(args.endpoints)
-        _check_login(args)
-    except SystemExit as end:
-        return EXIT_USAGE if end.code else 0
-    except ValueError as error:
-        print(f"raftkv archive: {error}", file=sys.stderr)
-        return EXIT_USAGE
-    urls = tuple(f"https://{endpoint}" if secure else str(endpoint) for endpoint in endpoints)
+        return run_command(status_parser(), arguments[1:], _status)
+    return run_command(make_parser(), arguments, _archive, EXIT_FAILED)
+
+
+def _archive(args: argparse.Namespace) -> None:
+    if args.password_file is not None and not (args.user and os.access(args.password_file, os.R_OK)):
+        raise ValueError(f"--password-file requires --user, and {args.password_file} must be readable")
+    access = access_from(args, one_scheme=True, tls_port=flags.DEFAULT_PORT)
     plan = Plan(args.every, args.snapshot_every, args.keep, args.keep_snapshots)
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
-    try:
-        tls = args.cacert or (system_ca_file() if secure else None), args.cert, args.key
-        access = Access("the cluster", urls, *tls, args.user, args.password_file or "", args.token_file)
-        # An unreadable certificate is fatal at startup. Later, the error is retried.
-        connect(urls[0], *tls).close()
-        log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
-        storage = open_storage(args.place)
-        archiver = Archiver(ClusterClient(access), storage, plan, log)
-        archiver.progress.drill_every_seconds = args.drill_every
-        drill = Drill(ClusterClient(access), storage, archiver.progress, log, archiver.report_damage)
-        if args.listen is not None:
-            serve(archiver.progress, *args.listen)
-        if args.drill_every:
-            threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
-        archiver.run(stop)
-        drill.close()
-    except (StorageError, RemoteError, OSError) as error:
-        print(f"raftkv archive: {error}", file=sys.stderr)
-        return error.exit_code if isinstance(error, StorageError) else 1
-    return 0
-
-
-def _check_login(args: argparse.Namespace) -> None:
-    if bool(args.user) != (args.password_file is not None):
-        raise ValueError("--user and --password-file must be set together")
-    if args.password_file is not None:
-        try:
-            read_password(args.password_file)
-        except OSError as error:
-            raise ValueError(f"--password-file: {error}") from error
+    log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
+    storage = open_storage(args.place)
+    archiver = Archiver(ClusterClient(access), storage, plan, log)
+    archiver.progress.drill_every_seconds = args.drill_every
+    drill = Drill(ClusterClient(access), storage, archiver.progress, log, archiver.report_damage)
+    if args.listen is not None:
+        serve(archiver.progress, *args.listen)
+    if args.drill_every:
+        threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
+    archiver.run(stop)
+    drill.close()
 
 
 def status_parser() -> argparse.ArgumentParser:
@@ -138,20 +114,13 @@ def status_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _status(arguments: Sequence[str]) -> int:
+def _status(args: argparse.Namespace) -> int:
     """Runs ``raftkv archive status``, which prints the restorable ranges, and returns the exit code."""
-    try:
-        args = status_parser().parse_args(arguments)
-    except SystemExit as end:
-        return EXIT_USAGE if end.code else 0
     try:
         found = catalogue.read(open_storage(args.place))
     except NotStored:
         print(f"raftkv archive status: {args.place} is not an archive", file=sys.stderr)
-        return 1
-    except StorageError as error:
-        print(f"raftkv archive status: {error}", file=sys.stderr)
-        return error.exit_code
+        return EXIT_FAILED
     newest = found.newest()
     if args.json:
         document = {

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict, fields, replace
-from pathlib import Path
 from typing import Final
 
 import lmdb
 
-from raftkv_node.adr import LogError
 from raftkv_node.adr.files import decode_document, encode_document
-from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.backup.verify import verify
 from raftkv_node.store import StoreCorrupt, StoreError
+from raftkv_node.util.scratch import scratch_directory
 
 from . import catalogue
 from .catalogue import Base, Catalogue
@@ -35,7 +30,6 @@ _CLUSTER_ATTEMPTS: Final = 3
 """A compaction can overtake the archive's newest revision for a few seconds."""
 _CLUSTER_RETRY_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.5
-_SCRATCH_PREFIX: Final = "raftkv-drill-"
 _INTERRUPTED: Final = "the archiver was killed during the drill: check its memory limit and the free space in TMPDIR"
 
 
@@ -56,7 +50,7 @@ def compare(storage: Storage, found: Catalogue, members: ClusterClient) -> int:
         raise StorageError(f"{storage.place} has no snapshot")
     live = members.hash(chain.revision)
     try:
-        with _scratch() as scratch, restored(storage, Point(), scratch, found) as state:
+        with scratch_directory("drill") as scratch, restored(storage, Point(), scratch, found) as state:
             if state.compact_revision > max(live.compact_revision, 0):
                 raise ClusterError("the cluster was compacted during the comparison")
             contents = verify(state, scratch, (chain.revision, live.compact_revision))
@@ -69,22 +63,6 @@ def compare(storage: Storage, found: Catalogue, members: ClusterClient) -> int:
             f"at revision {chain.revision} the restored archive has hash {contents.hash}, the cluster {live.hash}"
         )
     return chain.revision
-
-
-@contextmanager
-def _scratch() -> Iterator[Path]:
-    """Yields a locked temporary directory, after deleting those that killed drills left behind."""
-    for stale in Path(tempfile.gettempdir()).glob(f"{_SCRATCH_PREFIX}*/locked"):
-        with suppress(OSError, LogError):
-            os.close(lock(stale.parent, "directory"))
-            shutil.rmtree(stale.parent)
-    with tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX) as name:
-        held = lock(Path(name), "directory")
-        try:
-            (Path(name) / "locked").touch()
-            yield Path(name)
-        finally:
-            os.close(held)
 
 
 class Drill:

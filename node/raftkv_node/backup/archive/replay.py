@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import itertools
 import shutil
-import tempfile
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -26,15 +25,16 @@ from typing import Any, Final
 
 from raftkv_node import raft
 from raftkv_node.adr.errors import Newer as NewerRelease
+from raftkv_node.backup.databases import map_bytes, open_store
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import Store, StoreError, StoreUnusable, commands
-from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
 from raftkv_node.store.backend.environment import read_commit
 from raftkv_node.store.backend.schema import QUOTAS_KEY
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
+from raftkv_node.util.scratch import scratch_directory
 
 from . import catalogue
 from .anchors import Position, base_position, decode_segment
@@ -132,8 +132,8 @@ def restored(
     The directory is created under `scratch`, which defaults to the system's temporary directory. `found` is an earlier
     listing to restore from, as long as its files exist. Raises `PointNotCovered`, `Damaged` or another `StorageError`.
     """
-    with tempfile.TemporaryDirectory(prefix="raftkv-restore-", dir=scratch) as temporary:
-        yield _restore_with_retries(storage, point, Path(temporary) / "backend", found)
+    with scratch_directory("restore", scratch) as temporary:
+        yield _restore_with_retries(storage, point, temporary / "backend", found)
 
 
 def _restore_with_retries(storage: Storage, point: Point, directory: Path, found: Catalogue | None) -> PastState:
@@ -219,7 +219,7 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, dire
     tail = _fetch_tail(storage, chain.segments)
     labelled = deque(segment for segment in chain.segments if segment.revision)
     _load_base(storage, found.cluster_id, chain.base, directory)
-    store = Store.open(directory, quota_backend_bytes=-1)
+    store = open_store(directory)
     try:
         store.set_durable_index(store.applied_index)
         reached = 0 < point.revision <= store.revision
@@ -269,7 +269,7 @@ def _converted(what: str, error: StoreError) -> StorageError:
 
 
 def _load_base(storage: Storage, cluster_id: int, base: Base, directory: Path) -> None:
-    sink = SnapshotSink(directory, cluster_id, UNLIMITED_QUOTA_BYTES)
+    sink = SnapshotSink(directory, cluster_id, map_bytes())
     try:
         storage.get(base.name, _SinkFile(sink))  # type: ignore[arg-type]  # only written to, in order
         if not sink.complete:

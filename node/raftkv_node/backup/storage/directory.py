@@ -15,6 +15,7 @@ from typing import BinaryIO
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError, Stored
+from raftkv_node.util.scratch import scratch_directory
 
 _UNFINISHED = ".unfinished-"
 """Name prefix of files that are still being written. Listings omit them."""
@@ -44,6 +45,21 @@ class DirectoryStorage(Storage):
                 Path(partial).unlink(missing_ok=True)
                 raise
             _FILES.sync_folder(path.parent)
+
+    @contextmanager
+    def staged(self, name: str) -> Iterator[Path]:
+        """Stages the file next to its destination, so that it needs no space in `TMPDIR` and is not copied."""
+        path = self._path(name)
+        if path.exists() and not path.is_file():
+            raise StorageError(f"{path} is a directory or a device; specify the name of a file")
+        make_folder(path.parent)
+        with scratch_directory("save", path.parent) as directory:
+            part = directory / f"{_UNFINISHED}snapshot"
+            yield part
+            with part.open("rb") as file:
+                _FILES.fsync(file.fileno())
+            _FILES.rename(part, path)
+        _FILES.sync_folder(path.parent)
 
     def get(self, name: str, target: BinaryIO) -> None:
         path = self._path(name)
@@ -93,7 +109,7 @@ def _walk(directory: Path, before: str, prefix: str) -> Iterator[Stored]:
         return
     for entry in entries:
         name = before + entry.name
-        if entry.name.startswith(_UNFINISHED):
+        if entry.name.startswith(_UNFINISHED) or (entry.name.startswith("raftkv-save-") and entry.is_dir()):
             continue
         try:
             found = entry.stat()

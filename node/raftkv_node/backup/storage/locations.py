@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-import tempfile
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 from raftkv_node.backup.storage.directory import DirectoryStorage
 from raftkv_node.backup.storage.storage import Storage, StorageError
 from raftkv_node.config import EXIT_USAGE
+from raftkv_node.util.scratch import scratch_directory
 
 S3 = "s3://"
 
@@ -23,7 +24,14 @@ class InvalidLocation(StorageError):
 
 
 def is_remote(place: str) -> bool:
-    """Returns whether the location is an S3 URL rather than a local path."""
+    """Returns whether the location is an S3 URL rather than a local path.
+
+    Raises `InvalidLocation` for credentials in the URL, which would appear in messages and in `ps`.
+    """
+    if place.startswith(S3) and re.search(r"^s3://[^/]*(:.*)?@|\?.*@|[?&][\w-]*(?i:secret|password|token)", place):
+        raise InvalidLocation(
+            "an S3 URL must not contain credentials; provide them as for the AWS CLI, for example in AWS_ACCESS_KEY_ID"
+        )
     return place.startswith(S3)
 
 
@@ -37,11 +45,6 @@ def open_storage(place: str) -> Storage:
         from raftkv_node.backup.storage.s3 import S3Storage, options
 
         parts = urlsplit(place)
-        if "@" in place:  # credentials in the URL would appear in messages and in `ps`
-            raise InvalidLocation(
-                "an S3 URL must not contain credentials; provide them as for the AWS CLI, for example in "
-                "AWS_ACCESS_KEY_ID"
-            )
         try:
             s3_options = options(dict(parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))))
         except ValueError as error:
@@ -49,12 +52,18 @@ def open_storage(place: str) -> Storage:
         if not parts.netloc or parts.fragment:
             raise InvalidLocation(f"{place} is not s3://BUCKET/PREFIX?OPTION=VALUE")
         return S3Storage(parts.netloc, parts.path.strip("/"), s3_options)
-    if "://" in place and not place.startswith("file://"):
-        raise InvalidLocation(f"{place}: the location must be a directory or s3://BUCKET/PREFIX")
-    return DirectoryStorage(_local(place))
+    return DirectoryStorage(local_path(place))
 
 
-def _local(place: str) -> Path:
+def local_path(place: str) -> Path:
+    """Returns the path of a location that is not in S3. Raises `InvalidLocation` for a URL other than `file://`."""
+    if (url := re.match(r"\s*[A-Za-z][\w+.-]*:/+", place)) and not place.startswith("file://"):
+        raise InvalidLocation(
+            f"{url[0]!r} is not supported: the location must be a directory or s3://BUCKET/PREFIX, or a file in one"
+        )
+    if place == "-":
+        raise InvalidLocation("standard input and output are not supported; specify a path")
+    place = re.sub(r"^file://localhost/", "/", place)
     path = Path(place.removeprefix("file://"))
     if not place.removeprefix("file://"):
         raise InvalidLocation(f"{place!r} is not a path to a file or directory")
@@ -69,10 +78,10 @@ def split_file(place: str) -> tuple[str, str]:
         if not slash or not name:
             raise InvalidLocation(f"{place} has no file name; use s3://BUCKET/PATH/FILE")
         return f"{S3}{directory}{mark}{query}", name
-    local = _local(place)
+    local = local_path(place)
     if local.name in ("", ".."):
         raise InvalidLocation(f"{place} has no file name")
-    return str(local.parent), local.name
+    return f"./{local.parent}" if place.startswith("./") else str(local.parent), local.name
 
 
 def check_file(place: str) -> None:
@@ -106,12 +115,12 @@ def downloaded(place: str, scratch: Path | None = None) -> Iterator[Path]:
     directory is created under `scratch`, which defaults to the system's temporary directory.
     """
     if not is_remote(place):
-        yield _local(place)
+        yield local_path(place)
         return
     directory, name = split_file(place)
     storage = open_storage(directory)
-    with tempfile.TemporaryDirectory(prefix="raftkv-", dir=scratch) as temporary:
-        path = Path(temporary) / name
+    with scratch_directory("download", scratch) as temporary:
+        path = temporary / name
         with path.open("wb") as target:
             storage.get(name, target)
         yield path

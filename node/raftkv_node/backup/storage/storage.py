@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from contextlib import contextmanager
 from io import BytesIO
+from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from raftkv_node.adr.errors import EXIT_UNUSABLE
+from raftkv_node.util.scratch import scratch_directory
 
 
 class StorageError(Exception):
@@ -67,6 +70,15 @@ class Storage(ABC):
     def clear(self, older_than_seconds: float) -> None:
         """Deletes the remains of interrupted uploads that are older than `older_than_seconds`, and so no longer
         active."""
+
+    @contextmanager
+    def staged(self, name: str) -> Iterator[Path]:
+        """Yields a local path at which to write and check a file, and stores it as `name` unless the block raises."""
+        with scratch_directory("save") as directory:
+            path = directory / "snapshot.db"
+            yield path
+            with path.open("rb") as source:
+                self.put(name, source, path.stat().st_size)
 
     def put_bytes(self, name: str, data: bytes) -> None:
         """Stores `data` as the file `name`. Intended for small files."""

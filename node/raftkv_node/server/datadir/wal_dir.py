@@ -34,9 +34,13 @@ def resolve(settings: Settings, config: NodeConfig) -> NodeConfig:
 
 def create(config: NodeConfig) -> None:
     """Create the directory and the link to it. Requires a configuration from `resolve`. Raises OSError."""
-    wal_dir, link = config.wal_dir, config.data_dir / SEGMENT_DIRECTORY
-    if wal_dir is None:
-        return
+    if config.wal_dir is not None:
+        create_linked(config.data_dir, config.wal_dir)
+
+
+def create_linked(data_dir: Path, wal_dir: Path) -> None:
+    """Create `wal_dir`, and link to it unless ``wal`` in the data directory holds files. Raises OSError."""
+    link = data_dir / SEGMENT_DIRECTORY
     for directory in reversed([path for path in (wal_dir, *wal_dir.parents) if not path.is_dir()]):
         make_directory(Files(), directory)
     if _same_path(link, wal_dir) or _same_path(link, wal_dir.parent):

@@ -1,0 +1,89 @@
+"""Runs a command that works with clusters or backups, and converts its errors into one line and an exit code."""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from threading import current_thread, main_thread
+from typing import Final
+
+import grpc
+import lmdb
+
+from raftkv_node.adr import EXIT_UNUSABLE, LogError, os_errors
+from raftkv_node.backup.errors import Kind, SnapshotFileError
+from raftkv_node.backup.storage import StorageError
+from raftkv_node.config import EXIT_USAGE, ConfigError
+from raftkv_node.remote.client import RemoteError
+from raftkv_node.remote.failures import explain
+from raftkv_node.server.datadir.identity import IdentityError
+from raftkv_node.store import StoreCorrupt, StoreError
+from raftkv_node.util.usage import print_error
+
+EXIT_FAILED: Final = 1
+
+
+def run_command(
+    parser: argparse.ArgumentParser,
+    arguments: Sequence[str],
+    run: Callable[[argparse.Namespace], int | None],
+    unusable_code: int = EXIT_UNUSABLE,
+) -> int:
+    """Parses the arguments, calls `run`, and returns the exit code.
+
+    `unusable_code` is the exit code for a local file that cannot be read or written.
+    """
+    try:
+        args = parser.parse_args(list(_normalize_switches(parser, arguments)))
+    except SystemExit as end:
+        return EXIT_USAGE if end.code else 0
+    try:
+        with _exit_on_signals():
+            return run(args) or 0
+    except (SnapshotFileError, LogError, IdentityError, StorageError, RemoteError) as error:
+        text, code = str(error), error.exit_code
+    except grpc.RpcError as error:
+        text, code = explain(error), EXIT_FAILED
+    except (ConfigError, ValueError) as error:
+        text, code = str(error), EXIT_USAGE
+    except StoreCorrupt as error:
+        name = getattr(args, "file", "the backup")
+        text, code = f"{name} is complete, but its data cannot be restored: {error}", Kind.CHANGED.value
+    except BrokenPipeError:
+        raise  # the reader of standard output has exited
+    except OSError as error:
+        is_file_error = error.filename or os_errors.is_repairable(error)
+        text, code = os_errors.describe_error(error) if is_file_error else str(error), unusable_code
+    except (lmdb.Error, StoreError) as error:
+        text, code = f"the database cannot be written: {error}", unusable_code
+    print_error(f"{parser.prog}: {text}")
+    return code
+
+
+def _normalize_switches(parser: argparse.ArgumentParser, arguments: Sequence[str]) -> Iterator[str]:
+    """Rewrites Go-style boolean flags, such as ``--mark-compacted=true``, into the form that argparse accepts."""
+    switches = {name for action in parser._actions if action.const is True for name in action.option_strings}
+    for argument in arguments:
+        name, _, value = argument.partition("=")
+        if name not in switches or value not in ("true", "false"):
+            yield argument
+        elif value == "true":
+            yield name
+
+
+@contextmanager
+def _exit_on_signals() -> Iterator[None]:
+    """Makes SIGTERM and SIGHUP raise `SystemExit`, so that temporary files are deleted. Ignored signals stay so."""
+    before = {
+        number: signal.signal(number, lambda received, _frame: sys.exit(128 + received))
+        for number in (signal.SIGTERM, signal.SIGHUP)
+        if current_thread() is main_thread() and signal.getsignal(number) != signal.SIG_IGN
+    }
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)

@@ -1,0 +1,51 @@
+"""Temporary directories for commands. A command deletes only directories that this module has created."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+MARKER: Final = ".raftkv-scratch"
+"""The file that identifies a scratch directory. It holds the host's boot ID, and is locked while in use."""
+FOREIGN_AGE_SECONDS: Final = 86_400
+"""Minimum age for deleting the directory of another host or boot. A shared volume may not show other hosts' locks."""
+
+
+@contextmanager
+def scratch_directory(purpose: str, parent: Path | None = None) -> Iterator[Path]:
+    """Yields a new private directory under `parent`, which defaults to `TMPDIR`, and deletes it on exit.
+
+    The scratch directories that killed commands have left under `parent` are deleted first.
+    """
+    delete_abandoned(parent or Path(tempfile.gettempdir()))
+    with (
+        tempfile.TemporaryDirectory(prefix=f"raftkv-{purpose}-", dir=parent, ignore_cleanup_errors=True) as name,
+        Path(name, MARKER).open("xb", buffering=0) as marker,
+    ):
+        with suppress(OSError):  # On a file system without locks, the directory never counts as abandoned.
+            fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            marker.write(_boot_id())
+        yield Path(name)
+
+
+def delete_abandoned(parent: Path) -> None:
+    """Deletes this user's scratch directories under `parent` that no process uses."""
+    for directory in parent.glob("raftkv-*"):
+        with suppress(OSError):
+            if directory.lstat().st_uid == os.geteuid():
+                with (directory / MARKER).open("r+b") as marker:
+                    fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    is_local = marker.read() == _boot_id()
+                if is_local or time.time() - directory.stat().st_mtime > FOREIGN_AGE_SECONDS:
+                    shutil.rmtree(directory)
+
+
+def _boot_id() -> bytes:
+    return Path("/proc/sys/kernel/random/boot_id").read_bytes()
