@@ -232,6 +232,8 @@ class Model:
             old = self.open.pop(key)
             if request.prev_kv:
                 response.prev_kvs.add().CopyFrom(old)
+            if old.mod_revision > self.revision:
+                old = next(before for _, changed, before in self.open_changes if changed.key == key)
             self.open_changes.append(("delete", KeyValue(key=key, mod_revision=self.revision + 1), old))
         response.header.revision = self.revision + bool(self.open_changes)
         return response

@@ -129,6 +129,9 @@ class Mvcc:
         self.collect_prev = False
         self.events: list[RevisionEvents] = []
         self._open_events: list[Event] = []
+        self._indexed_events = 0
+        self._prev_by_key: dict[bytes, bytes | None] = {}
+        """The previous record in each key's first event among the first `_indexed_events` of `_open_events`."""
         self._skipped: SkippedRevision | None = None
         """Set while the events of the open revision are discarded."""
         self.skipped: SkippedRevision | None = None
@@ -176,6 +179,8 @@ class Mvcc:
         if self.sub:
             self.sub = 0
             self.revision = self.main
+            if self._prev_by_key:
+                self._prev_by_key, self._indexed_events = {}, 0
             if self._skipped is not None:
                 self._skipped.include(self._open_events)
                 self.skipped, self._skipped, self._open_events = self._skipped, None, []
@@ -227,9 +232,21 @@ class Mvcc:
         self.prev_bytes += len(found)
         return found
 
+    def _record_before_revision(self, key: bytes) -> bytes | None:
+        """Returns the previous record for a further event of a key that the open revision has already changed.
+
+        As in etcd, and in events from the history, that is the record before the whole revision.
+        """
+        for event in self._open_events[self._indexed_events :]:
+            self._prev_by_key.setdefault(event.key, event.prev)
+        self._indexed_events = len(self._open_events)
+        return self._prev_by_key.get(key)
+
     def _deletion_event(self, key: bytes, data: bytes) -> Event:
         """Builds the watch event for a deletion. Call it before updating the index."""
         entry = self.index.entries.get(key) if self.collect_prev else None
+        if entry is not None and entry.main == self.main:
+            return Event(key, data, True, False, self._record_before_revision(key))
         prev = self._previous_record(entry.record, entry.rid) if entry is not None and entry.version else None
         return Event(key, data, True, False, prev)
 

@@ -501,3 +501,16 @@ def test_a_slice_under_way_keeps_its_history(watching: Watching, stream: WatchSt
     assert told == [(3, b"0"), (4, b"1"), (5, b"2"), (6, b"3"), (7, b"4")]
     watching.driver.sweep()
     assert not watching.driver.store.compacting
+
+
+@pytest.mark.parametrize("old_value", [b"old", b""])
+def test_prev_kv_of_a_key_that_changes_twice_in_a_revision_precedes_the_revision(watching, stream, old_value):
+    watching.put(b"a" if old_value else b"other", old_value)
+    create(stream, b"a", prev_kv=True)
+    changes = [{"request_put": {"key": b"a", "value": b"new"}}, {"request_delete_range": {"key": b"a"}}]
+    watching.apply(rpc_pb2.TxnRequest(success=[{"request_txn": {"success": [change]}} for change in changes]))
+    create(stream, b"a", prev_kv=True, start_revision=3)
+    watching.catch_up()
+    live, replayed = (list(response.events) for response in watching.take(stream) if response.events)
+    assert live == replayed
+    assert [(event.type, event.prev_kv.value) for event in live] == [(Event.PUT, old_value), (Event.DELETE, old_value)]
