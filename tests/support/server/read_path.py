@@ -85,10 +85,11 @@ class Server:
     def put(self, key: bytes, value: bytes) -> None:
         self.apply(commands.PUT, rpc_pb2.PutRequest(key=key, value=value))
 
-    def send(self, first_id: int, request: Any, calls: int = 1) -> None:
+    def send(self, first_id: int, request: Any, calls: int = 1, current_user_of: Any = None) -> None:
         """Queues reads with consecutive call IDs, as if their read index were applied."""
         method = Method.RANGE if isinstance(request, rpc_pb2.RangeRequest) else Method.TXN
         batch = Calls(method, list(range(first_id, first_id + calls)), [request.SerializeToString()] * calls, 0.0)
+        batch.current_user_of = current_user_of
         self.reads.add(batch, [(call_id, request) for call_id in batch.call_ids], None)
 
     def cancel(self, call_ids: set[int]) -> None:

@@ -8,6 +8,9 @@ from typing import final
 from raftkv_node import _engine
 from raftkv_node.server.fairness.queues import Waiting
 
+CurrentUser = Callable[[int], str] | None
+"""Identifies a call ID's user again after a wait. Raises `EtcdError` if its token is no longer valid."""
+
 
 @final
 class Calls(Waiting):
@@ -29,8 +32,7 @@ class Calls(Waiting):
         """None if no call has metadata."""
         self.user = user
         """The user of all calls. Empty before the auth gate, and for anonymous calls."""
-        self.current_user_of: Callable[[int], str] | None = None
-        """Identifies a call ID's user again after a wait. Raises `EtcdError` if its token is no longer valid."""
+        self.current_user_of: CurrentUser = None
         self.has_caught_up = False
         """Whether this member has applied everything that was committed when the calls arrived."""
         self.is_paced = False

@@ -207,17 +207,21 @@ class AuthGate:
     def _current_user_of(self, calls: Calls, user: str) -> Callable[[int], str]:
         """Returns a function that gives a call's user at the time when the call is answered.
 
-        If users or roles have changed since the call arrived, the function checks the token again. It raises
-        `EtcdError` if the token is no longer valid.
+        If users or roles have changed since the call arrived, or time has passed, the function checks the token again.
+        It raises `EtcdError` if the token is no longer valid.
         """
         accounts = self._member.store.accounts
-        revision = accounts.revision
+        revision, now = accounts.revision, accounts.sessions.now
         method, call_ids, metadata = calls.method, calls.call_ids, calls.metadata  # `calls` itself would form a cycle
+        metadata_by_call: dict[int, _engine.Metadata] = {}
 
         def current_user(call_id: int) -> str:
-            if accounts.revision == revision and accounts is self._member.store.accounts:
+            is_unchanged = accounts.revision == revision and accounts.sessions.now == now
+            if is_unchanged and accounts is self._member.store.accounts:
                 return user
-            return self._identify(method, metadata[call_ids.index(call_id)] if metadata else None)
+            if metadata and not metadata_by_call:
+                metadata_by_call.update(zip(call_ids, metadata, strict=True))
+            return self._identify(method, metadata_by_call.get(call_id))
 
         return current_user
 

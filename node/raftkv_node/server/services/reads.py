@@ -144,13 +144,13 @@ class ReadService:
                 is_large = len(result) > SMALL_RESPONSE_BYTES
                 if is_large or request.range_end:  # A single range can take as long as a slice of keys.
                     has_time = monotonic() < range_deadline
-                if not (is_large and workers.divert(call_id, request, user)):
+                if not (is_large and workers.divert(call_id, request, user, calls.current_user_of)):
                     ids.append(call_id)
                     messages.append(result)
             elif not isinstance(result, Entry):
-                workers.submit(calls.method, call_id, result, request, user)
+                workers.submit(calls.method, call_id, result, request, user, calls.current_user_of)
             elif store.mvcc.index.live_bytes(result) > SMALL_RESPONSE_BYTES:
-                workers.submit(calls.method, call_id, store.start_keys([result]), request, user)
+                workers.submit(calls.method, call_id, store.start_keys([result]), request, user, calls.current_user_of)
             else:
                 if user != self._cold_user or len(self._cold_ids) >= KEYS_PER_JOB:
                     self._submit_keys()

@@ -19,6 +19,7 @@ from typing import Final
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.batch import CurrentUser
 from raftkv_node.server.fairness.clients import MEMORY, Client
 from raftkv_node.server.fairness.jobs import CLIENT_THREADS, ClientJobs
 from raftkv_node.server.fairness.queues import FairQueue, Waiting
@@ -59,6 +60,7 @@ class _Read(Waiting):
         super().__init__([call_id])
         self.method, self.call_id, self.cold, self.request, self.user = method, call_id, cold, request, user
         self.request_bytes = 0 if request is None else request.ByteSize()
+        self.current_user_of: CurrentUser = None
 
 
 class WorkerReads:
@@ -113,17 +115,25 @@ class WorkerReads:
         runs = self._jobs.clients.runs(call_ids, user)
         self._jobs.submit(runs[0][0] if len(runs) == 1 else 0, job, call_ids, fail=fail)
 
-    def submit(self, method: int, call_id: int, cold: ColdRead, request: ReadRequest = None, user: str = "") -> None:
+    def submit(
+        self,
+        method: int,
+        call_id: int,
+        cold: ColdRead,
+        request: ReadRequest = None,
+        user: str = "",
+        current_user_of: CurrentUser = None,
+    ) -> None:
         """Hands a range, a large value, a transaction or the response to a write to a worker."""
         read = _Read(method, call_id, cold, request, user)
-        read.client = self._jobs.clients.of(call_id, user)
+        read.client, read.current_user_of = self._jobs.clients.of(call_id, user), current_user_of
         self._open[call_id] = cold
         self._jobs.clients.metrics.stage_times.keep(call_id)
         self._start(read, self._run_shared)
 
-    def divert(self, call_id: int, request: rpc_pb2.RangeRequest, user: str) -> bool:
+    def divert(self, call_id: int, request: rpc_pb2.RangeRequest, user: str, current_user_of: CurrentUser) -> bool:
         """Answers a large cached range in parts if too much is unread. Returns True if it does."""
-        return self.unread.is_congested(call_id, user) and self._chunked.add(call_id, request, user)
+        return self.unread.is_congested(call_id, user) and self._chunked.add(call_id, request, user, current_user_of)
 
     def cancel(self, call_id: int) -> None:
         """Stops the read of a call that its client has cancelled, even if a worker is running it."""
@@ -177,7 +187,9 @@ class WorkerReads:
         call_id, request = read.call_id, read.request
         if call_id in self._jobs.queues.cancelled:
             self._fail(read, REQUEST_CANCELED)
-        elif isinstance(request, rpc_pb2.RangeRequest) and self._chunked.add(call_id, request, read.user):
+        elif isinstance(request, rpc_pb2.RangeRequest) and self._chunked.add(
+            call_id, request, read.user, read.current_user_of
+        ):
             self._close(read)
         else:
             read.received_at = self._clock()

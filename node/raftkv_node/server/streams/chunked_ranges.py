@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.fairness.batch import CurrentUser
 from raftkv_node.server.fairness.clients import MEMORY
 from raftkv_node.server.streams.range_streams import STALL_SECONDS, RangeSender, Stream
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES
@@ -31,11 +32,14 @@ class ChunkedRanges(RangeSender):
 
     method, queue_name, slots = Method.RANGE, MEMORY, MAX_CHUNKED_RESPONSES
 
-    def add(self, call_id: int, request: rpc_pb2.RangeRequest, user: str = "") -> bool:
+    def add(
+        self, call_id: int, request: rpc_pb2.RangeRequest, user: str = "", current_user_of: CurrentUser = None
+    ) -> bool:
         """Answers a call in parts, from the state at which it gets a slot. Returns False if that is impossible."""
         if call_id < 0 or needs_all(request):
             return False
         stream = Stream(call_id, self._jobs.clients.of(call_id, user), self._clock())
+        stream.current_user_of = current_user_of
         self._register(call_id, stream, needs_leader=False)
         self._enqueue(stream, request, None)
         if call_id in self._served:  # Otherwise the queue counts it.
@@ -52,7 +56,7 @@ class ChunkedRanges(RangeSender):
         super().advance()
 
     def _user_of(self, stream: Stream) -> str:
-        return stream.client if isinstance(stream.client, str) else ""
+        return "" if stream.current_user_of is None else stream.current_user_of(stream.call_id)
 
     def _send_chunk(self, stream: Stream, pieces: RangePieces, message: bytes) -> int:
         if stream.has_sent:

@@ -20,6 +20,7 @@ from raftkv_node.api.kv import admit_range_stream
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
+from raftkv_node.server.fairness.batch import CurrentUser
 from raftkv_node.server.fairness.clients import Client
 from raftkv_node.server.fairness.jobs import ClientJobs
 from raftkv_node.server.fairness.queues import FairQueue, Waiting
@@ -69,6 +70,8 @@ class Stream(Waiting):
         self.call_id, self.client = call_id, client
         self.token = token
         """Hash of the auth token with which the stream was opened. Empty if there was none."""
+        self.current_user_of: CurrentUser = None
+        """Set for a unary call, which has no `token`."""
         self.started_at = self.progressed_at = now
         """Times at which the stream got its slot, and at which its client last read enough to get another chunk."""
         self.has_request = self.has_sent = False

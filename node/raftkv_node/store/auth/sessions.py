@@ -60,11 +60,11 @@ def revision_of(proof: bytes) -> int:
 class Sessions:
     """The login sessions by token hash, ordered from least to most recently used."""
 
-    __slots__ = ("_by_hash", "_now")
+    __slots__ = ("_by_hash", "now")
 
     def __init__(self) -> None:
         self._by_hash: dict[bytes, Session] = {}
-        self._now = 0.0
+        self.now = 0.0
         """The time of the last `tick`, or 0 before the first. Sessions created before then start at that first tick."""
 
     def __len__(self) -> int:
@@ -74,20 +74,20 @@ class Sessions:
         """Creates a session for `user` under the token hash `hashed`."""
         if len(self._by_hash) >= MAX_SESSIONS:
             del self._by_hash[next(iter(self._by_hash))]
-        self._by_hash[hashed] = Session(user, self._now)
+        self._by_hash[hashed] = Session(user, self.now)
 
     def user_of(self, hashed: bytes) -> str:
         """Returns the user of a token hash or proof, or "" if it is invalid. Resets the session's idle time."""
         session = self._by_hash.pop(hashed, None)
         if session is None:
             return self._verified_user(hashed) if len(hashed) > _PROOF.size else ""
-        session.last_used = self._now
+        session.last_used = self.now
         self._by_hash[hashed] = session
         return session.user
 
     def _verified_user(self, proof: bytes) -> str:
         expires_at: float = _PROOF.unpack_from(proof)[1]
-        return proof[_PROOF.size :].decode(errors="replace") if expires_at > self._now else ""
+        return proof[_PROOF.size :].decode(errors="replace") if expires_at > self.now else ""
 
     def end(self, user: str) -> None:
         """Invalidates all sessions of `user`."""
@@ -97,7 +97,7 @@ class Sessions:
     def clear(self) -> None:
         """Invalidates all sessions."""
         self._by_hash.clear()
-        self._now = 0.0
+        self.now = 0.0
 
     def items(self) -> list[tuple[bytes, str]]:
         """Returns (token hash, user) for every session."""
@@ -105,10 +105,10 @@ class Sessions:
 
     def tick(self, now: float, idle_seconds: float) -> None:
         """Sets the current time, and expires sessions that have been idle for `idle_seconds`."""
-        if not self._now:
+        if not self.now:
             for session in self._by_hash.values():
                 session.last_used = now
-        self._now = now
+        self.now = now
         while self._by_hash:
             hashed = next(iter(self._by_hash))
             if now - self._by_hash[hashed].last_used < idle_seconds:

@@ -44,10 +44,11 @@ def test_a_call_goes_on_with_its_own_token_when_one_before_it_is_refused(
 
 
 @pytest.mark.interpreted("a stand-in for the member")
-def test_a_read_that_has_waited_for_the_quorum_is_that_of_whose_token_it_is_now() -> None:
+@pytest.mark.parametrize("cause", ["password change", "expiry"])
+def test_a_waiting_read_fails_once_its_token_is_invalid(cause: str) -> None:
     sessions = {hash_token(b"of ann"): "ann"}
     accounts = SimpleNamespace(
-        revision=5, enabled=True, sessions=SimpleNamespace(user_of=lambda t: sessions.get(t, ""))
+        revision=5, enabled=True, sessions=SimpleNamespace(now=1.0, user_of=lambda t: sessions.get(t, ""))
     )
     member = cast(Any, SimpleNamespace(store=SimpleNamespace(accounts=accounts)))
     auth_gate = AuthGate(member, cast(Any, None), cast(Any, None))
@@ -57,7 +58,11 @@ def test_a_read_that_has_waited_for_the_quorum_is_that_of_whose_token_it_is_now(
     assert look(7) == "ann"
     accounts.revision = 6
     assert look(7) == "ann", "another user was changed"
-    sessions.clear()  # her password was
+    sessions.clear()
+    if cause == "password change":
+        accounts.revision = 7
+    else:
+        accounts.revision, accounts.sessions.now = 5, 2.0
     with pytest.raises(EtcdError, match="invalid auth token"):
         look(7)
 

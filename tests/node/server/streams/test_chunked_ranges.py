@@ -17,7 +17,7 @@ from raftkv_node.server.streams.chunked_ranges import (
 )
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import commands
-from raftkv_node.store.errors import COMPACTED, TOO_MANY_REQUESTS
+from raftkv_node.store.errors import COMPACTED, INVALID_AUTH_TOKEN, TOO_MANY_REQUESTS
 
 from tests.support.server.read_path import Server
 
@@ -197,3 +197,27 @@ def test_a_client_delays_the_purge_only_for_a_bounded_time(server: Server, reads
     assert server.now == (chunked_ranges.MAX_PIN_SECONDS if reads_slowly else range_streams.STALL_SECONDS)
     server.chunked.drained(1)
     assert server.engine.errors[1] == COMPACTED.message
+
+
+@pytest.mark.parametrize("request_", [ALL, rpc_pb2.RangeRequest(key=b"large")], ids=["worker", "cache"])
+def test_a_queued_range_fails_if_its_token_is_invalid_when_it_gets_a_slot(server, monkeypatch, request_):
+    def current_user_of(_call_id):
+        if has_expired:
+            raise INVALID_AUTH_TOKEN.fresh()
+        return "root"
+
+    has_expired = False
+    server.put(b"large", bytes(100_000))
+    server.apply(commands.USER_ADD, rpc_pb2.AuthUserAddRequest(name="root", options={"no_password": True}))
+    server.apply(commands.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+    server.apply(commands.AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+    server.engine.unread_by_connection = UNREAD
+    with monkeypatch.context() as patch:
+        patch.setattr(ChunkedRanges, "slots", -range_streams.RESERVED_STREAMS)
+        server.send(1, request_, current_user_of=current_user_of)
+        server.finish()
+    assert server.chunked.waiting.length == 1
+    has_expired = True
+    server.chunked.advance()
+    server.finish()
+    assert (server.engine.errors, server.engine.parts) == ({1: INVALID_AUTH_TOKEN.message}, {})
