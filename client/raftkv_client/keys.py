@@ -90,7 +90,9 @@ def modify(
     """Reads a key, applies `change` and writes the result, retrying on concurrent writes. The key keeps its lease."""
     while True:
         old = yield from get(members, key, 0, False, timeout)
-        value = as_bytes(change(old.value if old else None))
+        if (changed := change(old.value if old else None)) is None:
+            raise TypeError("the callback of modify() returned None, so nothing was written. Return the new value.")
+        value = as_bytes(changed)
         unchanged = Key(key).mod_revision == (old.mod_revision if old else 0)
         put = Put(key, value, old.lease if old else 0)
         done = yield from members.send(requests.txn(Txn([unchanged], [put])), timeout)

@@ -126,6 +126,12 @@ class Txn:
     then: Sequence[Operation] = ()
     otherwise: Sequence[Operation] = ()
 
+    def __post_init__(self) -> None:
+        # A transaction is read several times. An exhausted generator would make it look read-only or unconditional.
+        for name in ("when", "then", "otherwise"):
+            if not isinstance(items := getattr(self, name), Sequence):
+                object.__setattr__(self, name, tuple(items))
+
 
 Operation: TypeAlias = Get | Put | Delete | Txn
 

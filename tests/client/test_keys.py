@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 import pytest
-from raftkv_client import Client, Compacted, Delete, Deleted, Error, Get, Key, Put, Range, Txn, Written
+from raftkv_client import Client, Compacted, Delete, Deleted, Error, Get, Key, Put, Range, Txn, Written, requests
 
 from tests.support.client.clusters import compact
 from tests.support.server.processes import Cluster
@@ -122,3 +122,20 @@ def test_what_was_compacted_cannot_be_read(three: Cluster, client: Client) -> No
     compact(three, client.put("compacted", "2").revision)
     with pytest.raises(Compacted, match="required revision has been compacted"):
         client.get("compacted", revision=old)
+
+
+@pytest.mark.parametrize("branch", ["then", "otherwise"])
+@pytest.mark.parametrize("nested", [False, True])
+def test_a_transaction_that_writes_from_a_generator_is_not_retried(branch: str, nested: bool) -> None:
+    txn = Txn(iter([Key("a").missing]), **{branch: (Put(key, "1") for key in "ab")})
+    first, second = (requests.txn(Txn(then=iter([txn])) if nested else txn) for _ in range(2))
+    assert not first.repeatable
+    assert first.message == second.message, "a reused transaction keeps its comparisons and operations"
+
+
+def test_modify_writes_nothing_if_its_callback_returns_none(client: Client) -> None:
+    client.put("kept", "value")
+    before = client.get("kept")
+    with pytest.raises(TypeError, match="returned None"):
+        client.modify("kept", lambda _: None)
+    assert client.get("kept") == before
