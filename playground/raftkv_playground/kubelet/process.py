@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import datetime
 import os
 import signal
@@ -14,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 _LAUNCH = Path(__file__).with_name("launch.py")
+_SYS_PIDFD_OPEN = 434
+"""The number of the system call on both amd64 and arm64."""
 KILL_WAIT_SECONDS = 5.0
 """Maximum time to wait for a process to exit after its group was sent SIGKILL."""
 
@@ -32,6 +35,14 @@ def launch_argv(argv: Sequence[str]) -> list[str]:
     return [sys.executable, "-I", "-S", str(_LAUNCH), str(os.getpid()), "--", *argv]
 
 
+def _open_pidfd(pid: int) -> int:
+    """Calls pidfd_open(2). A Python that was built with old kernel headers, such as conda's, lacks `os.pidfd_open`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), f"pidfd_open: {os.strerror(ctypes.get_errno())}")
+    return descriptor
+
+
 class Process:
     """A running process. It has its own session and process group, so signals can also reach its descendants."""
 
@@ -40,7 +51,7 @@ class Process:
         self.pid = popen.pid
         self.started = datetime.datetime.now(datetime.UTC)
         self._exit: asyncio.Future[Exit] = asyncio.get_running_loop().create_future()
-        self._pidfd = os.pidfd_open(popen.pid)
+        self._pidfd = _open_pidfd(popen.pid)
         asyncio.get_running_loop().add_reader(self._pidfd, self._ended)
 
     @classmethod

@@ -223,3 +223,8 @@ def test_a_long_log_loses_its_older_half(tmp_path: Path, monkeypatch: pytest.Mon
     log.note(1.0)
     kept = log.path.read_text()
     assert kept.endswith("line  29\n") and kept.startswith("line") and len(kept) <= 50
+
+
+def test_processes_run_on_a_python_without_pidfd_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    assert asyncio.run(ending(tmp_path, "sh", "-c", "exit 7")).code == 7
