@@ -63,6 +63,8 @@ HttpQuery = HealthQuery | ProbeQuery | VersionQuery | MetricsQuery
 
 def parse(method: str, target: str) -> HttpQuery | HttpReply:
     """Parses an HTTP request into a query. Returns a 404 or 405 response for an unknown path or method."""
+    if method == "OPTIONS":  # HAProxy's default check. etcd answers it for every path, without checking its health.
+        return HttpReply(200, TEXT, b"")
     path, _, text = target.partition("#")[0].partition("?")
     # Only the absolute form has a scheme. The metrics port exempts probes from its certificate check by the start of
     # the target, so "/health/://host/metrics" must not be routed to /metrics.

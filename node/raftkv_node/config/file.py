@@ -5,6 +5,7 @@ As in etcd, keys are case-insensitive, and a plain number for a duration means n
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -26,6 +27,7 @@ _GO_FIELDS: Final = {
 """etcd's decoder also fills these undocumented fields. They hold security settings, so they must not be ignored."""
 _DURATIONS: Final = (parse_duration, values.progress_interval)
 _MAX_BYTES: Final = 1 << 20
+_EXPONENT: Final = re.compile(r"[-+]?[0-9]+(\.[0-9]*)?[eE][-+]?[0-9]{1,2}")
 
 
 class Entry(NamedTuple):
@@ -51,14 +53,23 @@ def read(path: Path) -> tuple[list[Entry], list[str]]:
         if key.lower() in _GO_FIELDS:
             raise ValueError(f"{key} is not supported; use {_GO_FIELDS[key.lower()]}")
         flag = _flag_of(key.lower())
-        text = _text(key, value) if flag is not None else ""
-        if flag is not None and flag.parse in _DURATIONS and type(value) in (int, float):
-            text += "ns"
+        text = _flag_text(flag, key, value) if flag is not None else ""
         if flag is not None and flag.name.endswith("-allowed-cn") and isinstance(value, list):
             _check_common_names(key, value)
         entries.append(Entry(key, flag, text))
     # etcd reads TLS settings only from the sections, so a top-level key must not override them.
     return sorted(entries, key=lambda entry: "." not in entry.key), repeated
+
+
+def _flag_text(flag: Flag, key: str, value: Any) -> str:
+    """Converts the YAML value of a setting to the text of its flag."""
+    if isinstance(value, str) and _EXPONENT.fullmatch(value):
+        # Go reads 8e+09 as a number, and PyYAML as a string. A name or a token of that form must keep its text.
+        try:
+            flag.parse(value)
+        except ValueError:
+            value = float(value)
+    return _text(key, value) + ("ns" if flag.parse in _DURATIONS and type(value) in (int, float) else "")
 
 
 def _check_common_names(key: str, names: list[Any]) -> None:
@@ -100,6 +111,7 @@ def _document(path: Path) -> tuple[Mapping[Any, Any], list[str]]:
                         repeated.add(key.value)
             return node
 
+    Loader.add_constructor("tag:yaml.org,2002:timestamp", Loader.construct_yaml_str)  # etcd reads a date as text.
     try:
         with path.open("rb") as file:
             text = file.read(_MAX_BYTES + 1)

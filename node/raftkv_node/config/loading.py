@@ -61,6 +61,14 @@ class Settings:
                 if not self._given.values[name].flag.bootstrap_only:
                     raise ConfigError(message)
                 config = replace(config, bootstrap_refusal=message)
+        data_dir, etcd_default = self._given.values.get("data-dir"), f"{config.name}.etcd"
+        if not (data_dir and data_dir.text) and _may_hold_etcd_data(Path(etcd_default)):
+            message = (
+                f"--data-dir is unset, and {Path(etcd_default).absolute()} is etcd's default data directory, which "
+                "RaftKV cannot read (nothing was changed): set --data-dir to an empty directory and migrate the data "
+                "with `raftkv follow`, or `raftkv snapshot save` and `restore`"
+            )
+            config = replace(config, bootstrap_refusal=message)
         check(config, self._given.values)
         return config
 
@@ -91,6 +99,13 @@ class Settings:
     def texts(self) -> dict[str, str]:
         """Returns the given values of implemented settings. Other values are omitted because they may be passwords."""
         return {flag.name: self._given.values[flag.name].text for flag in FLAGS if flag.name in self._given.values}
+
+
+def _may_hold_etcd_data(directory: Path) -> bool:
+    """Returns whether `directory` holds etcd's data, or exists but belongs to another user."""
+    return os.access(directory / "member" / "snap", os.F_OK) or (
+        os.access(f"{directory}/", os.F_OK) and not os.access(directory, os.X_OK)
+    )
 
 
 def _build(given: Given) -> NodeConfig:

@@ -78,6 +78,7 @@ class NodeConfig:
     bcrypt_cost: int
     auth_token: AuthToken
     auth_token_ttl: int
+    metrics: str
     initial_corrupt_check: bool
     corrupt_check_time: float
     compact_hash_check_enabled: bool

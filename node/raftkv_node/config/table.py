@@ -419,10 +419,11 @@ SETTINGS: tuple[Flag, ...] = (
     ),
     _etcd(
         "auth-token-ttl",
-        values.positive,
+        values.token_ttl_seconds,
         "300",
-        "Time after which an unused simple token expires, in seconds.",
+        "Time after which an unused simple token expires, in seconds. 0 selects the default.",
     ),
+    _etcd("metrics", str, "basic", "If extensive, the histogram grpc_server_handling_seconds is also exported."),
     _etcd(
         "initial-corrupt-check",
         values.boolean,
@@ -750,7 +751,6 @@ SETTINGS: tuple[Flag, ...] = (
         "--warning-unary-request-duration selects the slow requests. Their log lines include the time to apply.",
         former="experimental-warning-apply-duration",
     ),
-    _ignored("metrics", "The set of metrics is not configurable."),
     _ignored("enable-pprof", "Go's profiling endpoints are not served.", switch=True),
     _ignored("enable-distributed-tracing", _TRACING, former="experimental-enable-distributed-tracing", switch=True),
     _ignored("distributed-tracing-address", _TRACING, former="experimental-distributed-tracing-address"),

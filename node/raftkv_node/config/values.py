@@ -86,7 +86,7 @@ def positive(text: str) -> int:
 
 
 def bcrypt_cost(text: str) -> int:
-    cost = integer(text)
+    cost = integer(text) or 10  # As in etcd, 0 selects the default.
     if not 4 <= cost <= 31:
         raise ValueError(f"{text!r} is not a number from 4 to 31")
     return cost
@@ -188,6 +188,11 @@ def optional_path(text: str) -> Path | None:
 def validity_years(text: str) -> int:
     """Parses a generated certificate's validity in years. As in etcd's configuration file, 0 selects the default."""
     return 1 if text == "0" else positive(text)
+
+
+def token_ttl_seconds(text: str) -> int:
+    """Parses the lifetime of a simple token. As in etcd, 0 selects the default."""
+    return 300 if text == "0" else positive(text)
 
 
 def stream_limit(text: str) -> int:

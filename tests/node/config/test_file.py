@@ -106,3 +106,22 @@ def test_what_cannot_be_used_is_said_with_its_place(tmp_path: Path, text: str, s
 def test_a_file_that_is_not_there_is_said(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="No such file"):
         parse_arguments(["--config-file", str(tmp_path / "it")], {})
+
+
+@pytest.mark.parametrize(
+    ("key", "text", "expected"),
+    [
+        ("quota-backend-bytes", "8e+09", 8_000_000_000),
+        ("quota-backend-bytes", "2.5E9", 2_500_000_000),
+        ("watch-progress-notify-interval", "5e+09", 5.0),
+        ("initial-cluster-token", "2024-05-01", "2024-05-01"),
+        ("initial-cluster-token", "2024-13-01T10:00:00Z", "2024-13-01T10:00:00Z"),
+        ("initial-cluster-token", "12e34", "12e34"),
+        ("auth-token-ttl", "0", 300),
+        ("bcrypt-cost", "0", 10),
+    ],
+)
+def test_values_that_templates_produce_are_accepted(tmp_path: Path, key: str, text: str, expected: object) -> None:
+    (tmp_path / "etcd.yaml").write_text(f"{key}: {text}\n")
+    config = parse_arguments([f"--config-file={tmp_path}/etcd.yaml"], {})
+    assert getattr(config, key.replace("-", "_")) == expected

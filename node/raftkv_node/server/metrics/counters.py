@@ -189,6 +189,7 @@ class Metrics:
         self.proposals_failed = 0
         self.leader_changes = 0
         self.heartbeat_send_failures = 0
+        self.peer_received_bytes: dict[int, int] = {}
         self.peer_sent_failures: dict[int, int] = {}
         self.peer_disconnections: dict[int, int] = {}
         self.learner_promote_successes = 0

@@ -144,6 +144,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "etcd_server_heartbeat_send_failures_total", "Heartbeats that the leader sent late or could not send."
         ),
         _counter("etcd_server_learner_promote_successes_total", "Learners that this member promoted as leader."),
+        _gauge("etcd_server_learner_promote_successes", "etcd's name for the same counter with `_total`."),
         _gauge("raftkv_term", "Current Raft term."),
         _gauge("raftkv_configuration_index", "Log index of the current membership configuration."),
         _gauge("raftkv_reads_waiting", "Linearizable reads that are waiting."),
@@ -182,7 +183,11 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _histogram("etcd_network_peer_round_trip_time_seconds", "Round-trip time to another member.", "To"),
         _counter("etcd_network_peer_sent_bytes_total", "Bytes sent to another member.", "To"),
         _counter("etcd_network_peer_received_bytes_total", "Bytes received from another member.", "From"),
-        _counter("etcd_network_peer_sent_failures_total", "Messages to another member that were dropped.", "To"),
+        _counter(
+            "etcd_network_peer_sent_failures_total",
+            "Messages that were dropped because the other member was disconnected or its queue was full.",
+            "To",
+        ),
         _gauge(
             "raftkv_peer_queued_bytes",
             "Bytes queued for another member. The queue is bounded, and messages are dropped when it is full.",
@@ -308,6 +313,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
     "clients": (
         _counter("grpc_server_started_total", "RPCs started.", *_GRPC_LABELS),
         _counter("grpc_server_handled_total", "RPCs completed, by status code.", *_GRPC_LABELS, "grpc_code"),
+        _histogram("grpc_server_handling_seconds", "Duration of RPCs. Requires `--metrics=extensive`.", *_GRPC_LABELS),
         _counter("grpc_server_msg_received_total", "Request messages received from clients.", *_GRPC_LABELS),
         _counter("grpc_server_msg_sent_total", "Response messages sent to clients.", *_GRPC_LABELS),
         _counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients."),
@@ -324,6 +330,9 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         ),
         _counter("etcd_server_health_success_total", "Requests to `/health` that passed."),
         _counter("etcd_server_health_failures_total", "Requests to `/health` that failed."),
+        _gauge("etcd_server_health_success", "etcd's name for the same counter with `_total`."),
+        _gauge("etcd_server_health_failures", "etcd's name for the same counter with `_total`."),
+        _gauge("etcd_cluster_version", "Always 1. The label is the version of etcd's API.", "cluster_version"),
         _gauge(
             "raftkv_certificate_expiration_timestamp_seconds",
             "Expiry as Unix time. `port` is `client`, `peer` or `metrics`. `kind` is `certificate`, or `authority` "

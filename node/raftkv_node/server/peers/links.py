@@ -502,8 +502,11 @@ class Peers:
                 if connection in self._deferred:
                     self._deferred[connection].hold(frames)
                 continue
+            received = self._metrics.peer_received_bytes
+            total_bytes = received.get(sender, 0)
             try:
                 for frame in frames:
+                    total_bytes += len(frame)
                     kind = frame[0]
                     if kind in (_RAFT_KIND, _ACKS_KIND):
                         _take_messages(frame, sender, messages)
@@ -512,6 +515,7 @@ class Peers:
             except (MessageError, HelloError, struct.error, IndexError) as error:
                 self._log.warn("peer sent an invalid frame", peer=member(sender), error=str(error))
                 self._close_connection(connection, sender)
+            received[sender] = total_bytes
         return messages
 
     def _sender(self, connection: int) -> int | None:
@@ -562,7 +566,7 @@ class Peers:
         for message in messages:
             to = message.to
             if to not in routes:
-                self.dropped.add(to)
+                self._not_sent(to)
                 continue
             parts = frames.get(to)
             if parts is None:
@@ -575,14 +579,13 @@ class Peers:
         assert len(sizes) == len(queued)
         for at, size in enumerate(sizes):
             if size < 0:
-                self._not_queued(queued[at][0])
+                self._not_sent(self._sender(queued[at][0]) or 0)
 
-    def _not_queued(self, connection: int) -> None:
-        """Records that the frames for a connection were dropped."""
-        sender = self._sender(connection) or 0
-        self.dropped.add(sender)
+    def _not_sent(self, to: int) -> None:
+        """Records that messages for a member were dropped, because it is disconnected or its queue is full."""
+        self.dropped.add(to)
         failures = self._metrics.peer_sent_failures
-        failures[sender] = failures.get(sender, 0) + 1
+        failures[to] = failures.get(to, 0) + 1
 
     def send_generations(self, to: int, generations: bytes) -> None:
         """Sends the stored log generations to a member. If the frame is lost, a member that waits for it asks again."""

@@ -30,6 +30,8 @@ from raftkv_node.util.key_text import key_text
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
 _LEVELS = ("power", "kernel", "process")
+_HANDLING_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+"""The buckets in which the engine counts the durations of calls. They are etcd's."""
 _START_AT_ZERO = (
     "etcd_mvcc_put_total",
     "etcd_mvcc_delete_total",
@@ -73,6 +75,7 @@ def metric_values(node: NodeContext) -> Values:
     if node.integrity is not None:
         values |= node.integrity.metric_values()
     values["etcd_server_quota_backend_bytes"] = 0.0
+    values["etcd_cluster_version"] = {(versions.CLUSTER_VERSION.rpartition(".")[0],): 1.0}
     values["etcd_server_version"] = {(versions.ETCD_VERSION,): 1.0}
     build = (versions.RAFTKV_VERSION, str(versions.COMPILED).lower())
     values["raftkv_build_info"] = {build: 1.0}
@@ -131,6 +134,10 @@ def _event_loop(metrics: Metrics) -> Values:
         "etcd_server_learner_promote_successes_total": metrics.learner_promote_successes,
         "etcd_server_health_success_total": metrics.health_success,
         "etcd_server_health_failures_total": metrics.health_failures,
+        "etcd_server_learner_promote_successes": metrics.learner_promote_successes,
+        "etcd_server_health_success": metrics.health_success,
+        "etcd_server_health_failures": metrics.health_failures,
+        "etcd_network_peer_received_bytes_total": _by_member(metrics.peer_received_bytes),
         "etcd_network_peer_round_trip_time_seconds": _by_member(metrics.round_trips),
         "etcd_network_peer_sent_failures_total": _by_member(metrics.peer_sent_failures),
         "etcd_network_disconnected_peers_total": _by_member(metrics.peer_disconnections),
@@ -164,13 +171,21 @@ def _snapshots(snapshots: SnapshotMetrics) -> Values:
 def _grpc(node: NodeContext) -> Values:
     names = {number: (method.kind, method.service, method.rpc) for number, method in BY_NUMBER.items()}
     by_method = {names[number]: counters for number, counters in list(node.metrics.methods.items())}
+    handled = node.engine.handled_calls()
+    sent: dict[tuple[str, ...], int] = {labels: counters.sent for labels, counters in by_method.items()}
+    # A successful unary call has sent exactly one message.
+    sent |= {names[number]: calls for number, code, calls in handled if code == 0 and names[number][0] == "unary"}
+    durations: dict[tuple[str, ...], Histogram] = {}
+    if node.config.metrics == "extensive":
+        for number, counts, seconds in node.engine.handling_seconds():
+            histogram = durations[names[number]] = Histogram(_HANDLING_BUCKETS)
+            histogram.counts, histogram.total = counts, seconds
     return {
+        "grpc_server_handling_seconds": durations,
         "grpc_server_started_total": {labels: counters.started for labels, counters in by_method.items()},
         "grpc_server_msg_received_total": {labels: counters.received for labels, counters in by_method.items()},
-        "grpc_server_msg_sent_total": {labels: counters.sent for labels, counters in by_method.items()},
-        "grpc_server_handled_total": {
-            (*names[number], GRPC_CODES[code]): calls for number, code, calls in node.engine.handled_calls()
-        },
+        "grpc_server_msg_sent_total": sent,
+        "grpc_server_handled_total": {(*names[number], GRPC_CODES[code]): calls for number, code, calls in handled},
     }
 
 
@@ -331,7 +346,6 @@ def _network(values: Values, member: Member, stats: dict[str, int]) -> None:
     links = member.peers.link_ids()
     for name, key in (
         ("etcd_network_peer_sent_bytes_total", "bytes_out"),
-        ("etcd_network_peer_received_bytes_total", "bytes_in"),
         ("raftkv_peer_queued_bytes", "queued_bytes"),
     ):
         values[name] = _by_member({peer: stats.get(f"link.{link}.{key}", 0) for peer, link in links.items()})
