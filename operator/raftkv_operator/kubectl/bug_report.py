@@ -9,12 +9,12 @@ import tarfile
 from collections import deque
 from collections.abc import AsyncIterator
 from datetime import datetime
-from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
 import yaml
 
+from raftkv_operator.api.options import RELEASE
 from raftkv_operator.api.types import Object
 from raftkv_operator.kubectl import status_text
 from raftkv_operator.kubectl.api_client import ApiClient
@@ -140,7 +140,7 @@ async def _newest(lines: AsyncIterator[bytes]) -> bytes:
 
 
 async def _versions(client: ApiClient, document: Object, missing: list[str]) -> Object:
-    found: Object = {"command": version("raftkv"), "members": document.get("version", "")}
+    found: Object = {"command": RELEASE, "members": document.get("version", "")}
     try:
         found["kubernetes"] = await client.server_version()
         pods = await client.select(PODS, "", OPERATORS)
