@@ -22,6 +22,8 @@ from kubernetes.aio import client
 from kubernetes.aio import config as untyped_config
 from yarl import URL
 
+from raftkv_operator.clients.proxy import bypasses_proxy
+
 log = logging.getLogger(__name__)
 
 config: Final[Any] = untyped_config
@@ -72,7 +74,7 @@ class ApiConnection:
             connector=aiohttp.TCPConnector(limit=max_connections),
             middlewares=(self._authenticate,),
             proxy=self._credentials.settings.proxy,
-            trust_env=True,
+            trust_env=not bypasses_proxy(self._origin, os.environ),
         )
 
     async def _authenticate(
