@@ -125,6 +125,12 @@ def _contents(arguments: Sequence[str]) -> int:
     return run_contents(arguments)
 
 
+def _identity(arguments: Sequence[str]) -> int:
+    from raftkv_node.cli.identity import main as run_identity
+
+    return run_identity(arguments)
+
+
 def _quota(arguments: Sequence[str]) -> int:
     from raftkv_node.cli.quota import main as run_quota
 
@@ -159,6 +165,7 @@ OWN_COMMANDS: dict[str, Command] = {
     "bench": _bench,
     "completion": _completion,
     "contents": _contents,
+    "identity": _identity,
     "quota": _quota,
     "snapshot": _snapshot,
     "follow": _follow,

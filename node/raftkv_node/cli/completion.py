@@ -26,6 +26,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "completion": "raftkv_node.cli.completion:make_parser",
     "contents": "raftkv_node.cli.contents:parser",
     "follow": "raftkv_node.follow.cli:parser",
+    "identity": "raftkv_node.cli.identity:parser",
     "operator": "raftkv_operator.arguments:parser",
     "playground": "raftkv_playground.cli:parser",
     "quota": "raftkv_node.cli.quota:parser",

@@ -38,6 +38,7 @@ SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
         "contents": "report usage by key prefix, user and watch",
         "bench": "benchmark any server of the etcd v3 API",
         "verify": "check a stopped member's data directory for damage",
+        "identity": "show which cluster and member a data directory belongs to",
         "adr": "check a directory's durability level and inspect a member's log",
     },
     "About this command": {
