@@ -420,7 +420,7 @@ class RetireResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class FollowStep(_message.Message):
-    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim", "confirms_ttls")
+    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim", "confirms_ttls", "first_missed_revision", "last_missed_revision")
     SOURCE_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -436,6 +436,8 @@ class FollowStep(_message.Message):
     CLAIMS_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     CONFIRMS_TTLS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    LAST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
     source_cluster_id: int
     phase: FollowPhase
     after: bytes
@@ -451,7 +453,9 @@ class FollowStep(_message.Message):
     claims: bool
     claim: int
     confirms_ttls: bool
-    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ..., confirms_ttls: _Optional[bool] = ...) -> None: ...
+    first_missed_revision: int
+    last_missed_revision: int
+    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ..., confirms_ttls: _Optional[bool] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ...) -> None: ...
 
 class FollowedLease(_message.Message):
     __slots__ = ("id", "granted_seconds")
@@ -476,7 +480,7 @@ class FollowedAccount(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class FollowState(_message.Message):
-    __slots__ = ("phase", "source_cluster_id", "position", "revision", "compact_revision", "source_revision", "taken", "claim", "silent_seconds")
+    __slots__ = ("phase", "source_cluster_id", "position", "revision", "compact_revision", "source_revision", "taken", "claim", "silent_seconds", "first_missed_revision", "last_missed_revision")
     PHASE_FIELD_NUMBER: _ClassVar[int]
     SOURCE_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
@@ -486,6 +490,8 @@ class FollowState(_message.Message):
     TAKEN_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     SILENT_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    LAST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
     phase: FollowPhase
     source_cluster_id: int
     position: bytes
@@ -495,7 +501,9 @@ class FollowState(_message.Message):
     taken: bool
     claim: int
     silent_seconds: int
-    def __init__(self, phase: _Optional[_Union[FollowPhase, str]] = ..., source_cluster_id: _Optional[int] = ..., position: _Optional[bytes] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., source_revision: _Optional[int] = ..., taken: _Optional[bool] = ..., claim: _Optional[int] = ..., silent_seconds: _Optional[int] = ...) -> None: ...
+    first_missed_revision: int
+    last_missed_revision: int
+    def __init__(self, phase: _Optional[_Union[FollowPhase, str]] = ..., source_cluster_id: _Optional[int] = ..., position: _Optional[bytes] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., source_revision: _Optional[int] = ..., taken: _Optional[bool] = ..., claim: _Optional[int] = ..., silent_seconds: _Optional[int] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ...) -> None: ...
 
 class FollowedKeysRequest(_message.Message):
     __slots__ = ("after",)
