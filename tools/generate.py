@@ -1,7 +1,8 @@
 """Generates the files that are derived from the CRDs in ``deploy/``. Run it with ``make generate``.
 
-These are the chart's CRD templates and the operator's module ``api/crd_defaults.py``. ``tests/chart/test_generated.py``
-fails if one of them is out of date. Alerts and dashboards need no copy, because ``deploy/`` links to the chart's.
+These are the chart's CRD templates and the operator's modules ``api/crd_defaults.py`` and ``api/crd_status.py``.
+``tests/chart/test_generated.py`` fails if one of them is out of date. Alerts and dashboards need no copy, because
+``deploy/`` links to the chart's.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ ROOT = Path(__file__).parents[1]
 DEPLOY = ROOT / "deploy"
 CHART = ROOT / "charts" / "raftkv-operator"
 DEFAULTS_MODULE = ROOT / "operator" / "raftkv_operator" / "api" / "crd_defaults.py"
+STATUS_MODULE = DEFAULTS_MODULE.with_name("crd_status.py")
 CRDS = (DEPLOY / "crd.yaml", DEPLOY / "crd-backups.yaml")
 
 _CONSTANT_PREFIXES = {"RaftKVCluster": "", "RaftKVBackup": "BACKUP_", "RaftKVBackupSchedule": "SCHEDULE_"}
@@ -29,6 +31,18 @@ Generated from ``deploy/crd*.yaml`` by ``make generate``. Do not edit.
 """
 
 from typing import Final
+'''
+_TYPE_PREFIXES = {"RaftKVCluster": "Cluster", "RaftKVBackup": "Backup", "RaftKVBackupSchedule": "Schedule"}
+_SCALARS = {"string": "str", "integer": "int", "boolean": "bool", "object": "dict[str, Any]"}
+_STATUS_HEADER = '''"""The types of the custom resources' ``status``, so that mypy checks every key.
+
+At run time a status is the dictionary that the API server returned, so unknown fields survive. Every key is optional,
+because a status may come from another release or be a merge patch.
+
+Generated from ``deploy/crd*.yaml`` by ``make generate``. Do not edit.
+"""
+
+from typing import Any, Literal, TypedDict
 '''
 
 
@@ -68,11 +82,44 @@ def defaults_module() -> str:
     return "\n".join(lines)
 
 
+def _python_type(schema: Mapping[str, Any], name: str, path: str, classes: dict[str, str]) -> str:
+    """Returns the annotation for the field at ``path``, and adds the source of the classes that it needs."""
+    if "enum" in schema:
+        return f"Literal{json.dumps(schema['enum'])}"
+    if "items" in schema:
+        return f"list[{_python_type(schema['items'], name.removesuffix('s'), f'{path}[]', classes)}]"
+    if "properties" not in schema:
+        return _SCALARS[schema["type"]]
+    source = f'class {name}Status(TypedDict, total=False):\n    """The fields of ``{path}``."""\n\n'
+    for key, field in schema["properties"].items():
+        prefix = "" if name == "Cluster" or key == "conditions" else name
+        annotation = _python_type(field, prefix + key[0].upper() + key[1:], f"{path}.{key}", classes)
+        removable = field.get("nullable") or (path == "status" and "properties" in field)
+        source += f"    {key}: {annotation}{' | None' if removable else ''}\n"
+    if classes.setdefault(name, source) != source:
+        raise ValueError(f"{path} differs from another field whose type is named {name}Status")
+    return f"{name}Status"
+
+
+def status_module() -> str:
+    """Returns the source of ``api/crd_status.py``, which has one TypedDict for each object in a status."""
+    classes: dict[str, str] = {}
+    for crd in (document for file in CRDS for document in yaml.safe_load_all(file.read_text())):
+        schema = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]
+        _python_type(schema, _TYPE_PREFIXES[crd["spec"]["names"]["kind"]], "status", classes)
+    for name in ("Backup", "Schedule"):
+        fields = classes[name].partition("\n\n")[2].replace(" | None", "").replace("\n", " | None\n")
+        docstring = '"""A merge patch of ``status``. None removes a field."""'
+        classes[f"{name}Patch"] = f"class {name}StatusPatch(TypedDict, total=False):\n    {docstring}\n\n{fields}"
+    return "\n\n".join([_STATUS_HEADER, *classes.values()])
+
+
 def generated() -> dict[Path, str]:
     """Returns the expected content of each generated file."""
     return {
         **{CHART / "templates" / file.name: chart_template(file) for file in CRDS},
         DEFAULTS_MODULE: defaults_module(),
+        STATUS_MODULE: status_module(),
     }
 
 

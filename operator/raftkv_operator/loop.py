@@ -37,6 +37,9 @@ from raftkv_operator.act.reporter import Reporter
 from raftkv_operator.act.revision_labels import label_as_current
 from raftkv_operator.act.users import UserReconciler
 from raftkv_operator.api.cluster_defaults import IMAGE, initial_defaults
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.api.wording import sentence
@@ -193,9 +196,7 @@ class ClusterLoop:
         elif self._backoff.repeats(decision):
             # The first attempt already reported this action. Reporting it again would write the status on every retry.
             return await self._act(spec, observed, decision)
-        reported = await self._reporter.report(
-            spec, observed, objects.cluster.get("status") or {}, self._summarize(decision)
-        )
+        reported = await self._reporter.report(spec, observed, objects.status, self._summarize(decision))
         if isinstance(decision, Action):
             return await self._act(spec, reported, decision) if reported is not None else Pass(decision, 0.0)
         self._log_decision(decision)
@@ -224,7 +225,7 @@ class ClusterLoop:
         new_drift, self._known_drift = drift - self._known_drift, self._known_drift & drift
         if spec is None or new_drift:
             return None
-        decision, status = decide(spec, self._with_backoff(observed)), cached.cluster.get("status") or {}
+        decision, status = decide(spec, self._with_backoff(observed)), cached.status
         if decision != self._settled or changes(
             build_status(spec, observed, self._summarize(decision), status), status
         ):
@@ -328,7 +329,7 @@ class ClusterLoop:
         spec: ClusterSpec | None
         try:
             claims = filter(None, map(ClaimView.read, objects.claims))
-            cluster_identity = read_cluster_identity(objects.cluster.get("status") or {}, claims)
+            cluster_identity = read_cluster_identity(objects.status, claims)
             spec = ClusterSpec.completed(
                 objects.cluster["spec"], cluster_identity.defaults if cluster_identity is not None else {}
             )
@@ -399,7 +400,7 @@ class ClusterLoop:
         ):
             self._follower.found = None
             return
-        status = cluster.get("status") or {}
+        status: ClusterStatus = cluster.get("status") or {}
         await self._follower.observe(spec, self._owner(observed), status, self._members(), _leader(spec, observed))
 
     async def _observe_users(self, spec: ClusterSpec, observed: Observed, cluster: Object) -> None:
@@ -486,7 +487,7 @@ class ClusterLoop:
             "InvalidSpec",
             "the spec cannot be parsed. Apply the CRD of this operator version, and then apply this object again",
         )
-        await self._reporter.report(None, observed, objects.cluster.get("status") or {}, self._summarize(decision))
+        await self._reporter.report(None, observed, objects.status, self._summarize(decision))
         return Pass(decision, RESYNC_SECONDS)
 
     def _log_decision(self, decision: Decision) -> None:

@@ -6,12 +6,15 @@ series are removed when the cluster is deleted.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import datetime
 from importlib.metadata import PackageNotFoundError, version
-from typing import Any, Final
+from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 
 REGISTRY: Final = CollectorRegistry(auto_describe=True)
 _SECONDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
@@ -172,7 +175,7 @@ def member_rpc(rpc: str, code: str, seconds: float) -> None:
 def update_cluster(
     namespace: str,
     name: str,
-    status: Mapping[str, Any],
+    status: ClusterStatus,
     *,
     spec_replicas: int,
     generation: int,
@@ -193,7 +196,7 @@ def update_cluster(
     update_conditions(namespace, name, status)
 
 
-def update_conditions(namespace: str, name: str, status: Mapping[str, Any]) -> None:
+def update_conditions(namespace: str, name: str, status: ClusterStatus) -> None:
     """Updates the gauges of a cluster's conditions."""
     present = {entry["type"] for entry in status.get("conditions", ())}
     _condition_types.update(present)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
@@ -45,7 +48,7 @@ class FollowerReconciler:
     """Digest of the Secrets for the next `raftkv follow` pod."""
 
     async def observe(
-        self, spec: ClusterSpec, owner: Owner, status: Mapping[str, Any], members: Members, leader: str
+        self, spec: ClusterSpec, owner: Owner, status: ClusterStatus, members: Members, leader: str
     ) -> None:
         """Observes the replication state and the Deployment, and stores the result in ``found``.
 

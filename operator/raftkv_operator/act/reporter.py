@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
-from typing import Any
 
 from raftkv_operator import metrics
 from raftkv_operator.act.backoff import is_rejected
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
@@ -37,7 +38,7 @@ class Reporter:
         return self._pruned.restore(cluster)
 
     async def report(
-        self, spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any], summary: DecisionSummary
+        self, spec: ClusterSpec | None, observed: Observed, old: ClusterStatus, summary: DecisionSummary
     ) -> Observed | None:
         """Writes the changed status fields, and records an Event for each notable change.
 
@@ -82,7 +83,7 @@ class Reporter:
             raw = await self._kube.get(CLUSTERS, *self._key)
             if raw is None:
                 return
-            old = raw.get("status") or {}
+            old: ClusterStatus = raw.get("status") or {}
             observed = await observe(Objects(raw, [], [], []), None, now, ExtraState())
             status = unobserved_status(observed, message, old)
             patch = changes(status, old)
@@ -102,7 +103,7 @@ class Reporter:
             if error.code != 409:
                 log.warning("%s/%s: cannot record Event %s: %s", *self._key, event.reason, error)
 
-    def update_metrics(self, spec: ClusterSpec, observed: Observed, status: Mapping[str, Any]) -> None:
+    def update_metrics(self, spec: ClusterSpec, observed: Observed, status: ClusterStatus) -> None:
         """Updates the cluster's metrics."""
         margin = math.nan if observed.token_rejected else observed.quorum_margin  # NaN matches no alert's comparison.
         metrics.update_cluster(

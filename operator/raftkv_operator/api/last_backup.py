@@ -13,6 +13,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import (
+    BackupStatus,
+)
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.objects import Object
 from raftkv_operator.api.restore import Restore
@@ -70,7 +73,8 @@ class LastBackup:
 
     @classmethod
     def _read(cls, raw: Object) -> Self:
-        name, status = raw["metadata"]["name"], raw.get("status") or {}
+        name = raw["metadata"]["name"]
+        status: BackupStatus = raw.get("status") or {}
         annotations = raw["metadata"].get("annotations") or {}
         number = name.rpartition("-")[2]
         return cls(

@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Self
 
+from raftkv_operator.api.crd_status import (
+    BackupStatus,
+)
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.objects import Object
 
@@ -60,7 +63,7 @@ class Restore:
         The location stays unset while the backup is missing or incomplete. If the backup has failed or is being
         deleted, ``problem`` is set instead.
         """
-        status = (backup or {}).get("status") or {}
+        status: BackupStatus = (backup or {}).get("status") or {}
         if backup is not None and "deletionTimestamp" in backup.get("metadata", {}):
             return replace(self, problem=f"RaftKVBackup {self.backup} is being deleted")
         if status.get("phase") == "Failed":

@@ -15,11 +15,14 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Final, Literal, Self
+from typing import Any, Final, Literal, Self, cast
 
 from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.cluster_defaults import Defaults, complete, defaulted_settings
+from raftkv_operator.api.crd_status import (
+    IdentityStatus,
+)
 from raftkv_operator.api.defragmentation import DefragmentationPolicy
 from raftkv_operator.api.follow import Follow
 from raftkv_operator.api.log_buffer import DISK, ClaimTemplate, LogBuffer
@@ -436,7 +439,7 @@ class ClusterIdentity:
     @classmethod
     def parse(cls, status: Mapping[str, Any]) -> Self | None:
         """Parses ``identity`` from a status. Returns None if no identity has been issued."""
-        raw: Mapping[str, Any] | None = status.get("identity")
+        raw: IdentityStatus | None = status.get("identity")
         if raw is None:
             return None
         return cls(
@@ -455,13 +458,13 @@ class ClusterIdentity:
             revision_steps=int(raw.get("revisionSteps", 0)),
             clients=raw.get("clients", ""),
             superseded=tuple(int(i, 16) for i in raw.get("superseded", ())),
-            defaults=dict(raw.get("defaults", {})),
+            defaults={name: str(value) for name, value in raw.get("defaults", {}).items()},
             members=tuple(
                 MemberIdentity(
                     number=int(e["number"]),
                     member_id=int(e.get("memberID", "0"), 16),
                     disk_uuid=e.get("diskUUID", ""),
-                    replacement_reason=e.get("condemned", ""),
+                    replacement_reason=cast(ReplacementReason, e.get("condemned", "")),
                 )
                 for e in raw.get("members", ())
             ),

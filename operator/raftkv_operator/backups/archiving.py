@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import (
+    ConditionStatus,
+    ScheduleRestoreDrillStatus,
+)
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import objects
 from raftkv_operator.backups.decision import Create, Delete, Replace
@@ -172,20 +176,27 @@ def _not_running(observed: Archive) -> str:
     return "it has no pod yet"
 
 
-def last_drill(spec: ScheduleSpec, cluster: Cluster, observed: Archive, previous: Mapping[str, Any]) -> Object | None:
+def last_drill(
+    spec: ScheduleSpec, cluster: Cluster, observed: Archive, previous: ScheduleRestoreDrillStatus
+) -> ScheduleRestoreDrillStatus | None:
     """Returns ``status.restoreDrill``.
 
     The last success is kept while the archiver is down, but only for the same archive.
     """
     place = spec.to.shown(objects.archive_path(cluster))
     if observed.progress is None or observed.progress.drill_time is None:
-        return dict(previous) if previous.get("archive") == place else None
+        return previous.copy() if previous.get("archive") == place else None
     time = format_time(observed.progress.drill_time)
     return {"archive": place, "lastSuccessTime": time, "revision": observed.progress.drill_revision}
 
 
 def restore_verified(
-    every: str, cluster: Cluster, observed: Archive, last: Object | None, previous: Mapping[str, Any], now: datetime
+    every: str,
+    cluster: Cluster,
+    observed: Archive,
+    last: ScheduleRestoreDrillStatus | None,
+    previous: ConditionStatus,
+    now: datetime,
 ) -> Condition:
     """Returns the ``RestoreVerified`` condition, which is True only while the latest drill succeeded and is recent.
 

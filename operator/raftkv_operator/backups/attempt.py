@@ -6,10 +6,14 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import IMAGE
+from raftkv_operator.api.crd_status import (
+    BackupStatus,
+    BackupStatusPatch,
+)
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.backups.decision import (
     AFTER_ACTION_SECONDS,
@@ -52,7 +56,7 @@ class ObservedBackup:
     default_repository: str = IMAGE
 
     @property
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> BackupStatus:
         """The status as last written."""
         return self.raw.get("status") or {}
 
@@ -89,7 +93,7 @@ class ObservedBackup:
         """Settings for a pod that needs only the storage, and therefore must also run when the cluster is gone."""
         cluster = self.cluster or next(iter(self.waiting), None)
         default = helper_pods.runs_as(ClusterSpec(image_repository=self.default_repository))
-        stored = self.status.get("runsAs") or {}
+        stored: Mapping[str, Any] = self.status.get("runsAs") or {}
         if cluster is None:
             return {**default, **stored}
         # The user that wrote the file may delete it. The stored image is known to run if the backup completed.
@@ -103,19 +107,21 @@ class ObservedBackup:
         return self.now - (parse_time(moment) or self.now)
 
 
-def report(observed: ObservedBackup, phase: str, message: str, reason: str = "", **more: Any) -> Object:
+def report(
+    observed: ObservedBackup, phase: str, message: str, /, reason: str = "", **more: Unpack[BackupStatusPatch]
+) -> BackupStatusPatch:
     """Returns a backup's status, with the conditions ``Complete`` and ``Failed`` as a Job has them."""
     generation = int(observed.raw["metadata"].get("generation", 1))
     conditions = [
         with_transition_time(
-            Condition(kind, str(phase == terminal_phase), reason or phase, message),
+            Condition(kind, "True" if phase == terminal_phase else "False", reason or phase, message),
             observed.status,
             generation,
             observed.now,
         )
         for kind, terminal_phase in (("Complete", "Completed"), ("Failed", "Failed"))
     ]
-    kept = {} if phase == "Deleting" else {"conditions": conditions}
+    kept: BackupStatusPatch = {} if phase == "Deleting" else {"conditions": conditions}
     return {"observedGeneration": generation, "phase": phase, "message": message, **kept, **more}
 
 

@@ -16,8 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any, Final
+from typing import Any, Final, Unpack, cast
 
+from raftkv_operator.api.crd_status import (
+    BackupRunsAsStatus,
+    BackupStatusPatch,
+)
 from raftkv_operator.api.last_backup import OPENS, opens
 from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import Object
@@ -183,12 +187,12 @@ def _begin_save(observed: ObservedBackup, spec: BackupSpec) -> Decision:
     return Decision(_starting(observed, runsAs=_stored(cluster.runs_as)), Create(PODS, pod), AFTER_ACTION_SECONDS)
 
 
-def _starting(observed: ObservedBackup, **more: Any) -> Object:
+def _starting(observed: ObservedBackup, **more: Unpack[BackupStatusPatch]) -> BackupStatusPatch:
     return report(observed, "Pending", observed.last_error or "starting the backup pod", **more)
 
 
-def _stored(runs_as: Object) -> Object:
-    return {key: value for key, value in runs_as.items() if key != "imagePullPolicy"}
+def _stored(runs_as: Object) -> BackupRunsAsStatus:
+    return cast(BackupRunsAsStatus, {key: value for key, value in runs_as.items() if key != "imagePullPolicy"})
 
 
 def _unavailable(observed: ObservedBackup, spec: BackupSpec) -> str:

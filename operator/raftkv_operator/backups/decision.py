@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    BackupStatusPatch,
+    ConditionStatus,
+    ScheduleStatusPatch,
+)
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import Resource
-from raftkv_operator.observe.timestamps import format_time
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.condition import AnyStatus, Condition, find_condition
 
 AFTER_ACTION_SECONDS: Final = 1.0
 """Delay until the next pass after an action, because the next step depends on its result."""
@@ -64,30 +67,17 @@ class Edit:
 class Decision:
     """The result of a decision: the status to write, at most one action, and the delay until the next pass."""
 
-    status: Object
+    status: BackupStatusPatch | ScheduleStatusPatch
     action: Create | Replace | Delete | Edit | None = None
     requeue_seconds: float = NEVER_SECONDS
     file_left: str = ""
     """A warning to publish before the action, when a deleted backup may leave its file behind."""
 
 
-def condition(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
-    """Returns the condition of this type in a status. Empty if there is none."""
-    return next((entry for entry in status.get("conditions") or () if entry["type"] == kind), {})
-
-
-def with_transition_time(new: Condition, old: Mapping[str, Any], generation: int, now: datetime) -> Object:
+def with_transition_time(new: Condition, old: AnyStatus, generation: int, now: datetime) -> ConditionStatus:
     """Returns a condition as a status entry, with the time of its last transition."""
-    before = condition(old, new.type)
-    same = before.get("status") == new.status
-    return {
-        "type": new.type,
-        "status": new.status,
-        "reason": new.reason,
-        "message": new.message,
-        "observedGeneration": generation,
-        "lastTransitionTime": before["lastTransitionTime"] if same else format_time(now),
-    }
+    before = find_condition(old, new.type)
+    return new.entry(generation, before["lastTransitionTime"] if before.get("status") == new.status else None, now)
 
 
 def size(count: int) -> str:

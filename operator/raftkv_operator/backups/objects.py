@@ -13,6 +13,9 @@ from typing import Any, Final, Literal
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import complete
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object
@@ -60,7 +63,7 @@ class Cluster:
     @classmethod
     def read(cls, raw: Object, member_pods: Sequence[Object] = ()) -> Cluster:
         """Parses a cluster. Raises ``KeyError``, ``TypeError`` or ``ValueError`` if its spec was never validated."""
-        status = raw.get("status") or {}
+        status: ClusterStatus = raw.get("status") or {}
         names, cluster_identity = (
             Names(raw["metadata"]["namespace"], raw["metadata"]["name"]),
             ClusterIdentity.parse(status),

@@ -8,16 +8,20 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Final
+from typing import Final, Unpack
 
+from raftkv_operator.api.crd_status import (
+    BackupStatusPatch,
+)
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import attempt, objects
 from raftkv_operator.backups.attempt import FILE_MISSING, ObservedBackup, remove_pod, report, set_finalizer
-from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Create, Decision, condition
+from raftkv_operator.backups.decision import AFTER_ACTION_SECONDS, POLL_SECONDS, Create, Decision
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
 from raftkv_operator.observe.object_views import blocked_reason
 from raftkv_operator.observe.timestamps import format_time, parse_time
+from raftkv_operator.status.condition import find_condition
 
 TIME_LIMIT: Final = timedelta(minutes=5)
 RETRY_PAUSE: Final = timedelta(minutes=1)
@@ -28,7 +32,7 @@ def decide(observed: ObservedBackup, spec: BackupSpec) -> Decision:
     """Returns the next step for a backup that is being deleted."""
     pod, record = observed.pod, observed.record
     never_started = observed.status.get("runsAs") is None and pod is None and not record.taken
-    missing = condition(observed.status, "Failed").get("reason") == FILE_MISSING
+    missing = find_condition(observed.status, "Failed").get("reason") == FILE_MISSING
     deleted = pod is not None and observed.task == "delete" and attempt.succeeded(pod)
     if not (observed.has_finalizer and spec.deletes_file) or never_started or missing or deleted:
         return set_finalizer(observed, wanted=False)
@@ -76,6 +80,6 @@ def _watch(observed: ObservedBackup, pod: Object) -> Decision:
     return Decision(_deleting(observed, attempt.failure(pod), **counted), None, AFTER_ACTION_SECONDS)
 
 
-def _deleting(observed: ObservedBackup, cause: str, **more: Any) -> Object:
+def _deleting(observed: ObservedBackup, cause: str, **more: Unpack[BackupStatusPatch]) -> BackupStatusPatch:
     """Returns the ``Deleting`` status. The last cause stays during a retry, because the final report quotes it."""
     return report(observed, "Deleting", cause or observed.status.get("message", _IN_PROGRESS), **more)

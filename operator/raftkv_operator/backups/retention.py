@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    BackupStatus,
+)
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.attempt import FILE_MISSING
-from raftkv_operator.backups.decision import Delete, Edit, condition
+from raftkv_operator.backups.decision import Delete, Edit
 from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
 from raftkv_operator.backups.record import Record, restored_without_record
 from raftkv_operator.backups.spec import ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import parse_time
+from raftkv_operator.status.condition import find_condition
 
 KEPT_FAILURES: Final = 3
 """Number of failed backups that are kept for diagnosis."""
@@ -32,7 +36,7 @@ class ScheduledBackup:
         return str(self.raw["metadata"]["name"])
 
     @property
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> BackupStatus:
         """The object's status."""
         return self.raw.get("status") or {}
 
@@ -86,7 +90,7 @@ def expired(backups: Sequence[ScheduledBackup], spec: ScheduleSpec, now: datetim
 
 def _may_have_good_file(failed: ScheduledBackup) -> bool:
     """Returns whether a re-applied backup failed for a reason other than a missing file, such as a storage outage."""
-    return failed.taken and condition(failed.status, "Failed").get("reason") != FILE_MISSING
+    return failed.taken and find_condition(failed.status, "Failed").get("reason") != FILE_MISSING
 
 
 def expire(candidates: Sequence[ScheduledBackup], clusters: Sequence[Cluster]) -> Edit | Delete | None:

@@ -6,11 +6,16 @@ operator is down or the cluster hibernates, only the latest one is made up for.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    ScheduleRestoreDrillStatus,
+    ScheduleStatus,
+    ScheduleStatusPatch,
+)
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, objects, retention
 from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archive
@@ -23,7 +28,6 @@ from raftkv_operator.backups.decision import (
     Create,
     Decision,
     Edit,
-    condition,
     with_transition_time,
 )
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
@@ -31,7 +35,7 @@ from raftkv_operator.backups.retention import ScheduledBackup
 from raftkv_operator.backups.spec import ScheduleSpec, duration
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.condition import Condition, find_condition
 
 MAX_REQUEUE_SECONDS: Final = 600.0
 """Maximum time between two passes, because backups age without any event."""
@@ -60,7 +64,7 @@ class ObservedSchedule:
     """All clusters in the namespace. They are read only if a backup has expired."""
 
     @property
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> ScheduleStatus:
         """The status as last written."""
         return self.raw.get("status") or {}
 
@@ -100,7 +104,7 @@ def decide(observed: ObservedSchedule) -> Decision:
     next_run = times.after(observed.now) if times and not spec.suspend else None
     archive_conditions, drill = _archive_conditions(observed, spec, state, message)
     ready = _ready(observed, state, message, archive_conditions)
-    status = {**_status(observed, [ready, *archive_conditions], next_run), "restoreDrill": drill}
+    status: ScheduleStatusPatch = {**_status(observed, [ready, *archive_conditions], next_run), "restoreDrill": drill}
     starts = (
         objects.scheduled_backup(observed.raw, spec.backup, due, observed.now) if due and state == "Scheduled" else None
     )
@@ -168,7 +172,7 @@ def _state(observed: ObservedSchedule, spec: ScheduleSpec, due: datetime | None)
 
 def _archive_conditions(
     observed: ObservedSchedule, spec: ScheduleSpec, state: str, message: str
-) -> tuple[list[Condition], Object | None]:
+) -> tuple[list[Condition], ScheduleRestoreDrillStatus | None]:
     """Returns the conditions of the archive, and ``status.restoreDrill``."""
     if spec.archive is None:
         return [], None
@@ -181,7 +185,7 @@ def _archive_conditions(
     if not every:
         return [progress], None
     drill = archiving.last_drill(spec, observed.cluster, observed.archive, previous or {})
-    before = condition(observed.status, RESTORE_VERIFIED)
+    before = find_condition(observed.status, RESTORE_VERIFIED)
     return [
         progress,
         archiving.restore_verified(every, observed.cluster, observed.archive, drill, before, observed.now),
@@ -214,7 +218,7 @@ def _backup_failure(observed: ObservedSchedule) -> str:
         if age > MAX_PENDING and (item.phase != "Running" or item.status.get("failures")):
             return f"backup {item.name} is not making progress: {item.status.get('message', '')}"
     # Deleting the failed backup is no evidence that the next one will succeed.
-    previous = condition(observed.status, "Ready")
+    previous = find_condition(observed.status, "Ready")
     succeeded_since = latest is not None and latest.due == observed.last_run
     still_failing = previous.get("reason") == _BACKUP_FAILED and not succeeded_since
     return str(previous["message"]) if still_failing else ""
@@ -234,7 +238,9 @@ def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Edit | Non
     return None
 
 
-def _status(observed: ObservedSchedule, conditions: Sequence[Condition], next_run: datetime | None = None) -> Object:
+def _status(
+    observed: ObservedSchedule, conditions: Sequence[Condition], next_run: datetime | None = None
+) -> ScheduleStatusPatch:
     """Returns the schedule's status. ``conditions`` starts with ``Ready``."""
     generation = int(observed.raw["metadata"].get("generation", 1))
     successful, last = observed.successful, observed.last_run

@@ -7,9 +7,12 @@ import secrets
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import Any, Final
+from typing import Final, Literal
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.references import invalid_references
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
@@ -35,6 +38,11 @@ class Objects:
     pods: list[Object]
     claims: list[Object]
 
+    @property
+    def status(self) -> ClusterStatus:
+        """The stored status of the custom resource. Empty if it has none."""
+        return self.cluster.get("status") or {}
+
 
 @dataclass(frozen=True, slots=True)
 class ExtraState:
@@ -58,7 +66,7 @@ async def observe(
     admin token.
     """
     raw, meta = objects.cluster, objects.cluster["metadata"]
-    status: Mapping[str, Any] = raw.get("status") or {}
+    status = objects.status
     claims = by_number(ClaimView.read(o) for o in objects.claims)
     pods = by_number(PodView.read(o) for o in objects.pods)
     nodes: dict[int, NodeView] = {}
@@ -117,7 +125,7 @@ def _with_lost_buffer(pod: PodView) -> PodView:
     return replace(pod, exit_message=f"its log buffer in memory was lost before it was drained{position}")
 
 
-def read_cluster_identity(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> ClusterIdentity | None:
+def read_cluster_identity(status: ClusterStatus, claims: Iterable[ClaimView]) -> ClusterIdentity | None:
     """Returns the cluster identity from the status, or None if none has been issued.
 
     Release 0.1.0 drops ``defaults`` and ``declined`` whenever it writes the identity. They are restored from the
@@ -135,7 +143,7 @@ def read_cluster_identity(status: Mapping[str, Any], claims: Iterable[ClaimView]
 
 
 def _oldest_version(
-    status: Mapping[str, Any],
+    status: ClusterStatus,
     claims: Mapping[int, ClaimView],
     nodes: Mapping[int, NodeView],
     conf: Configuration | None,
@@ -202,18 +210,20 @@ def _likely_leaders(nodes: Iterable[tuple[int, NodeView]]) -> list[int]:
     return first + itself
 
 
-def _unready_since(status: Mapping[str, Any]) -> dict[int, datetime]:
+def _unready_since(status: ClusterStatus) -> dict[int, datetime]:
     ready = {int(member["number"]) for member in status.get("members", ()) if member.get("ready")}
     return {number: since for number, since in _since(status, "notReadySince").items() if number not in ready}
 
 
-def _since(status: Mapping[str, Any], name: str) -> dict[int, datetime]:
+def _since(
+    status: ClusterStatus, name: Literal["notReadySince", "missingSince", "removedSince"]
+) -> dict[int, datetime]:
     """Returns the timestamp field ``name`` of ``status.members`` by member number, for the members that have it."""
     times = ((int(member["number"]), parse_time(member.get(name))) for member in status.get("members", ()))
     return {number: since for number, since in times if since is not None}
 
 
-def _leaderless_since(status: Mapping[str, Any]) -> datetime | None:
+def _leaderless_since(status: ClusterStatus) -> datetime | None:
     """Returns the time since which no leader has responded, according to the status. None if it records no such outage.
 
     No member is ready without a leader, so the result is never earlier than the time at which the first member became

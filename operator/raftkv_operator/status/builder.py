@@ -15,6 +15,12 @@ from datetime import timedelta
 from typing import Any
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    ConditionStatus,
+    CurrentOperationStatus,
+    MemberStatus,
+)
 from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, Object, hex_id
 from raftkv_operator.api.wording import sentence
@@ -25,7 +31,7 @@ from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import defragmentation, replication, tls, upgrade
 from raftkv_operator.status.alarms import REASON_CORRUPT, active_alarm
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.condition import Condition, Truth, find_condition
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import BOOTSTRAP_IGNORED, RECONCILE_ERROR
 from raftkv_operator.status.member_problems import STARTUP_FAILURES, MemberProblem, member_problem
@@ -39,8 +45,8 @@ from raftkv_operator.status.summary import DecisionSummary
 
 
 def build_status(
-    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: Mapping[str, Any]
-) -> Object:
+    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: ClusterStatus
+) -> ClusterStatus:
     """Returns the whole status except ``identity``, which is state and not a report.
 
     Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
@@ -72,7 +78,7 @@ def build_status(
         *quota_conditions(spec, observed, old),
         *current_notices,
     ]
-    status: Object = {
+    status: ClusterStatus = {
         "observedGeneration": observed.generation,
         "phase": current_phase,
         # The recovery command comes last, so that it can be copied.
@@ -108,7 +114,7 @@ def build_status(
     return status
 
 
-def unobserved_status(observed: Observed, error: str, old: Mapping[str, Any]) -> Object:
+def unobserved_status(observed: Observed, error: str, old: ClusterStatus) -> ClusterStatus:
     """Returns the status for a cluster that could not be observed.
 
     The message and ``Ready`` report the error. All other conditions keep their previous values.
@@ -118,7 +124,7 @@ def unobserved_status(observed: Observed, error: str, old: Mapping[str, Any]) ->
     return {"message": text, "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")]}
 
 
-def changes(status: Mapping[str, Any], old: Mapping[str, Any]) -> Object:
+def changes(status: Mapping[str, object], old: Mapping[str, object]) -> Object:
     """Returns the merge patch from the old status to the new one. It is empty if no write is needed."""
     return {key: _replacing(value, old.get(key)) for key, value in status.items() if old.get(key) != value}
 
@@ -133,7 +139,7 @@ def _replacing(value: Any, old: Any) -> Any:
     return {**dict.fromkeys(old.keys() - value.keys()), **value}
 
 
-def quorum_state(observed: Observed, old: Mapping[str, Any]) -> str:
+def quorum_state(observed: Observed, old: ClusterStatus) -> str:
     """Returns the value of ``status.quorum``.
 
     The value is ``Safe`` (one more voter may fail), ``Critical`` (no voter may fail), ``Lost`` (no quorum) or
@@ -151,19 +157,19 @@ def quorum_state(observed: Observed, old: Mapping[str, Any]) -> str:
     return "Lost" if voters and alive < len(voters) // 2 + 1 else "Unknown"
 
 
-def member_list(observed: Observed, old: Mapping[str, Any], hibernated: bool) -> list[Object]:
+def member_list(observed: Observed, old: ClusterStatus, hibernated: bool) -> list[MemberStatus]:
     """Returns ``status.members``, ordered by member number and matched with the Raft configuration by member ID.
 
     A hibernated member does not count as missing. Its replacement grace period starts when the cluster wakes (M17).
     """
-    before: dict[str, Mapping[str, Any]] = {m["name"]: m for m in old.get("members", ())}
+    before = {m["name"]: m for m in old.get("members", ())}
     conf = observed.configuration
-    found: list[Object] = []
+    found: list[MemberStatus] = []
     for entry in sorted(observed.cluster_identity.members if observed.cluster_identity else (), key=lambda e: e.number):
         name = f"{observed.name}-{entry.number}"
         pod, node = observed.pods.get(entry.number), observed.nodes.get(entry.number)
         ready = pod is not None and pod.ready and not pod.deleting
-        state: Object = {"name": name, "number": entry.number, "ready": ready}
+        state: MemberStatus = {"name": name, "number": entry.number, "ready": ready}
         if entry.bound:
             state["id"] = hex_id(entry.member_id)
         role = _role(conf, entry.member_id) if conf is not None else _role_without_leader(before.get(name, {}))
@@ -210,9 +216,9 @@ def _role(conf: Configuration, member_id: int) -> str:
     return {Role.VOTER: "Voter", Role.LEARNER: "Learner", Role.STANDBY: "Standby"}[member.role]
 
 
-def _role_without_leader(before: Mapping[str, Any]) -> str:
+def _role_without_leader(before: MemberStatus) -> str:
     """Returns a member's last reported role. No leader responds, so the former leader is only known to be a voter."""
-    role = str(before.get("role", ""))
+    role = before.get("role", "")
     return "Voter" if role == "Leader" else role
 
 
@@ -221,7 +227,7 @@ def _status_message(
     observed: Observed,
     summary: DecisionSummary,
     quorum: str,
-    members: list[Object],
+    members: list[MemberStatus],
     progress: str,
 ) -> str:
     errors = "; ".join(sentence(error) for error in summary.errors)
@@ -242,7 +248,7 @@ def _status_message(
     return "; ".join(part for part in parts if part)
 
 
-def _with_member_cause(summary: DecisionSummary, members: list[Object]) -> str:
+def _with_member_cause(summary: DecisionSummary, members: list[MemberStatus]) -> str:
     """Returns the description of the current wait, followed by the message of a blocked member.
 
     The message is that of the member being awaited. Otherwise it is that of the first blocked member, which is often
@@ -316,18 +322,16 @@ def _is_unknown(observed: Observed, number: int, claim: ClaimView) -> bool:
     return not (in_use or claim.annotated or claim.deleting or claim.unused_by(observed.uid))
 
 
-def _operation(observed: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> Object | None:
+def _operation(observed: Observed, summary: DecisionSummary, old: ClusterStatus) -> CurrentOperationStatus | None:
     if summary.rest or summary.stalled or not summary.kind:
         return None
     before = old.get("currentOperation") or {}
     same = (before.get("type"), before.get("member", "")) == (summary.kind, summary.member)
     started = before.get("startedAt") if same else None
-    return {
-        "type": summary.kind,
-        **({"member": summary.member} if summary.member else {}),
-        "description": summary.text,
-        "startedAt": started or format_time(observed.now),
-    }
+    found = CurrentOperationStatus(
+        type=summary.kind, description=summary.text, startedAt=started or format_time(observed.now)
+    )
+    return {**found, "member": summary.member} if summary.member else found
 
 
 def _conditions(
@@ -355,7 +359,7 @@ def _conditions(
     else:
         yield _available(observed, quorum)
         yield degraded
-    quorum_safe = {"Safe": "True", "Unknown": "Unknown"}.get(quorum, "False")
+    quorum_safe: Truth = "True" if quorum == "Safe" else "Unknown" if quorum == "Unknown" else "False"
     yield Condition("QuorumSafe", quorum_safe, f"Quorum{quorum}", _quorum_text(observed))
     yield _log_buffer(spec, observed)
 
@@ -383,7 +387,7 @@ def _available(observed: Observed, quorum: str) -> Condition:
     return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader responded to a linearizable read")
 
 
-def _degraded(observed: Observed, members: list[Object], current_phase: str) -> Condition:
+def _degraded(observed: Observed, members: list[MemberStatus], current_phase: str) -> Condition:
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return Condition("Degraded", "False", "NotOpened", "")
     if replication.loading(observed):
@@ -432,16 +436,9 @@ def _rank(level: str) -> int:
     return DURABILITY_LEVELS.index(level) if level in DURABILITY_LEVELS else -1
 
 
-def _with_transition_time(condition: Condition, observed: Observed, old: Mapping[str, Any]) -> Object:
-    before: Mapping[str, Any] = next((c for c in old.get("conditions", ()) if c.get("type") == condition.type), {})
+def _with_transition_time(condition: Condition, observed: Observed, old: ClusterStatus) -> ConditionStatus:
+    before = find_condition(old, condition.type)
     same = before.get("status") == condition.status
     if condition.type == "Available" and before.get("reason") == REASON_CORRUPT:
         same = condition.reason == REASON_CORRUPT  # the time without a leader is counted from this transition
-    return {
-        "type": condition.type,
-        "status": condition.status,
-        "reason": condition.reason or "None",
-        "message": condition.message,
-        "observedGeneration": observed.generation,
-        "lastTransitionTime": before["lastTransitionTime"] if same else format_time(observed.now),
-    }
+    return condition.entry(observed.generation, before["lastTransitionTime"] if same else None, observed.now)

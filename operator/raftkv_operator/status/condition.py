@@ -1,8 +1,16 @@
-"""The type that represents one status condition."""
+"""One status condition: its type, how it is looked up, and how it is written."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
+from typing import Literal
+
+from raftkv_operator.api.crd_status import BackupStatus, ClusterStatus, ConditionStatus, ScheduleStatus
+from raftkv_operator.observe.timestamps import format_time
+
+AnyStatus = ClusterStatus | BackupStatus | ScheduleStatus
+Truth = Literal["True", "False", "Unknown"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -10,6 +18,22 @@ class Condition:
     """A status condition without its transition time."""
 
     type: str
-    status: str
+    status: Truth
     reason: str
     message: str
+
+    def entry(self, generation: int, since: str | None, now: datetime) -> ConditionStatus:
+        """Returns the entry for ``status.conditions``. ``since`` is None if the transition happens now."""
+        return {
+            "type": self.type,
+            "status": self.status,
+            "reason": self.reason or "None",
+            "message": self.message,
+            "observedGeneration": generation,
+            "lastTransitionTime": since or format_time(now),
+        }
+
+
+def find_condition(status: AnyStatus, kind: str) -> ConditionStatus:
+    """Returns the condition of this type in a status. Empty if there is none."""
+    return next((entry for entry in status.get("conditions") or () if entry["type"] == kind), ConditionStatus())

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from datetime import timedelta
-from typing import Any, Final
+from typing import Final
 
 from raftkv_operator.api.auth import ROOT, Auth
-from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    SecretStatus,
+)
+from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.certificates.plan import OLD_CA_TRUSTED_FOR
 from raftkv_operator.certificates.users import shared_names
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.secrets import generated
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time, parse_time
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.condition import Condition, find_condition
 
 AUTH_MANAGED: Final = "AuthManaged"
 AUTH_ENFORCED: Final = "AuthEnforced"
@@ -24,23 +28,23 @@ SECRETS_INTACT: Final = "SecretsIntact"
 USER_SECRET_REPORTED_FOR: Final = timedelta(days=1)
 
 
-def secret_list(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> list[Object] | None:
+def secret_list(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> list[SecretStatus] | None:
     """Returns ``status.secrets``. A Secret is listed once it exists, so a listed Secret that is missing was deleted."""
     if spec is None or observed.deleting_since is not None:
         return old.get("secrets")
     listed = {entry["name"]: entry for entry in old.get("secrets") or ()}
-    found: list[Object] = []
+    found: list[SecretStatus] = []
     for name in generated(spec, Names(observed.namespace, observed.name)):
         if name in observed.secrets:
             found.append(listed.get(name, {"name": name}))
         elif name in listed:
             # While the Secret stays missing, for example in a paused cluster, the time must not change on every pass.
-            still_missing = _missing_text(name) in _message(old, SECRETS_INTACT)
+            still_missing = _missing_text(name) in find_condition(old, SECRETS_INTACT).get("message", "")
             found.append(listed[name] if still_missing else {"name": name, "deletedAt": format_time(observed.now)})
     return found or None
 
 
-def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[Object]) -> Iterator[str]:
+def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[SecretStatus]) -> Iterator[str]:
     """Yields one message for each Secret that is missing, or that was created again recently."""
     names = Names(observed.namespace, observed.name)
     users = spec.auth.users if spec.auth is not None else ()
@@ -125,7 +129,3 @@ def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
 
 def _missing_text(name: str) -> str:
     return f"Secret {name} was deleted and will be created again"
-
-
-def _message(status: Mapping[str, Any], condition: str) -> str:
-    return next((entry["message"] for entry in status.get("conditions", ()) if entry["type"] == condition), "")

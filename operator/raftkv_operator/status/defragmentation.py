@@ -2,36 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
 
-from raftkv_operator.api.types import Object
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    MemberDefragmentationStatus,
+)
 from raftkv_operator.observe.admin_types import NodeView
 from raftkv_operator.observe.timestamps import format_time
 
 
-def report(node: NodeView | None, before: Mapping[str, Any]) -> Object:
+def report(node: NodeView | None, before: MemberDefragmentationStatus) -> MemberDefragmentationStatus:
     """Returns the member's running or last defragmentation, or an empty object if it has had none.
 
     ``before`` is the previous report. It is kept while the member is unreachable, and if a restarted member has
     forgotten the outcome.
     """
     if node is None or node.defragmentation is None:
-        return dict(before)
+        return before.copy()
     state = node.defragmentation
     if state.active:
         return {"state": "Running"}
     if state.finished_at is None:
         if before.get("state") == "Running":
             return {"state": "Failed", "message": "the member restarted before it reported an outcome"}
-        return dict(before)
-    finished = {"finishedAt": format_time(state.finished_at)}
+        return before.copy()
+    finished: MemberDefragmentationStatus = {"finishedAt": format_time(state.finished_at)}
     if state.error:
         return {"state": "Failed", **finished, "message": state.error}
     return {"state": "Succeeded", **finished, "reclaimedBytes": state.reclaimed_bytes}
 
 
-def outcomes(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[tuple[str, str, bool]]:
+def outcomes(status: ClusterStatus, old: ClusterStatus) -> Iterator[tuple[str, str, bool]]:
     """Yields the reason, message and severity of an Event for each defragmentation that has ended since ``old``."""
     before = {member["name"]: member.get("defragmentation") for member in old.get("members", ())}
     for member in status.get("members", ()):

@@ -12,13 +12,18 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    ConditionStatus,
+)
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import defragmentation, integrity
+from raftkv_operator.status.condition import find_condition
 from raftkv_operator.status.notices import new_notices
 from raftkv_operator.status.planned import REASON_PLANNED, only_planned
 from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD
@@ -67,11 +72,11 @@ _VERSION_REACHED: Final = "VersionReached"
 _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumLost"}
 
 
-def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Event]:
+def transitions(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
     """Yields the Events for the transition from the old status to the new one."""
     before = {c["type"]: c for c in old.get("conditions", ())}
-    buffer: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "LogBufferReady"), {})
-    degraded: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Degraded"), {})
+    buffer = find_condition(status, "LogBufferReady")
+    degraded = find_condition(status, "Degraded")
     for condition in status.get("conditions", ()):
         kind, value = condition["type"], condition["status"]
         was = before.get(kind, {})
@@ -95,15 +100,15 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
     already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
     if BOOTSTRAP_IGNORED in status.get("message", "") and not already_reported:
         yield Event("BootstrapIgnored", status["message"], warning=True)
-    follow: Mapping[str, Any] = status.get("follow") or {}
-    value = follow.get("phase", "")
-    if value in _FOLLOW_EVENTS and value != (old.get("follow") or {}).get("phase"):
-        yield Event(_FOLLOW_EVENTS[value][0], follow["message"], _FOLLOW_EVENTS[value][1])
+    follow = status.get("follow") or {}
+    phase = follow.get("phase", "")
+    if phase in _FOLLOW_EVENTS and phase != (old.get("follow") or {}).get("phase"):
+        yield Event(_FOLLOW_EVENTS[phase][0], follow["message"], _FOLLOW_EVENTS[phase][1])
     yield from (Event(reason, message, warning=True) for reason, message in new_notices(status, old))
     yield from _members(status, old)
     yield from (Event("DataRepaired", message, warning=True) for message in integrity.repairs(status, old))
     yield from (Event(*outcome) for outcome in defragmentation.outcomes(status, old))
-    recovery: Mapping[str, Any] = status.get("recovery") or {}
+    recovery = status.get("recovery") or {}
     if recovery and not old.get("recovery"):
         command = f": {recovery['command']}" if "command" in recovery else ""
         yield Event("QuorumNeedsPerson", recovery["message"] + command, warning=True)
@@ -115,7 +120,7 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
         yield Event(at_risk, text or "A majority of the voters is unreachable", True)
 
 
-def _quorum_warning(status: Mapping[str, Any]) -> str:
+def _quorum_warning(status: ClusterStatus) -> str:
     """Returns the reason of the Warning Event that a status requires for its quorum. Empty if none is required.
 
     A sole voter never has a voter to spare, and its planned restart is expected to pause the cluster.
@@ -128,7 +133,7 @@ def _quorum_warning(status: Mapping[str, Any]) -> str:
     return _QUORUM.get(quorum, "")
 
 
-def _members(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Event]:
+def _members(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
     """Yields a Warning for each member that is blocked for a new reason.
 
     Reasons that ``LogBufferReady`` or ``Stalled`` report are skipped, because those conditions have their own Events.
@@ -141,9 +146,7 @@ def _members(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Even
             yield Event(reason, f"{member['name']}: {message}", warning=True)
 
 
-def _upgrade(
-    status: Mapping[str, Any], old: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]
-) -> Iterator[Event]:
+def _upgrade(status: ClusterStatus, old: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
     """Yields Events when a version change starts, when it completes, and when the upgrade is finalized."""
     found = {c["type"]: c for c in status.get("conditions", ())}
     current, previous = found.get(UPDATED, {}), before.get(UPDATED, {})
@@ -158,9 +161,9 @@ def _upgrade(
         yield Event(FINAL, "The upgrade is finalized" + (f". {requirement(oldest)}" if oldest else ""))
 
 
-def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) -> Iterator[Event]:
+def _errors(status: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
     """Yields one Warning for each cause of a failing step, however often the step is retried."""
-    ready: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Ready"), {})
+    ready = find_condition(status, "Ready")
     if ready.get("reason") != RECONCILE_ERROR:
         return
     reported = before.get("Ready", {})

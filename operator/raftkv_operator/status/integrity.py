@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Integrity
 from raftkv_operator.observe.state import Observed
@@ -47,7 +50,7 @@ def _damage(reports: Mapping[str, Integrity]) -> Iterator[tuple[str, str]]:
         yield "RepairFailed", f"{', '.join(names)} cannot repair damaged data ({findings}): {error}"
 
 
-def repairs(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[str]:
+def repairs(status: ClusterStatus, old: ClusterStatus) -> Iterator[str]:
     """Yields an Event message for each member that has finished a repair since ``old``."""
     before = {member["name"]: member.get("repairs", 0) for member in old.get("members", ())}
     for member in status.get("members", ()):

@@ -7,10 +7,14 @@ every phase, and each new part of it causes one Warning event.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Iterator
+from typing import Final
 
-from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    SecretStatus,
+)
+from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import integrity
 from raftkv_operator.status.condition import Condition
@@ -32,7 +36,7 @@ _NOT_APPLICABLE: Final = "RequestNotApplicable"
 _SEPARATOR: Final = "; "
 
 
-def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[Object] | None) -> list[Condition]:
+def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretStatus] | None) -> list[Condition]:
     """Returns the current notices. ``secrets`` is the new ``status.secrets``."""
     if spec is None or observed.deleting_since is not None:
         return []
@@ -57,13 +61,13 @@ def with_notices(message: str, found: Iterable[Condition]) -> str:
     return _SEPARATOR.join([message, *(item.message for item in found)])
 
 
-def new_notices(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def new_notices(status: ClusterStatus, old: ClusterStatus) -> Iterator[tuple[str, str]]:
     """Returns the reason and message of each warning that the old status did not contain."""
     before = _warnings(old)
     return ((key[0], message) for key, message in _warnings(status).items() if key not in before)
 
 
-def _warnings(status: Mapping[str, Any]) -> dict[tuple[str, str], str]:
+def _warnings(status: ClusterStatus) -> dict[tuple[str, str], str]:
     """Returns each warning's message, by its reason and the text that identifies it."""
     found = {}
     for condition in status.get("conditions", ()):

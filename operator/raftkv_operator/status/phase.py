@@ -6,9 +6,11 @@ from a scale-out. The spec, the Raft configuration and the replacement marks can
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.types import ClusterSpec, MemberIdentity
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import replication
@@ -20,7 +22,7 @@ _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recover
 
 
 def phase(
-    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, quorum: str, old: Mapping[str, Any]
+    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, quorum: str, old: ClusterStatus
 ) -> str:
     """Returns the value of ``status.phase``. ``old`` is the previous status."""
     hibernated = spec is not None and spec.hibernates
@@ -61,7 +63,7 @@ def phase(
     return "Recovering" if unready or (conf is None and not observed.token_rejected) else "Running"
 
 
-def _has_outage(observed: Observed, quorum: str, old: Mapping[str, Any]) -> bool:
+def _has_outage(observed: Observed, quorum: str, old: ClusterStatus) -> bool:
     """Returns whether the cluster has no leader, other than for an election, its start or an only voter's restart."""
     if observed.configuration is not None or observed.token_rejected:
         return False

@@ -6,11 +6,15 @@ that, but it deserves no Warning Event unless a member fails or takes too long.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    MemberStatus,
+)
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.condition import find_condition
 
 REASON_PLANNED: Final = "PlannedChange"
 """Reason of ``Degraded`` while every unready member is unready by plan."""
@@ -19,7 +23,7 @@ GRACE: Final = timedelta(minutes=5)
 """Maximum time for which a small member may be unready by plan. A new one may have to pull an image and a snapshot."""
 
 
-def is_planned(observed: Observed, phase: str, member: Mapping[str, Any]) -> bool:
+def is_planned(observed: Observed, phase: str, member: MemberStatus) -> bool:
     """Returns whether planned work explains why a member is unready. ``member`` is its ``status.members`` entry."""
     number, role, conf = member["number"], member.get("role", ""), observed.configuration
     if phase == "Deleting":
@@ -36,9 +40,9 @@ def is_planned(observed: Observed, phase: str, member: Mapping[str, Any]) -> boo
     return (replaced or new) and (joining or phase in PLANNED_PHASES)
 
 
-def only_planned(status: Mapping[str, Any]) -> bool:
+def only_planned(status: ClusterStatus) -> bool:
     """Returns whether a status shows planned work, and no member that is unready for another reason."""
-    degraded: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Degraded"), {})
+    degraded = find_condition(status, "Degraded")
     return status.get("phase") in PLANNED_PHASES and (
         degraded.get("status") != "True" or degraded.get("reason") == REASON_PLANNED
     )

@@ -14,8 +14,14 @@ import json
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    MemberStatus,
+    RecoveryMemberStatus,
+    RecoveryStatus,
+)
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.state import Observed
@@ -27,12 +33,11 @@ _DECLINED: Final = (
     ". An earlier spec.recovery was declined and is still set. The following command removes it, and the recovery "
     "command is shown after that"
 )
-_POSITION_FIELDS: Final = ("lastTerm", "lastIndex", "revision")
 
 
 def recovery_report(
-    spec: ClusterSpec | None, observed: Observed, members: Sequence[Object], old: Mapping[str, Any]
-) -> Object | None:
+    spec: ClusterSpec | None, observed: Observed, members: Sequence[MemberStatus], old: ClusterStatus
+) -> RecoveryStatus | None:
     """Returns ``status.recovery``, or None while the cluster has a leader or may soon elect one.
 
     ``members`` is the new ``status.members``, which contains the members' exit messages.
@@ -69,20 +74,22 @@ def recovery_report(
     preferred = [member_status for member_status in known if member_status["name"] not in lost_hosts] or known
     damaged = {f"{observed.name}-{number}" for number, report in observed.integrity.items() if report.damage}
     preferred = [member_status for member_status in preferred if member_status["name"] not in damaged] or preferred
-    best = max(preferred, key=lambda found: [found.get(name, 0) for name in _POSITION_FIELDS], default=None)
+    best = max(
+        preferred,
+        key=lambda found: (found.get("lastTerm", 0), found.get("lastIndex", 0), found.get("revision", 0)),
+        default=None,
+    )
     without_buffer = {f"{observed.name}-{n}" for n in observed.pods if observed.permanent_loss(n) == "log buffer lost"}
     outlook = _outlook(observed, voters, responding)
-    return {
+    report: RecoveryStatus = {
         "clusterID": hex_id(cluster_identity.cluster_id),
         "members": remaining,
         "message": _message(outlook, remaining, best, without_buffer, lost_hosts, _excluded_hosts(spec, observed))
         + (_DECLINED if best and cluster_identity.declined else ""),
-        **(
-            {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
-            if best
-            else {}
-        ),
     }
+    if best:
+        report |= {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
+    return report
 
 
 def _successor_is_starting(observed: Observed, cluster_identity: ClusterIdentity) -> bool:
@@ -153,7 +160,7 @@ def _outlook(observed: Observed, voters: set[int], responding: set[int]) -> str:
     return f"{text}. {', '.join(lost)} cannot return" if lost else text
 
 
-def advice(spec: ClusterSpec | None, observed: Observed, recovery: Object | None) -> str:
+def advice(spec: ClusterSpec | None, observed: Observed, recovery: RecoveryStatus | None) -> str:
     """Returns the text of ``status.recovery`` with its command, for the status message.
 
     The text is empty once a recovery is requested.
@@ -163,20 +170,20 @@ def advice(spec: ClusterSpec | None, observed: Observed, recovery: Object | None
         return ""
     if requested is not None and requested.cluster_id == cluster_identity.cluster_id and not cluster_identity.declined:
         return ""
-    return ": ".join(recovery[part] for part in ("message", "command") if part in recovery)
+    return ": ".join(filter(None, (recovery["message"], recovery.get("command"))))
 
 
 def _member(
-    observed: Observed, entry: MemberIdentity, messages: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
-) -> Object:
+    observed: Observed, entry: MemberIdentity, messages: Mapping[str, str], before: Mapping[str, RecoveryMemberStatus]
+) -> RecoveryMemberStatus:
     name, node = f"{observed.name}-{entry.number}", observed.nodes.get(entry.number)
-    found: Object = {"name": name, "disk": _disk(observed, entry.number)}
+    found: RecoveryMemberStatus = {"name": name, "disk": _disk(observed, entry.number)}
     if node is not None and node.member_id == entry.member_id and node.last_index:
         return {**found, "lastTerm": node.last_term, "lastIndex": node.last_index, "revision": node.revision}
     match = _LAST_ENTRY.search(messages.get(name, ""))
     if match is not None:
         return {**found, "lastTerm": int(match[2]), "lastIndex": int(match[1])}
-    return {**found, **{key: before[name][key] for key in _POSITION_FIELDS if key in before.get(name, {})}}
+    return {**before.get(name, {}), **found}
 
 
 def _disk(observed: Observed, number: int) -> str:
@@ -218,8 +225,8 @@ def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: Clu
 
 def _message(
     problem: str,
-    members: Sequence[Object],
-    best: Object | None,
+    members: Sequence[RecoveryMemberStatus],
+    best: RecoveryMemberStatus | None,
     without_buffer: Collection[str],
     lost_hosts: Mapping[str, str],
     excluded_hosts: Sequence[str],

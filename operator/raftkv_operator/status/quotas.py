@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.api.quotas import quota_changes
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.admin_types import QUOTAS_LEVEL, Configuration
@@ -14,7 +16,7 @@ from raftkv_operator.status.condition import Condition
 QUOTAS_APPLIED: Final = "QuotasApplied"
 
 
-def quota_conditions(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> list[Condition]:
+def quota_conditions(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> list[Condition]:
     """Returns the ``QuotasApplied`` condition, or nothing if no quota is or was declared.
 
     Only the leader reports the quotas. Without a leader, the condition keeps its value until the spec changes.

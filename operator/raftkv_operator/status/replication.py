@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
-from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    FollowStatus,
+)
+from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.observe.replication import FollowPhase, stage
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 
 
-def report(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Object | None:
+def report(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> FollowStatus | None:
     """Returns ``status.follow``, or None if the cluster has no replication to report."""
-    before: Object | None = old.get("follow")
+    before = old.get("follow")
     if (
         spec is None
         or observed.following is None
@@ -25,7 +26,7 @@ def report(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any])
     if current is None or (spec.follow is None and current.phase == "Done"):
         return None
     same = before is not None and before.get("phase") == current.phase
-    found: Object = {
+    found: FollowStatus = {
         "phase": current.phase,
         "message": sentence(current.text),
         "since": before["since"] if same and before is not None else format_time(observed.now),

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+)
 from raftkv_operator.observe.spread import critical_host, critical_zone, voter_hosts, voter_zones
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
@@ -14,7 +16,7 @@ REASON_MAJORITY: Final = "MajorityOnOneHost"
 REASON_ZONE_MAJORITY: Final = "MajorityInOneZone"
 
 
-def voters_spread(observed: Observed, old: Mapping[str, Any]) -> Condition:
+def voters_spread(observed: Observed, old: ClusterStatus) -> Condition:
     """Returns the ``VotersSpread`` condition.
 
     It keeps its last value while a voter has no host, so that a restart causes no second Event.

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv_operator.api.crd_status import (
+    TlsStatus,
+)
 from raftkv_operator.api.tls import Mode, Stage
-from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
@@ -20,15 +23,15 @@ def accepts_tls(pod: PodView | None) -> bool:
     return pod is not None and Stage.read(pod.template.settings).clients != "Off"
 
 
-def report(spec: ClusterSpec | None, observed: Observed) -> Object | None:
+def report(spec: ClusterSpec | None, observed: Observed) -> TlsStatus | None:
     """Returns ``status.tls``, or None if no member uses TLS and the spec does not request it."""
     stages = [Stage.read(pod.template.settings) for pod in observed.pods.values()]
     found = observed.certificates
     if spec is None or (found is None and not any(stages)):
         return None
-    result: Object = {
-        side: min((getattr(entry, side) for entry in stages), key=_ORDER.index, default="Off")
-        for side in ("clients", "peers")
+    result: TlsStatus = {
+        "clients": min((stage.clients for stage in stages), key=_ORDER.index, default="Off"),
+        "peers": min((stage.peers for stage in stages), key=_ORDER.index, default="Off"),
     }
     if found is not None and found.ready:
         result["clientSecret"] = Names(observed.namespace, observed.name).client_tls_secret

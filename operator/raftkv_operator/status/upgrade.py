@@ -7,16 +7,20 @@ version any more. The reason of ``MembersUpdated`` therefore records which chang
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.crd_status import (
+    ClusterStatus,
+    ConditionStatus,
+)
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
 from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.condition import Condition, find_condition
 
 UPDATED: Final = "MembersUpdated"
 FINAL: Final = "UpgradeFinal"
@@ -24,7 +28,7 @@ MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Roll
 """Reasons of ``MembersUpdated`` during a version change, each with the first words of its message."""
 
 
-def updated(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Condition:
+def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> Condition:
     """Returns the ``MembersUpdated`` condition: whether all members run with the current configuration."""
     if observed.rejected_version:
         text = (
@@ -39,7 +43,7 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]
         updated_count = sum(1 for pod in pods if pod is not None and _runs(pod, spec.version))
         if updated_count == len(pods) and not waiting:
             return Condition(UPDATED, "True", "UpToDate", f"All members run version {spec.version}")
-        reason = _change_reason(spec.version, [pod for pod in pods if pod is not None], _before(old, UPDATED))
+        reason = _change_reason(spec.version, [pod for pod in pods if pod is not None], find_condition(old, UPDATED))
         if reason and updated_count < len(pods):
             text = f"{MOVING[reason]} to {spec.version}: {updated_count} of {count(len(pods), 'member')}"
             return Condition(UPDATED, "False", reason, "; ".join(part for part in (text, pending) if part))
@@ -69,7 +73,7 @@ def _runs(pod: PodView, version: str) -> bool:
     return pod.version == version and pod.ready and not pod.deleting
 
 
-def _change_reason(version: str, pods: Iterable[PodView], before: Mapping[str, Any]) -> str:
+def _change_reason(version: str, pods: Iterable[PodView], before: ConditionStatus) -> str:
     others = {pod.version for pod in pods if pod.version not in ("", version)}
     if others:
         return "GoingBack" if any(older(version, other) for other in others) else "Upgrading"
@@ -77,14 +81,14 @@ def _change_reason(version: str, pods: Iterable[PodView], before: Mapping[str, A
     return reason if reason in MOVING else ""
 
 
-def final(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Condition:
+def final(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> Condition:
     """Returns the ``UpgradeFinal`` condition.
 
     It is True if the features of the members' release are enabled, so that older releases can no longer start.
     Otherwise its message gives the reason. Only the leader knows this, and an election does not change it, so the
     condition keeps its last value while there is no leader.
     """
-    conf, before = observed.configuration, _before(old, FINAL)
+    conf, before = observed.configuration, find_condition(old, FINAL)
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return Condition(FINAL, "Unknown", "NotOpened", "")
     if conf is None:
@@ -122,7 +126,3 @@ def _with_member_names(message: str, conf: Configuration, observed: Observed) ->
     for member in conf.members:
         message = message.replace(f"member {member.member_id:x} ", f"{observed.name}-{member.number} ")
     return message
-
-
-def _before(old: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
-    return next((condition for condition in old.get("conditions", ()) if condition.get("type") == kind), {})
