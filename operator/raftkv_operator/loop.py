@@ -87,7 +87,7 @@ from raftkv_operator.resources.client_settings import accepts_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.member import template
 from raftkv_operator.resources.shared import evictions, in_place, read_token, shared_objects
-from raftkv_operator.status.builder import build_status, changes
+from raftkv_operator.status.builder import build_report, changes
 from raftkv_operator.status.events import Event
 from raftkv_operator.status.summary import DecisionSummary
 
@@ -227,7 +227,7 @@ class ClusterLoop:
             return None
         decision, status = decide(spec, self._with_backoff(observed)), cached.status
         if decision != self._settled or changes(
-            build_status(spec, observed, self._summarize(decision), status), status
+            build_report(spec, observed, self._summarize(decision), status).status, status
         ):
             return None
         self._reporter.update_metrics(spec, observed, status)
@@ -539,9 +539,10 @@ def _summarize(decision: Decision) -> DecisionSummary:
     if isinstance(decision, Rest | Defragment):  # Optional maintenance leaves the cluster Ready.
         return DecisionSummary(rest=True)
     if isinstance(decision, Stall):
-        return DecisionSummary(decision.reason, decision.text, stalled=True)
+        return DecisionSummary(decision.reason, decision.describe(), stalled=True)
     if isinstance(decision, Wait):
-        return DecisionSummary(decision.kind, decision.text, decision.member)
+        awaits_member = decision.awaits_member and decision.kind != "Preparing"  # that member has not started yet
+        return DecisionSummary(decision.kind, decision.describe(), decision.member, awaits_member=awaits_member)
     return DecisionSummary(decision.kind, decision.describe(), decision.subject)
 
 

@@ -17,9 +17,10 @@ from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
 from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.builder import build_status, changes, unobserved_status
+from raftkv_operator.status.builder import build_report, changes, unobserved_status
 from raftkv_operator.status.events import Event, event_object, transitions
 from raftkv_operator.status.pruned_fields import PrunedFields
+from raftkv_operator.status.report import Report
 from raftkv_operator.status.summary import DecisionSummary
 
 log = logging.getLogger(__name__)
@@ -46,7 +47,8 @@ class Reporter:
         resourceVersion, for use in a compare-and-swap. Returns None if the object is gone, or if its cluster identity,
         spec or deletion state no longer match those that the decision was based on.
         """
-        status = build_status(spec, observed, summary, old)
+        report = build_report(spec, observed, summary, old)
+        status = report.status
         if spec is not None:
             self.update_metrics(spec, observed, {**old, **status})
         else:
@@ -66,7 +68,7 @@ class Reporter:
             self._pruned.record_rejection(status, patch, old)
             return observed
         self._pruned.record_write(status, patch, answer.get("status") or {})
-        for event in transitions(status, old):
+        for event in transitions(report, old):
             await self.record(event, observed)
         meta = answer["metadata"]
         same = (
@@ -89,7 +91,7 @@ class Reporter:
             patch = changes(status, old)
             if patch:
                 await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
-                for event in transitions(status, old):
+                for event in transitions(Report(status), old):
                     await self.record(event, observed)
         except Exception:
             # The original failure is already logged. An error in reporting it must not stop the loop.

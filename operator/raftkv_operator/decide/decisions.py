@@ -16,6 +16,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
+from raftkv_operator.api.remedy import Remedy, with_remedy
+
 
 @dataclass(frozen=True, slots=True)
 class Rest:
@@ -33,10 +35,13 @@ class Wait:
     kind: str
     text: str
     member: str = ""
+    awaits_member: bool = True
+    """Whether ``text`` announces a wait for ``member``, so that the member's own message can follow as the cause."""
+    remedy: Remedy | None = None
 
     def describe(self) -> str:
         """Returns the explanation of the wait."""
-        return self.text
+        return with_remedy(self.text, self.remedy)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +53,11 @@ class Stall:
 
     reason: str
     text: str
+    remedy: Remedy | None = None
 
     def describe(self) -> str:
         """Returns the explanation of the stall."""
-        return self.text
+        return with_remedy(self.text, self.remedy)
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,7 +50,9 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
             continue
         why = stop_objection(view, member, pause=True)
         if why and holds_volatile_entries(view, member):
-            yield Wait("Hibernate", f"{member.name} cannot be stopped for hibernation: {why}", member.name)
+            yield Wait(
+                "Hibernate", f"{member.name} cannot be stopped for hibernation: {why}", member.name, awaits_member=False
+            )
             continue
         if why:
             text = (

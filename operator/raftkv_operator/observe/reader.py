@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import secrets
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -19,6 +18,7 @@ from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.admin_types import Configuration, NodePhase, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
+from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView, by_number
 from raftkv_operator.observe.probes import Prober
@@ -119,10 +119,10 @@ async def observe(
 
 def _with_lost_buffer(pod: PodView) -> PodView:
     """Replaces a member's advice on bringing back its log buffer. It cannot know that the buffer ended with a pod."""
-    if "log buffer" not in pod.exit_message:
+    report = ExitReport.parse(pod.exit_message)
+    if not report.concerns_log_buffer:
         return pod
-    position = "".join(re.findall(r" \(its disk has entry [^)]*\)", pod.exit_message))
-    return replace(pod, exit_message=f"its log buffer in memory was lost before it was drained{position}")
+    return replace(pod, exit_message=f"its log buffer in memory was lost before it was drained{report.position_note}")
 
 
 def read_cluster_identity(status: ClusterStatus, claims: Iterable[ClaimView]) -> ClusterIdentity | None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from datetime import timedelta
 from typing import Any
 
 from raftkv_operator.api import constants
@@ -22,10 +21,9 @@ from raftkv_operator.api.crd_status import (
     MemberStatus,
 )
 from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
-from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, Object, hex_id
+from raftkv_operator.api.types import ClusterSpec, Object, hex_id
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.observe.admin_types import Configuration, NodePhase, Role
-from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
@@ -33,20 +31,20 @@ from raftkv_operator.status import defragmentation, replication, tls, upgrade
 from raftkv_operator.status.alarms import REASON_CORRUPT, active_alarm
 from raftkv_operator.status.condition import Condition, Truth, find_condition
 from raftkv_operator.status.credentials import secret_list
-from raftkv_operator.status.events import BOOTSTRAP_IGNORED, RECONCILE_ERROR
+from raftkv_operator.status.events import RECONCILE_ERROR
 from raftkv_operator.status.member_problems import STARTUP_FAILURES, MemberProblem, member_problem
 from raftkv_operator.status.notices import notices, with_notices
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
 from raftkv_operator.status.quorum_loss import advice, recovery_report
 from raftkv_operator.status.quotas import quota_conditions
+from raftkv_operator.status.remarks import ignored_restore, remarks
+from raftkv_operator.status.report import Report
 from raftkv_operator.status.spread import voters_spread
 from raftkv_operator.status.summary import DecisionSummary
 
 
-def build_status(
-    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: ClusterStatus
-) -> ClusterStatus:
+def build_report(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: ClusterStatus) -> Report:
     """Returns the whole status except ``identity``, which is state and not a report.
 
     Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
@@ -63,7 +61,7 @@ def build_status(
     if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
         summary = replace(summary, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
     recovery = recovery_report(spec, observed, members, old) if not hibernated else None
-    text = _status_message(spec, observed, summary, quorum, members, upgrade.progress(updated.reason, updated.message))
+    text = _status_message(spec, observed, summary, quorum, members, upgrade.progress(updated))
     if alarm is not None and alarm.message not in text:
         text = f"{alarm.message}. {text}"
     secrets = secret_list(spec, observed, old)
@@ -111,7 +109,9 @@ def build_status(
     status["tls"] = tls.report(spec, observed)
     status["recovery"] = recovery
     status["currentOperation"] = _operation(observed, summary, old)
-    return status
+    has_remarks = summary.rest and not (summary.errors or hibernated) and observed.deleting_since is None
+    restore_ignored = has_remarks and bool(ignored_restore(spec, observed))
+    return Report(status, tuple(current_notices), upgrade.progress(updated), restore_ignored)
 
 
 def unobserved_status(observed: Observed, error: str, old: ClusterStatus) -> ClusterStatus:
@@ -244,7 +244,7 @@ def _status_message(
     margin = {"Safe": "the quorum is safe", "Critical": "one more voter failure would lose the quorum"}.get(quorum, "")
     if quorum == "Safe" and (host := critical_host(observed)):
         margin = f"a failure of host {host} would lose the quorum"
-    parts = [ready, margin if len(members) > 1 else "", *_remarks(spec, observed)]
+    parts = [ready, margin if len(members) > 1 else "", *remarks(spec, observed), ignored_restore(spec, observed)]
     return "; ".join(part for part in parts if part)
 
 
@@ -258,68 +258,10 @@ def _with_member_cause(summary: DecisionSummary, members: list[MemberStatus]) ->
     if not known or any(m["message"] in summary.text for m in known):
         return summary.text
     awaited = next((m for m in known if m["name"] == summary.member), None)
-    if awaited is not None and "waiting" in summary.text:  # After an action, a colon would introduce its error.
+    if awaited is not None and summary.awaits_member:  # After an action, a colon would introduce its error.
         return f"{summary.text}: {awaited['message']}"
     blocked = awaited or known[0]
     return f"{summary.text}; {blocked['name']}: {blocked['message']}"
-
-
-def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
-    """Yields remarks for the status message, mainly about spec fields that are not applied as written."""
-    if spec is None:
-        return
-    if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
-        yield "nodeLossPolicy.replaceAfter is below the minimum, so one minute is used"
-    if observed.rejected_size:
-        yield (
-            f"storage.size is not applied because disks cannot shrink, so the current size {spec.storage_size} is used"
-        )
-    unknown = [claim.name for number, claim in sorted(observed.claims.items()) if _is_unknown(observed, number, claim)]
-    if unknown:
-        yield (
-            f"these claims belong to no member but are retained because they may hold data: {', '.join(unknown)}. "
-            "Delete them if they are not needed, which destroys that data"
-        )
-    followed = replication.remark(spec, observed)
-    if followed:
-        yield followed
-    cluster_identity = observed.cluster_identity
-    if cluster_identity is not None and cluster_identity.declined:
-        yield "spec.recovery was declined because the cluster has a leader. Remove it from the spec"
-    elif cluster_identity is not None and cluster_identity.awaiting_first_start and spec.recovery is not None:
-        yield "spec.recovery is pending until a member has run for 30 seconds without a leader"
-    request = spec.recovery
-    if (
-        cluster_identity is not None
-        and cluster_identity.last_backup
-        and request is not None
-        and request.cluster_id == cluster_identity.abandoned
-    ):
-        yield (
-            "the cluster was restored in place, and the previous data of cluster "
-            f"{hex_id(cluster_identity.abandoned)} is in RaftKVBackup {cluster_identity.last_backup}"
-        )
-    if spec.restore is None or cluster_identity is None or cluster_identity.last_backup:
-        return  # a cluster restored in place started from another backup
-    if not cluster_identity.first_member:
-        # The origin of an adopted cluster is unknown, but its claims show which custom resource created them.
-        claims = (observed.claims.get(entry.number) for entry in cluster_identity.members if entry.bound)
-        if any(claim is not None and claim.issued_for not in ("", observed.uid) for claim in claims):
-            yield (
-                f"{BOOTSTRAP_IGNORED}: this cluster adopted the disks of an earlier cluster with the same name. "
-                "To restore the backup, delete the cluster and re-create it with spec.bootstrap.identity: New. "
-                "That discards the cluster's current data"
-            )
-        return
-    if spec.restore.title != cluster_identity.origin:
-        origin = f"from {cluster_identity.origin}" if cluster_identity.origin else "without data"
-        yield f"{BOOTSTRAP_IGNORED}: this cluster was already bootstrapped {origin}"
-
-
-def _is_unknown(observed: Observed, number: int, claim: ClaimView) -> bool:
-    """Returns whether a claim belongs to no member and has no identity, but may still hold data."""
-    in_use = observed.cluster_identity is None or observed.cluster_identity.member(number) is not None
-    return not (in_use or claim.annotated or claim.deleting or claim.unused_by(observed.uid))
 
 
 def _operation(observed: Observed, summary: DecisionSummary, old: ClusterStatus) -> CurrentOperationStatus | None:

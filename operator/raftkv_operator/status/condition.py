@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Literal
+from typing import Final, Literal, Self
 
 from raftkv_operator.api.crd_status import BackupStatus, ClusterStatus, ConditionStatus, ScheduleStatus
 from raftkv_operator.observe.timestamps import format_time
 
+SEPARATOR: Final = "; "
 AnyStatus = ClusterStatus | BackupStatus | ScheduleStatus
 Truth = Literal["True", "False", "Unknown"]
 
@@ -21,6 +23,13 @@ class Condition:
     status: Truth
     reason: str
     message: str
+    parts: tuple[str, ...] = ()
+    """The independent statements in ``message``, if it was built by ``listing``."""
+
+    @classmethod
+    def listing(cls, kind: str, reason: str, parts: Sequence[str]) -> Self:
+        """Returns a False condition whose message consists of several statements."""
+        return cls(kind, "False", reason, SEPARATOR.join(parts), tuple(parts))
 
     def entry(self, generation: int, since: str | None, now: datetime) -> ConditionStatus:
         """Returns the entry for ``status.conditions``. ``since`` is None if the transition happens now."""

@@ -26,8 +26,9 @@ from raftkv_operator.status import defragmentation, integrity
 from raftkv_operator.status.condition import find_condition
 from raftkv_operator.status.notices import new_notices
 from raftkv_operator.status.planned import REASON_PLANNED, only_planned
+from raftkv_operator.status.report import Report
 from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD
-from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, progress, requirement
+from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, requirement
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +73,9 @@ _VERSION_REACHED: Final = "VersionReached"
 _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumLost"}
 
 
-def transitions(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
+def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
     """Yields the Events for the transition from the old status to the new one."""
-    before = {c["type"]: c for c in old.get("conditions", ())}
+    status, before = report.status, {c["type"]: c for c in old.get("conditions", ())}
     buffer = find_condition(status, "LogBufferReady")
     degraded = find_condition(status, "Degraded")
     for condition in status.get("conditions", ()):
@@ -96,15 +97,15 @@ def transitions(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
             specific = condition["reason"] if kind in _BY_REASON else reason
             yield Event(specific, condition["message"], warning)
     yield from _errors(status, before)
-    yield from _upgrade(status, old, before)
+    yield from _upgrade(report, old, before)
     already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
-    if BOOTSTRAP_IGNORED in status.get("message", "") and not already_reported:
+    if report.restore_ignored and not already_reported:
         yield Event("BootstrapIgnored", status["message"], warning=True)
     follow = status.get("follow") or {}
     phase = follow.get("phase", "")
     if phase in _FOLLOW_EVENTS and phase != (old.get("follow") or {}).get("phase"):
         yield Event(_FOLLOW_EVENTS[phase][0], follow["message"], _FOLLOW_EVENTS[phase][1])
-    yield from (Event(reason, message, warning=True) for reason, message in new_notices(status, old))
+    yield from (Event(reason, message, warning=True) for reason, message in new_notices(report.notices, old))
     yield from _members(status, old)
     yield from (Event("DataRepaired", message, warning=True) for message in integrity.repairs(status, old))
     yield from (Event(*outcome) for outcome in defragmentation.outcomes(status, old))
@@ -146,13 +147,13 @@ def _members(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
             yield Event(reason, f"{member['name']}: {message}", warning=True)
 
 
-def _upgrade(status: ClusterStatus, old: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
+def _upgrade(report: Report, old: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
     """Yields Events when a version change starts, when it completes, and when the upgrade is finalized."""
-    found = {c["type"]: c for c in status.get("conditions", ())}
-    current, previous = found.get(UPDATED, {}), before.get(UPDATED, {})
+    status = report.status
+    current, previous = find_condition(status, UPDATED), before.get(UPDATED, {})
     if current.get("reason") != previous.get("reason"):
         if current.get("reason") in MOVING:
-            yield Event(current["reason"], progress(current["reason"], current["message"]))
+            yield Event(current["reason"], report.progress)
         elif previous.get("reason") in MOVING and current.get("status") == "True":
             yield Event(_VERSION_REACHED, current["message"])
     risen = status.get("featureLevel", 0) > old.get("featureLevel", 0)

@@ -17,10 +17,8 @@ from raftkv_operator.api.crd_status import (
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import integrity
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.condition import SEPARATOR, Condition, find_condition
 from raftkv_operator.status.credentials import (
-    AUTH_ENFORCED,
-    AUTH_MANAGED,
     SECRETS_INTACT,
     deleted_secrets,
     unenforced_auth,
@@ -30,10 +28,8 @@ from raftkv_operator.status.ignored import ignored_requests
 
 SPEC_APPLIED: Final = "SpecApplied"
 LOG_BUFFER_ALIGNED: Final = "LogBufferAligned"
-_TYPES: Final = (SPEC_APPLIED, AUTH_ENFORCED, AUTH_MANAGED, SECRETS_INTACT, LOG_BUFFER_ALIGNED)
 _NOT_APPLICABLE: Final = "RequestNotApplicable"
 """Reason while every ignored request is an expected one. It causes no event."""
-_SEPARATOR: Final = "; "
 
 
 def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretStatus] | None) -> list[Condition]:
@@ -45,10 +41,10 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretSt
     if messages := [*observed.invalid_references, *(item.message for item in ignored)]:
         reason = _NOT_APPLICABLE if all(item.expected for item in ignored) else "RequestIgnored"
         reason = "InvalidName" if observed.invalid_references else reason
-        found.append(Condition(SPEC_APPLIED, "False", reason, _SEPARATOR.join(messages)))
+        found.append(Condition.listing(SPEC_APPLIED, reason, messages))
     found += filter(None, (unenforced_auth(spec, observed), unmanaged_auth(spec, observed)))
     if deleted := list(deleted_secrets(spec, observed, secrets or [])):
-        found.append(Condition(SECRETS_INTACT, "False", "SecretDeleted", _SEPARATOR.join(deleted)))
+        found.append(Condition.listing(SECRETS_INTACT, "SecretDeleted", deleted))
     if risks := {number: node.log_buffer_risk for number, node in observed.nodes.items() if node.log_buffer_risk}:
         names = ", ".join(f"{observed.name}-{number}" for number in sorted(risks))
         text = f"a power loss can damage acknowledged writes in the log buffer of {names}: {risks[min(risks)]}"
@@ -58,23 +54,22 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretSt
 
 def with_notices(message: str, found: Iterable[Condition]) -> str:
     """Returns ``status.message`` with the notices appended."""
-    return _SEPARATOR.join([message, *(item.message for item in found)])
+    return SEPARATOR.join([message, *(item.message for item in found)])
 
 
-def new_notices(status: ClusterStatus, old: ClusterStatus) -> Iterator[tuple[str, str]]:
-    """Returns the reason and message of each warning that the old status did not contain."""
-    before = _warnings(old)
-    return ((key[0], message) for key, message in _warnings(status).items() if key not in before)
+def new_notices(found: Iterable[Condition], old: ClusterStatus) -> Iterator[tuple[str, str]]:
+    """Yields the reason and message of each warning that the stored status does not contain."""
+    for notice in found:
+        stored = find_condition(old, notice.type)
+        reported = _fingerprint(notice.type, stored["message"]) if stored.get("reason") == notice.reason else ""
+        for part in notice.parts or (notice.message,):
+            if notice.reason != _NOT_APPLICABLE and _fingerprint(notice.type, part) not in reported:
+                yield notice.reason, part
 
 
-def _warnings(status: ClusterStatus) -> dict[tuple[str, str], str]:
-    """Returns each warning's message, by its reason and the text that identifies it."""
-    found = {}
-    for condition in status.get("conditions", ()):
-        reason, message = condition["reason"], condition["message"]
-        if condition["type"] in integrity.TYPES:
-            # Indexes, digests and counts change while the problem stays the same. The numbers in member names are kept.
-            found[reason, re.sub(r"(?<![-\w])[0-9a-f]+\b", "", message)] = message
-        elif condition["type"] in _TYPES and reason != _NOT_APPLICABLE:
-            found |= {(reason, part): part for part in message.split(_SEPARATOR)}
-    return found
+def _fingerprint(kind: str, message: str) -> str:
+    """Returns the text by which a message is recognized in the stored status."""
+    if kind in integrity.TYPES:
+        # Indexes, digests and counts change while the problem stays the same. The numbers in member names are kept.
+        message = re.sub(r"(?<![-\w])[0-9a-f]+\b", "", message)
+    return f"{SEPARATOR}{message}{SEPARATOR}"

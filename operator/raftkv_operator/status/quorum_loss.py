@@ -11,7 +11,6 @@ without a leader.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from typing import Final
@@ -24,11 +23,10 @@ from raftkv_operator.api.crd_status import (
 )
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.admin_types import NodePhase
+from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.state import Observed
 
 REPORT_AFTER: Final = timedelta(minutes=1)
-_LAST_ENTRY: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")
-"""Matches the last log index and term in the exit message of a member that refuses to start."""
 _DECLINED: Final = (
     ". An earlier spec.recovery was declined and is still set. The following command removes it, and the recovery "
     "command is shown after that"
@@ -180,9 +178,8 @@ def _member(
     found: RecoveryMemberStatus = {"name": name, "disk": _disk(observed, entry.number)}
     if node is not None and node.member_id == entry.member_id and node.last_index:
         return {**found, "lastTerm": node.last_term, "lastIndex": node.last_index, "revision": node.revision}
-    match = _LAST_ENTRY.search(messages.get(name, ""))
-    if match is not None:
-        return {**found, "lastTerm": int(match[2]), "lastIndex": int(match[1])}
+    if last_entry := ExitReport.parse(messages.get(name, "")).last_entry:
+        return {**found, "lastIndex": last_entry[0], "lastTerm": last_entry[1]}
     return {**before.get(name, {}), **found}
 
 

@@ -16,6 +16,8 @@ class DecisionSummary:
     rest: bool = False
     errors: tuple[str, ...] = ()
     """Messages about the steps that failed and are backing off, each with the error that it received."""
+    awaits_member: bool = False
+    """Whether the member's own message can follow ``text`` as the cause."""
 
     @property
     def reconciling(self) -> bool:

@@ -46,7 +46,7 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) ->
         reason = _change_reason(spec.version, [pod for pod in pods if pod is not None], find_condition(old, UPDATED))
         if reason and updated_count < len(pods):
             text = f"{MOVING[reason]} to {spec.version}: {updated_count} of {count(len(pods), 'member')}"
-            return Condition(UPDATED, "False", reason, "; ".join(part for part in (text, pending) if part))
+            return Condition.listing(UPDATED, reason, [part for part in (text, pending) if part])
     return (
         Condition(UPDATED, "False", "RestartNeeded", pending.capitalize())
         if pending
@@ -54,9 +54,9 @@ def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) ->
     )
 
 
-def progress(reason: str, message: str) -> str:
+def progress(condition: Condition) -> str:
     """Returns the progress of a version change, taken from the ``MembersUpdated`` condition. Empty if there is none."""
-    return message.partition(";")[0] if reason in MOVING else ""
+    return condition.parts[0] if condition.reason in MOVING else ""
 
 
 def _pods(observed: Observed) -> list[PodView | None]:

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from raftkv_operator.act import backoff
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS, KubeError, MemberError
 from raftkv_operator.status.events import transitions
+from raftkv_operator.status.report import Report
 
 from tests.support.operator.state_machine import OPERATIONS, SETTINGS, Life
 from tests.support.operator.world import NAME, World, sample, settled
@@ -74,8 +75,8 @@ def test_a_cause_is_not_told_again_when_the_member_that_it_was_told_of_has_left(
         ready = {"type": "Ready", "status": "False", "reason": "ReconcileError", "message": message}
         return {"conditions": [ready], "members": [{"name": "demo-2"}]}
 
-    assert not list(transitions(status("demo-2", "above 1Gi"), status("demo-11", "above 1Gi")))
-    assert len(list(transitions(status("demo-2", "no class fast-2"), status("demo-2", "no class fast-1")))) == 1
+    assert not list(transitions(Report(status("demo-2", "above 1Gi")), status("demo-11", "above 1Gi")))
+    assert len(list(transitions(Report(status("demo-2", "no class fast-2")), status("demo-2", "no class fast-1")))) == 1
 
 
 def test_what_is_refused_is_tried_ever_more_rarely_and_writes_nothing_in_between() -> None:

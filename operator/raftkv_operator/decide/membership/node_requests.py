@@ -78,7 +78,7 @@ def maintain(view: ClusterView) -> Iterator[Action | Wait]:
                     f"pod {request.name} blocks drains of host {request.host} until the only voter {name} runs again. "
                     f"If the host is cordoned, run kubectl uncordon {request.host}"
                 )
-                yield Wait("Restart", text, name)
+                yield Wait("Restart", text, name, awaits_member=False)
             continue
         needed = not request.host_of if number in moving else pod is not None and pod.uid == request.host_of
         if not request.deleting and (not needed or _is_outdated(view, request)):
@@ -103,7 +103,12 @@ def await_capacity(view: ClusterView, member: MemberView) -> Action | Wait | Non
     if request.host and not request.deleting and not request.host_of:
         return None
     text = f"{member.name} keeps running until pod {request.name} finds a host for it"
-    return Wait("Move", f"{text}: {request.blocked_reason}" if request.blocked_reason else text, member.name)
+    return Wait(
+        "Move",
+        f"{text}: {request.blocked_reason}" if request.blocked_reason else text,
+        member.name,
+        awaits_member=False,
+    )
 
 
 def await_host_check(view: ClusterView, member: MemberView, pod: PodView) -> Action | Wait | None:
@@ -120,7 +125,12 @@ def await_host_check(view: ClusterView, member: MemberView, pod: PodView) -> Act
         f"{member.name} is the only voter, and its host {pod.host} may be cordoned. "
         f"It restarts when pod {request.name} runs there"
     )
-    return Wait("Restart", f"{text}: {request.blocked_reason}" if request.blocked_reason else text, member.name)
+    return Wait(
+        "Restart",
+        f"{text}: {request.blocked_reason}" if request.blocked_reason else text,
+        member.name,
+        awaits_member=False,
+    )
 
 
 def _holds_host(view: ClusterView, number: int, request: NodeRequestView) -> bool:

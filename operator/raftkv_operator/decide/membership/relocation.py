@@ -83,7 +83,7 @@ def blocked_moves(view: ClusterView) -> Iterator[Wait]:
             continue
         text = _blocked_by_host(view, member) if member.node is None else _blocked_leave_request(view, member)
         if text:
-            yield Wait("Move", text, member.name)
+            yield Wait("Move", text, member.name, awaits_member=member.node is None)
 
 
 def _blocked_by_host(view: ClusterView, member: MemberView) -> str:

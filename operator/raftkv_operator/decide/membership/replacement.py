@@ -113,9 +113,9 @@ def missing(view: ClusterView) -> Iterator[Wait]:
                 f"no host can run {new.name}, the replacement for {member.name} ({why.message}): "
                 f"{new.pod.blocked_reason}"
             )
-            yield Wait("Replace", text, new.name)
+            yield Wait("Replace", text, new.name, awaits_member=False)
         else:
-            yield Wait("Replace", f"replacing {member.name}: {why.message}", member.name)
+            yield Wait("Replace", f"replacing {member.name}: {why.message}", member.name, awaits_member=False)
 
 
 def postponed(view: ClusterView) -> Wait | None:

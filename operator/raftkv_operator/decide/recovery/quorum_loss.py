@@ -51,10 +51,8 @@ from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
 from raftkv_operator.decide.membership.stop_safety import crashed_pod_remedy, holds_volatile_entries
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.decide.recovery.stuck_pods import is_stuck, is_switched_off, remedy_for
+from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.object_views import ClaimView, PodView
-
-_COPIED_DISK: Final = ("the data directory belongs to cluster ", "the data folder belongs to cluster ")
-"""Text in the exit message of a member whose disk was copied under another cluster name, now and up to 0.2."""
 
 
 def is_requested(view: ClusterView) -> bool:
@@ -148,7 +146,7 @@ def _ran(view: ClusterView, member: MemberView) -> bool:
 
 def _is_copy(member: MemberView) -> bool:
     reported = (member.pod.exit_message if member.pod is not None else "", member.set.halted if member.set else "")
-    return any(marker in text for marker in _COPIED_DISK for text in reported)
+    return any(ExitReport.parse(text).copied_disk for text in reported)
 
 
 def clear_declined(view: ClusterView) -> Action | None:

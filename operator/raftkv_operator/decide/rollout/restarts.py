@@ -114,7 +114,7 @@ def postponed(view: ClusterView) -> Iterator[Wait]:
         why = stop_objection(view, member) if holds_volatile_entries(view, member) else ""
         if why and member.pod is not None and _is_reconfigured(view, member):
             text = f"{member.name} keeps its outdated pod: {why}. {crashed_pod_remedy(view, member.pod)}"
-            yield Wait("Restart", text, member.name)
+            yield Wait("Restart", text, member.name, awaits_member=False)
 
 
 def _cannot_pull(view: ClusterView, pod: PodView) -> bool:
@@ -198,7 +198,7 @@ def _await_own_host(view: ClusterView, member: MemberView) -> Action | Wait | No
     if not why:
         return await_host_check(view, member, pod)
     text = f"{member.name} is not restarted, because it is the only voter and its disk is on host {name}, which {why}"
-    return Wait("Restart", text, member.name)
+    return Wait("Restart", text, member.name, awaits_member=False)
 
 
 def _can_wait(view: ClusterView, member: MemberView) -> bool:

@@ -1,0 +1,76 @@
+"""Remarks in the status message of a reconciled cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+
+from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, hex_id
+from raftkv_operator.observe.object_views import ClaimView
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status import replication
+from raftkv_operator.status.events import BOOTSTRAP_IGNORED
+
+
+def remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
+    """Yields remarks for the status message, mainly about spec fields that are not applied as written."""
+    if spec is None:
+        return
+    if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
+        yield "nodeLossPolicy.replaceAfter is below the minimum, so one minute is used"
+    if observed.rejected_size:
+        yield (
+            f"storage.size is not applied because disks cannot shrink, so the current size {spec.storage_size} is used"
+        )
+    unknown = [claim.name for number, claim in sorted(observed.claims.items()) if _is_unknown(observed, number, claim)]
+    if unknown:
+        yield (
+            f"these claims belong to no member but are retained because they may hold data: {', '.join(unknown)}. "
+            "Delete them if they are not needed, which destroys that data"
+        )
+    followed = replication.remark(spec, observed)
+    if followed:
+        yield followed
+    cluster_identity = observed.cluster_identity
+    if cluster_identity is not None and cluster_identity.declined:
+        yield "spec.recovery was declined because the cluster has a leader. Remove it from the spec"
+    elif cluster_identity is not None and cluster_identity.awaiting_first_start and spec.recovery is not None:
+        yield "spec.recovery is pending until a member has run for 30 seconds without a leader"
+    request = spec.recovery
+    if (
+        cluster_identity is not None
+        and cluster_identity.last_backup
+        and request is not None
+        and request.cluster_id == cluster_identity.abandoned
+    ):
+        yield (
+            "the cluster was restored in place, and the previous data of cluster "
+            f"{hex_id(cluster_identity.abandoned)} is in RaftKVBackup {cluster_identity.last_backup}"
+        )
+
+
+def ignored_restore(spec: ClusterSpec | None, observed: Observed) -> str:
+    """Returns the remark for a ``spec.bootstrap.restore`` that was set too late to take effect. Otherwise empty."""
+    cluster_identity = observed.cluster_identity
+    if spec is None or spec.restore is None or cluster_identity is None or cluster_identity.last_backup:
+        return ""  # a cluster restored in place started from another backup
+    if not cluster_identity.first_member:
+        # The origin of an adopted cluster is unknown, but its claims show which custom resource created them.
+        claims = (observed.claims.get(entry.number) for entry in cluster_identity.members if entry.bound)
+        if any(claim is not None and claim.issued_for not in ("", observed.uid) for claim in claims):
+            return (
+                f"{BOOTSTRAP_IGNORED}: this cluster adopted the disks of an earlier cluster with the same name. "
+                "To restore the backup, delete the cluster and re-create it with spec.bootstrap.identity: New. "
+                "That discards the cluster's current data"
+            )
+        return ""
+    if spec.restore.title != cluster_identity.origin:
+        origin = f"from {cluster_identity.origin}" if cluster_identity.origin else "without data"
+        return f"{BOOTSTRAP_IGNORED}: this cluster was already bootstrapped {origin}"
+    return ""
+
+
+def _is_unknown(observed: Observed, number: int, claim: ClaimView) -> bool:
+    """Returns whether a claim belongs to no member and has no identity, but may still hold data."""
+    in_use = observed.cluster_identity is None or observed.cluster_identity.member(number) is not None
+    return not (in_use or claim.annotated or claim.deleting or claim.unused_by(observed.uid))
