@@ -6,7 +6,7 @@ python -m tools.reference          writes them into the pages, between `<!-- tab
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import flags_markdown
 from raftkv_node.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv_node.server.metrics.table import SECTIONS
+from raftkv_operator.api import reasons
 from raftkv_operator.metrics import REGISTRY
 
 from tools import suites
@@ -125,9 +126,48 @@ def operator_metrics() -> str:
     )
 
 
+def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows))
+
+
+def _names(names: str) -> str:
+    return ", ".join(f"`{name}`" for name in names.split())
+
+
+def conditions(table: Mapping[str, reasons.ConditionType]) -> str:
+    """Returns the table of the conditions that can be True."""
+    rows = ((_names(name), row.true_if, _names(" ".join(row.reasons))) for name, row in table.items() if row.true_if)
+    return _table(("Condition", "`True` if", "Reasons"), rows)
+
+
+def explained_reasons() -> str:
+    """Returns the table of the reasons that have an explanation."""
+    rows = (
+        (_names(name), _names(names), meaning)
+        for name, row in reasons.CONDITIONS.items()
+        for names, meaning in row.explained.items()
+    )
+    return _table(("Condition", "Reason", "Meaning"), rows)
+
+
 TABLES: dict[str, Callable[[], str]] = {
     "backup": partial(spec, "RaftKVBackup"),
     "calls": calls,
+    "conditions": partial(conditions, reasons.CONDITIONS),
+    "events": lambda: _table(
+        ("Subject", "Normal", "Warning"), ((subject, *map(_names, row)) for subject, row in reasons.EVENTS.items())
+    ),
+    "operations": lambda: _table(
+        ("Operation", "Reasons"), [("A wait", _names(reasons.WAITS)), ("An action", _names(" ".join(reasons.ACTIONS)))]
+    ),
+    "reasons": explained_reasons,
+    "remedies": lambda: _table(
+        ("Action", "Meaning"), ((_names(name), text) for name, text in reasons.REMEDIES.items())
+    ),
+    "schedule-conditions": partial(conditions, reasons.SCHEDULE_CONDITIONS),
+    "stalls": lambda: _table(
+        ("Reason", "Cause", "Remedy"), ((_names(name), *row) for name, row in reasons.STALLS.items())
+    ),
     "flags": flags_markdown,
     **{f"metrics-{section}": partial(member_metrics, section) for section in SECTIONS},
     "metrics-operator": operator_metrics,

@@ -237,7 +237,7 @@ class ClusterLoop:
         self._log_decision(action)
         started, result = time.monotonic(), "ok"
         if isinstance(action, RestartMember) and action.pauses and not self._backoff.repeats(action):
-            await self._reporter.record(Event("ClusterPauses", sentence(action.describe()), warning=True), observed)
+            await self._reporter.record(Event("ClusterPauses", sentence(action.describe())), observed)
         try:
             if isinstance(action, ChangeAccounts):
                 await self._users.run(action.step, self._members(), _leader(spec, observed))
@@ -268,9 +268,8 @@ class ClusterLoop:
         self._backoff.done(action)
         if isinstance(action, WriteIdentity) and action.replaced:
             metrics.REPLACEMENTS.labels(action.replaced).inc()
-        if action.event or action.kind in _IDENTITY_EVENTS:
-            reason, warning = _IDENTITY_EVENTS.get(action.kind, (action.event, action.warning))
-            await self._reporter.record(Event(reason, sentence(action.describe()), warning), observed)
+        if action.event:
+            await self._reporter.record(Event(action.event, sentence(action.describe())), observed)
         return Pass(action, 0.0)
 
     def _record_failure(self, action: Action, error: Exception, observed: Observed) -> Pass:
@@ -503,23 +502,6 @@ class ClusterLoop:
         )
         pause = min(ERROR_FIRST_SECONDS * 2 ** (self._errors - 1), ERROR_LIMIT_SECONDS)
         return Pass(None, pause, error=error)
-
-
-_IDENTITY_EVENTS: Final[dict[str, tuple[str, bool]]] = {
-    "IssueIdentity": ("ClusterCreated", False),
-    "AdoptIdentity": ("ClusterAdopted", False),
-    "NoteOrigin": ("ClusterBootstrapped", False),
-    "OpenCluster": ("ClusterOpened", False),
-    "RecoverCluster": ("ClusterGivenUp", True),
-    "DeclineRecovery": ("RecoveryDeclined", True),
-    "Rewind": ("ClusterRewinds", True),
-    "StayAsIs": ("ClusterStays", False),
-    "Hibernate": ("ClusterHibernates", False),
-    "Wake": ("ClusterAwake", False),
-    "CondemnMember": ("ReplacingMember", True),
-    "ReplaceMember": ("ReplacingMember", True),
-    "PardonMember": ("KeepingMember", False),
-}
 
 
 def _leader(spec: ClusterSpec, observed: Observed) -> str:

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from raftkv_node import __version__
+from raftkv_operator.api.reasons import all_names
 
 from tests.compat import frozen_data, public_surface
 
@@ -25,7 +26,7 @@ def main() -> None:
     found["Python name"] = {
         name: what for name, what in found["Python name"].items() if public_surface.in_the_manual(name)
     }
-    found["condition or Event reason"] = public_surface.reasons(public_surface.REASON_SOURCES)
+    found["condition or Event reason"] = {name: {} for name in all_names()}
     shown.parent.mkdir(exist_ok=True)
     shown.write_text(public_surface.written(found))
     print(f"{__version__}: {data}, {shown}")

@@ -28,6 +28,7 @@ from raftkv_node import adr, cli, config
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server import lifecycle
+from raftkv_operator.api.reasons import all_names
 
 from tests.support.server.processes import cluster
 
@@ -40,8 +41,6 @@ COMMANDS = (
     *("status", "top", "wake"),
 )
 OPERATOR = ROOT / "operator" / "raftkv_operator"
-REASON_SOURCES = ("status/*.py", "decide/**/*.py", "backups/*.py", "api/constants.py", "loop.py")
-"""The modules of the operator that name condition types, condition reasons, Event reasons and phases."""
 BOUNDS = {"minimum": 1, "minLength": 1, "minItems": 1, "maximum": -1, "maxLength": -1, "maxItems": -1}
 """The bounds of a field, and the direction in which each becomes stricter."""
 
@@ -67,13 +66,13 @@ def surface() -> Surface:
     }
 
 
-def reasons(sources: tuple[str, ...] = ("**/*.py",)) -> Surface:
-    """The CamelCase string literals in modules of the operator. Reasons are spelled that way, and have no registry.
+def reasons() -> Surface:
+    """The names in the table of reasons, and the CamelCase string literals of the operator.
 
-    A release freezes those of `REASON_SOURCES`. Later releases may keep each of them in any module.
+    A release freezes only the table. Releases up to 0.4.0 froze literals, which include phases and other values.
     """
-    found: Surface = {}
-    for path in {path for pattern in sources for path in OPERATOR.glob(pattern)}:
+    found: Surface = {name: {} for name in all_names()}
+    for path in OPERATOR.rglob("*.py"):
         tree = ast.parse(path.read_text())
         exported = {id(part) for node in tree.body if "__all__" in ast.unparse(node)[:7] for part in ast.walk(node)}
         for node in ast.walk(tree):

@@ -343,5 +343,5 @@ def _check(observed: ObservedBackup, spec: BackupSpec) -> Decision:
     files = _files(observed, pod)
     if files == []:
         return _file_missing(observed, f"the file {spec.to.shown(observed.file)} no longer exists")
-    confirmed = {"fileSeenAt": format_time(observed.now)} if files else {}
+    confirmed: BackupStatusPatch = {"fileSeenAt": format_time(observed.now)} if files else {}
     return Decision({"checkedFor": request, **confirmed}, None, AFTER_ACTION_SECONDS)

@@ -16,6 +16,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
+from raftkv_operator.api import reasons
 from raftkv_operator.api.remedy import Remedy, with_remedy
 
 
@@ -64,8 +65,6 @@ class Stall:
 class Action:
     """Base class of the decisions that perform exactly one side effect."""
 
-    event: ClassVar[str] = ""
-    warning: ClassVar[bool] = False
     founding: ClassVar[bool] = False
     """Whether later steps depend on this action's write.
 
@@ -77,6 +76,16 @@ class Action:
     def kind(self) -> str:
         """The action's name in metrics and in ``status.currentOperation.type``."""
         return type(self).__name__
+
+    @property
+    def event(self) -> str:
+        """The reason of the Event that the action's success causes, or an empty string."""
+        return reasons.ACTIONS.get(self.kind, "")
+
+    @property
+    def warning(self) -> bool:
+        """Whether that Event is a Warning."""
+        return bool(self.event) and self.event not in reasons.NORMAL_EVENTS
 
     @property
     def task(self) -> str:

@@ -33,14 +33,14 @@ def report(node: NodeView | None, before: MemberDefragmentationStatus) -> Member
     return {"state": "Succeeded", **finished, "reclaimedBytes": state.reclaimed_bytes}
 
 
-def outcomes(status: ClusterStatus, old: ClusterStatus) -> Iterator[tuple[str, str, bool]]:
-    """Yields the reason, message and severity of an Event for each defragmentation that has ended since ``old``."""
+def outcomes(status: ClusterStatus, old: ClusterStatus) -> Iterator[tuple[str, str]]:
+    """Yields the reason and message of an Event for each defragmentation that has ended since ``old``."""
     before = {member["name"]: member.get("defragmentation") for member in old.get("members", ())}
     for member in status.get("members", ()):
         name, current = member["name"], member.get("defragmentation")
         if not current or current == before.get(name):
             continue
         if current["state"] == "Succeeded":
-            yield "Defragmented", f"The database of {name} shrank by {current['reclaimedBytes'] >> 20} MiB", False
+            yield "Defragmented", f"The database of {name} shrank by {current['reclaimedBytes'] >> 20} MiB"
         elif current["state"] == "Failed":
-            yield "DefragmentationFailed", f"{name}: {current['message']}", True
+            yield "DefragmentationFailed", f"{name}: {current['message']}"

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from raftkv_operator.api import constants
+from raftkv_operator.api import constants, reasons
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
     ConditionStatus,
@@ -33,11 +33,10 @@ from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, requirement
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """The reason, message and severity of a Kubernetes Event."""
+    """The reason and message of a Kubernetes Event. The table of reasons determines its type."""
 
     reason: str
     message: str
-    warning: bool = False
 
 
 RECONCILE_ERROR: Final = "ReconcileError"
@@ -48,27 +47,27 @@ BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore has no effect"
 _BOOTSTRAP_IGNORED_TEXTS: Final = (BOOTSTRAP_IGNORED, "spec.bootstrap.restore is without effect")
 """The current text and that of release 0.2.0, so that an operator upgrade does not repeat the Event."""
 
-_CONDITION_EVENTS: Final[dict[tuple[str, str], tuple[str, bool]]] = {
-    ("Available", "True"): ("Available", False),
-    ("Ready", "True"): ("AsWished", False),
-    ("Stalled", "True"): ("Stalled", True),
-    ("Degraded", "True"): ("MembersNotReady", True),
-    (VOTERS_SPREAD, "False"): (REASON_MAJORITY, True),
-    ("LogBufferReady", "False"): ("LogBufferNotReady", True),
-    ("CertificatesReady", "False"): ("CertificatesNotReady", True),
+_CONDITION_EVENTS: Final[dict[tuple[str, str], str]] = {
+    ("Available", "True"): "Available",
+    ("Ready", "True"): "AsWished",
+    ("Stalled", "True"): "Stalled",
+    ("Degraded", "True"): "MembersNotReady",
+    (VOTERS_SPREAD, "False"): REASON_MAJORITY,
+    ("LogBufferReady", "False"): "LogBufferNotReady",
+    ("CertificatesReady", "False"): "CertificatesNotReady",
 }
 _BY_REASON: Final = ("Stalled", "LogBufferReady", "Degraded", VOTERS_SPREAD)
 """Conditions whose Event has the condition's reason, and is repeated when that reason changes."""
-_FOLLOW_EVENTS: Final[dict[str, tuple[str, bool]]] = {
-    "Ignored": ("BootstrapIgnored", True),
-    "Following": ("SourceFollowed", False),
-    "CuttingOver": ("CutoverBegun", False),
-    "CutoverFailed": ("CutoverFailed", True),
-    "Promoting": ("PromotionBegun", True),
-    "TakingOver": ("SourceRefusesWrites", False),
-    "Done": ("CutoverDone", False),
+_FOLLOW_EVENTS: Final[dict[str, str]] = {
+    "Ignored": "BootstrapIgnored",
+    "Following": "SourceFollowed",
+    "CuttingOver": "CutoverBegun",
+    "CutoverFailed": "CutoverFailed",
+    "Promoting": "PromotionBegun",
+    "TakingOver": "SourceRefusesWrites",
+    "Done": "CutoverDone",
 }
-"""Phases of ``status.follow`` that cause an Event when entered, with the Event's reason and whether it is a Warning."""
+"""Phases of ``status.follow`` that cause an Event when entered, with the Event's reason."""
 _VERSION_REACHED: Final = "VersionReached"
 _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumLost"}
 
@@ -93,32 +92,30 @@ def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
         if kind == "Stalled" and buffer.get("status") == "False" and buffer.get("reason") == condition["reason"]:
             continue
         if reported is not None and changed:
-            reason, warning = reported
-            specific = condition["reason"] if kind in _BY_REASON else reason
-            yield Event(specific, condition["message"], warning)
+            yield Event(condition["reason"] if kind in _BY_REASON else reported, condition["message"])
     yield from _errors(status, before)
     yield from _upgrade(report, old, before)
     already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
     if report.restore_ignored and not already_reported:
-        yield Event("BootstrapIgnored", status["message"], warning=True)
+        yield Event("BootstrapIgnored", status["message"])
     follow = status.get("follow") or {}
     phase = follow.get("phase", "")
     if phase in _FOLLOW_EVENTS and phase != (old.get("follow") or {}).get("phase"):
-        yield Event(_FOLLOW_EVENTS[phase][0], follow["message"], _FOLLOW_EVENTS[phase][1])
-    yield from (Event(reason, message, warning=True) for reason, message in new_notices(report.notices, old))
+        yield Event(_FOLLOW_EVENTS[phase], follow["message"])
+    yield from (Event(reason, message) for reason, message in new_notices(report.notices, old))
     yield from _members(status, old)
-    yield from (Event("DataRepaired", message, warning=True) for message in integrity.repairs(status, old))
+    yield from (Event("DataRepaired", message) for message in integrity.repairs(status, old))
     yield from (Event(*outcome) for outcome in defragmentation.outcomes(status, old))
     recovery = status.get("recovery") or {}
     if recovery and not old.get("recovery"):
         command = f": {recovery['command']}" if "command" in recovery else ""
-        yield Event("QuorumNeedsPerson", recovery["message"] + command, warning=True)
+        yield Event("QuorumNeedsPerson", recovery["message"] + command)
     # A status without a leader omits votingMembers, and the stored one keeps its value.
     at_risk = _quorum_warning({**old, **status})
     recovering = old.get("quorum") not in ("Safe", "Critical", status.get("quorum"))
     if at_risk and at_risk != _quorum_warning(old) and not recovering:
         text = next((c["message"] for c in status["conditions"] if c["type"] == "QuorumSafe"), "")
-        yield Event(at_risk, text or "A majority of the voters is unreachable", True)
+        yield Event(at_risk, text or "A majority of the voters is unreachable")
 
 
 def _quorum_warning(status: ClusterStatus) -> str:
@@ -144,7 +141,7 @@ def _members(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
     for member in status.get("members", ()):
         reason, message = member.get("reason"), member.get("message")
         if reason and message and reason not in reported and before.get(member["name"]) != reason:
-            yield Event(reason, f"{member['name']}: {message}", warning=True)
+            yield Event(reason, f"{member['name']}: {message}")
 
 
 def _upgrade(report: Report, old: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Iterator[Event]:
@@ -172,7 +169,7 @@ def _errors(status: ClusterStatus, before: Mapping[str, ConditionStatus]) -> Ite
     if reported.get("reason") != RECONCILE_ERROR or _cause(reported["message"], members) != _cause(
         ready["message"], members
     ):
-        yield Event(RECONCILE_ERROR, ready["message"], warning=True)
+        yield Event(RECONCILE_ERROR, ready["message"])
 
 
 def _cause(message: str, members: list[str]) -> str:
@@ -204,7 +201,7 @@ def event_object(event: Event, observed: Observed, moment: datetime) -> Object:
         },
         "reason": event.reason,
         "message": event.message[:1024],
-        "type": "Warning" if event.warning else "Normal",
+        "type": "Normal" if event.reason in reasons.NORMAL_EVENTS else "Warning",
         "count": 1,
         "firstTimestamp": format_time(moment),
         "lastTimestamp": format_time(moment),

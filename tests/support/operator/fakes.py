@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit
 
-from raftkv_operator.api import constants
+from raftkv_operator.api import constants, reasons
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import Object
@@ -134,6 +134,9 @@ class FakeKube:
         def run() -> Object:
             if "identity" in patch.get("status", {}):
                 raise ViolationError("the latch was written by a merge patch")
+            for condition in patch.get("status", {}).get("conditions", ()):
+                if condition["reason"] not in reasons.reasons_of(condition["type"]):
+                    raise ViolationError(f"api/reasons.py lacks {condition['type']}: {condition['reason']}")
             current = self._current(resource, name)
             uid = patch.get("metadata", {}).get("uid")
             if uid is not None and uid != current["metadata"]["uid"]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar
 
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.api.wording import count
@@ -15,7 +14,6 @@ from raftkv_operator.observe.admin_types import NodeIdentity, Retirement, Settin
 class StopWrites(Action):
     """Makes the members reject writes. They continue to serve reads."""
 
-    event: ClassVar[str] = "WritesStopped"
     address: str
 
     def describe(self) -> str:
@@ -27,7 +25,6 @@ class StopWrites(Action):
 class LetWrite(Action):
     """Makes the members accept writes again after ``StopWrites``."""
 
-    event: ClassVar[str] = "WritesGoOn"
     address: str
 
     def describe(self) -> str:
@@ -39,7 +36,6 @@ class LetWrite(Action):
 class Bootstrap(MemberAction):
     """Bootstraps the cluster with its first member as the only voter."""
 
-    event: ClassVar[str] = "ClusterBootstrapped"
     address: str
     identity: NodeIdentity
     settings: Settings
@@ -66,7 +62,6 @@ class Join(MemberAction):
 class AddMember(MemberAction):
     """Adds a member to the Raft configuration as a learner."""
 
-    event: ClassVar[str] = "MemberAdded"
     address: str
     decided_at: int
     identity: NodeIdentity
@@ -83,7 +78,6 @@ class RemoveMember(MemberAction):
     A member ID that was never added is recorded as removed as well, so that it can never be used (M10).
     """
 
-    event: ClassVar[str] = "MemberRemoved"
     address: str
     decided_at: int
     member_id: int
@@ -115,7 +109,6 @@ class SetSettings(Action):
 class MoveLeader(MemberAction):
     """Transfers leadership to this member."""
 
-    event: ClassVar[str] = "LeaderMoved"
     address: str
     target_id: int
 
@@ -128,7 +121,6 @@ class MoveLeader(MemberAction):
 class Defragment(MemberAction):
     """Starts to defragment this member's database. The member keeps serving."""
 
-    event: ClassVar[str] = "Defragmenting"
     address: str
 
     def describe(self) -> str:

@@ -51,7 +51,6 @@ class DeleteShared(Action):
 class WriteCertificate(Action):
     """Writes a Secret that holds a certificate or the trusted CAs."""
 
-    event: ClassVar[str] = "CertificateWritten"
     secret: str
     why: str
 
@@ -201,7 +200,6 @@ class GrowDisk(MemberAction):
     If the storage class or the API server rejects the new size, that is recorded on the claim instead.
     """
 
-    event: ClassVar[str] = "DiskGrows"
     claim_uid: str
     before: str
     size: str
@@ -272,7 +270,6 @@ class RestartMember(MemberAction):
     Otherwise, as for a member that is not running, the pod is deleted.
     """
 
-    event: ClassVar[str] = "MemberRestarted"
     pod_uid: str
     why: str
     ticket_request: TicketRequest | None = None
@@ -314,7 +311,6 @@ class DeleteClaim(MemberAction):
 class MakeLastBackup(Action):
     """Creates a ``RaftKVBackup`` of the cluster's current data before an in-place restore."""
 
-    event: ClassVar[str] = "LastBackup"
     name: str
     number: int
     to: BackupLocation

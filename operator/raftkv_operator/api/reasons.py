@@ -1,0 +1,427 @@
+"""The table of all conditions, reasons and Events that the operator reports.
+
+A released name never changes. The reference (``tools/reference.py``) and the frozen interface of a release
+(``tests/compat``) are generated from this table, and the tests reject any name that it lacks. Several names in one
+string are separated by spaces. Descriptions are Markdown, with links relative to ``docs/reference``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True)
+class ConditionType:
+    """The meaning and the reasons of one type of condition."""
+
+    true_if: str = ""
+    """Empty for a condition that is present only while it is False."""
+    plain: str = ""
+    """The reasons that need no explanation."""
+    explained: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def reasons(self) -> list[str]:
+        """All reasons in this row."""
+        return " ".join([self.plain, *self.explained]).split()
+
+
+CONDITIONS: Final[Mapping[str, ConditionType]] = {
+    "Ready": ConditionType(
+        "The cluster matches its spec.",
+        "AsWished Unknown LogBufferFull",
+        {
+            "ReconcileError": (
+                "An action of the operator was rejected. It is retried every minute, and immediately after an edit."
+            ),
+        },
+    ),
+    "Reconciling": ConditionType(
+        "The operator has work left to do.",
+        "AsWished Stalled ReconcileError LogBufferFull",
+    ),
+    "Stalled": ConditionType(
+        "The operator needs your intervention. See [the reasons](#reasons-for-stalled).",
+        "None",
+    ),
+    "Available": ConditionType(
+        "The cluster serves clients, which means that a linearizable read succeeds.",
+        "LinearizableRead NotOpened Loading Hibernated NoLeader QuorumLost",
+        {
+            "CorruptAlarm": "No pod is ready, so the client Service has no endpoints.",
+            "TokenNotRead": (
+                "The status is `Unknown`. The members are ready, but reject the operator until they have read [a new "
+                "admin token](#the-admin-token)."
+            ),
+        },
+    ),
+    "Degraded": ConditionType(
+        "A member of a bootstrapped cluster is not ready, an alarm blocks writes, or a member's disk is full "
+        "or too slow.",
+        "MembersReady NotOpened Loading Hibernated",
+        {
+            "MembersNotReady": "A member is not ready.",
+            "PlannedChange": "A member is not ready because it is joining, restarting or leaving.",
+            "NoSpace CorruptAlarm": "An alarm blocks writes.",
+            "VolumeFull LogBufferFull": (
+                "A member's [disk is full or too slow](../durability.md#when-the-disk-is-slow-full-or-broken)."
+            ),
+        },
+    ),
+    "QuorumSafe": ConditionType(
+        "The cluster can lose one more voter and keep its quorum. A Terminating voter counts as lost.",
+        "QuorumSafe QuorumCritical QuorumLost QuorumUnknown",
+    ),
+    "VotersSpread": ConditionType(
+        "No Kubernetes node runs a majority of the voters, in a cluster with more than one voter. With three "
+        "or more zones, no zone has a majority either.",
+        "Spread SingleVoter NotObserved",
+        {
+            "MajorityOnOneHost": (
+                "Losing one Kubernetes node would lose the quorum. [Spread the "
+                "members](../scale.md#members-that-share-a-host)."
+            ),
+            "MajorityInOneZone": (
+                "Losing one zone would lose the quorum. [Replace a voter in that "
+                "zone](../planning.md#members-and-zones)."
+            ),
+        },
+    ),
+    "LogBufferReady": ConditionType(
+        "The members' storage provides at least `logBuffer.minimumDurability`.",
+        "Durable NotObserved",
+        {
+            "LogBufferAbsent LogBufferLost LogBufferCorrupt LogBufferMismatch DurabilityTooWeak": (
+                "[A member refuses to start](../troubleshoot.md#a-member-refuses-to-start)."
+            ),
+        },
+    ),
+    "MembersUpdated": ConditionType(
+        "All pods run the current configuration.",
+        "UpToDate RestartNeeded VersionTooOld",
+        {
+            "Upgrading GoingBack": (
+                "An upgrade or a rollback is in progress. The message counts the members that run the desired version."
+            ),
+        },
+    ),
+    "CertificatesReady": ConditionType(
+        "The certificates exist, trust each other and can be renewed. Present only with `tls`.",
+        "Issued BeingMade NotIssued NotRenewed Expired",
+    ),
+    "QuotasApplied": ConditionType(
+        "The [quotas](../tenants.md#quotas) in `quotas` are in force. Present only if quotas are declared.",
+        "Applied NotObserved",
+        {
+            "Pending UpgradeNotFinal": "A quota is not in force yet. Quotas require a finalized upgrade to 0.3.0.",
+            "QuotasNotInSpec": "Quotas that were declared are still in force, but `quotas` is unset.",
+        },
+    ),
+    "UpgradeFinal": ConditionType(
+        "No upgrade is waiting to be finalized. [Versions older than `oldestVersion` cannot start](../upgrade.md).",
+        "Final Held Waiting NotOpened NotObserved",
+    ),
+    "SpecApplied": ConditionType(
+        explained={
+            "RequestIgnored": "A request in the spec has no effect. The message gives the cause.",
+            "RequestNotApplicable": (
+                "A request has no effect, and this is expected, for example for a `recovery` that is complete."
+            ),
+            "InvalidName": (
+                "A field refers to a name that no Kubernetes object can have. The object counts as missing."
+            ),
+        }
+    ),
+    "AuthEnforced": ConditionType(
+        explained={
+            "AuthNotEnforced": ("`auth` requires authentication, but the cluster still serves anonymous clients."),
+            "ClientsRejected": (
+                "A new replica cluster rejects clients until its source or `auth` enables authentication."
+            ),
+        }
+    ),
+    "AuthManaged": ConditionType(
+        explained={
+            "UndeclaredRootUsers": "Users that `auth` does not declare hold the role `root`.",
+            "SharedCertificateUser": (
+                "A declared user has the common name of a shared certificate, whose holders all get its roles."
+            ),
+            "AuthRemovedFromSpec AuthNotInSpec": "Clients must authenticate, but `auth` is unset.",
+        }
+    ),
+    "SecretsIntact": ConditionType(
+        explained={
+            "SecretDeleted": ("The CA's Secret was deleted in the last week, or a user's Secret in the last day."),
+        }
+    ),
+    "LogBufferAligned": ConditionType(
+        explained={
+            "BlocksTooLarge": (
+                "A power loss can damage a [`LocalDisk` buffer](../durability.md#a-local-disk-as-the-log-buffer), "
+                "because its blocks or memory pages exceed 4 KiB."
+            ),
+        }
+    ),
+    "DataIntact": ConditionType(
+        explained={
+            "DataDamaged": "A member is repairing damaged data from its peers.",
+            "RepairFailed": "A member's last repair attempt failed. The message gives the remedy.",
+            "RepeatedDamage": (
+                "A member's disk keeps damaging data. The member is replaced once all other voters hold a verified "
+                "copy. To keep the new disk off that host, list it in `scheduling.leaveHosts`."
+            ),
+        }
+    ),
+    "DataConsistent": ConditionType(
+        explained={
+            "MembersDiverged": (
+                "[Members hold different data](../troubleshoot.md#members-hold-different-data). None is replaced "
+                "automatically."
+            ),
+        }
+    ),
+    "DataScrubbed": ConditionType(
+        explained={
+            "ScrubOverdue": "A member has not verified all its data in time.",
+        }
+    ),
+}
+"""The conditions of a ``RaftKVCluster``."""
+
+STALLS: Final[Mapping[str, tuple[str, str]]] = {
+    "AuthRequiresUpgrade": (
+        "Members older than 0.4.0 cannot [enforce `spec.auth`](../auth.md#on-kubernetes) before a new or "
+        "restored cluster admits clients.",
+        "Raise `spec.version`.",
+    ),
+    "BootstrapFailed": (
+        "The first member, or a majority of the voters, was lost before bootstrap finished. The cluster never"
+        " accepted a write.",
+        "Delete the cluster and its claims, and create it again.",
+    ),
+    "CorruptAlarm": (
+        "[Members hold different data](../troubleshoot.md#members-hold-different-data), and writes are rejected.",
+        "Replace the member that differs.",
+    ),
+    "CutoverFailed": (
+        "[The cutover](../move-from-etcd.md#on-kubernetes) was rolled back three times.",
+        "Fix the cause that the message gives.",
+    ),
+    "DiskVanishing": (
+        "A member cannot hibernate, because its claim is being deleted and the data would be lost with the pod.",
+        "Raise `replicas` again, so that the member is replaced first.",
+    ),
+    "DisksOnlyGrow": ("`storage.size` is smaller than the existing volumes.", "Set their actual size or a larger one."),
+    "DurabilityTooWeak": (
+        "The storage provides less than `logBuffer.minimumDurability`.",
+        "Provide more durable storage, or lower the minimum. The edit starts the members again.",
+    ),
+    "IdentityConflict": (
+        "Volumes of an earlier cluster with this name exist, and their owner is ambiguous.",
+        "Set `bootstrap.identity` to `Adopt CLUSTER-ID` or `New`. If the request was [already carried "
+        "out](../scale.md#applying-a-deleted-cluster-again), set `Adopt CLUSTER-ID` or `Supersede "
+        "CLUSTER-ID`.",
+    ),
+    "InvalidConfiguration": (
+        "A member rejects its flags, because its version is incompatible with the operator's.",
+        "Use compatible versions.",
+    ),
+    "InvalidOptions": ("No member would start with these `options`.", "Correct the option that the message names."),
+    "InvalidSpec": ("The stored object does not match the installed CRD.", "Apply the CRD of this operator version."),
+    "LastBackupFailed": (
+        "`recovery.backTo` cannot open its backup, or cannot save the current data. Clients can still write.",
+        "Fix the cause. The message names the `RaftKVBackup` to delete for a retry.",
+    ),
+    "LogBufferMismatch": (
+        "A member's log buffer and volume do not belong together, for example after a volume was restored, or"
+        " with another cluster's buffer.",
+        "Fix the mismatch, then remove the annotation `raftkv.dev/halted` from the StatefulSet.",
+    ),
+    "LogBufferRejected": (
+        "The members cannot use this `logBuffer`. They keep their current buffers.",
+        "[Upgrade first, raise the memory limit, or undo the change](../troubleshoot.md#logbufferrejected).",
+    ),
+    "NameConflict": (
+        "An object with a name that the cluster needs has another owner.",
+        "Remove that object, or use another cluster name.",
+    ),
+    "NoSpace": (
+        "The database has reached its quota, and writes are rejected.",
+        "[Delete keys and compact](../alerts.md#raftkvnospace), or raise `options.quotaBackendBytes`.",
+    ),
+    "PreparationFailed": (
+        "The first member cannot be restored from `bootstrap.restore` or `recovery.backTo`. The message gives"
+        " the cause.",
+        "Correct the field. If you remove `bootstrap.restore`, the cluster starts empty.",
+    ),
+    "PromotionFailed": (
+        "`bootstrap.follow.promote` is set, but the cluster has no data yet, or [the "
+        "promotion](../second-site.md#on-kubernetes) was rejected three times.",
+        "Fix the cause that the message gives.",
+    ),
+    "RecoveryImpossible": (
+        "`recovery` names a member without a volume, a backup that does not exist, or no source at all.",
+        "Choose a source that the message lists. The message also states whether a cluster was already abandoned.",
+    ),
+    "RestartBlocked": (
+        "A member's old anti-affinity keeps another member from being scheduled. It cannot restart safely, "
+        "because it is the only voter or another member is down.",
+        "Run the `kubectl annotate` command in the message to allow the restart. The message states whether "
+        "the cluster would pause.",
+    ),
+    "VersionTooOld": ("`version` is older than `status.oldestVersion`.", "Set that version or a newer one."),
+    "VersionWithoutTLS": (
+        "`tls` is set, but this `version` cannot migrate to TLS. The members keep running without TLS.",
+        "Set a newer version.",
+    ),
+    "VolumeFull": (
+        "A member's volume has no space for the log, which can block writes.",
+        "Raise `storage.size`. The member continues once there is space.",
+    ),
+    "WrittenByNewerRelease": ("A member's files were written by a newer version.", "Set that version or a newer one."),
+}
+"""The reasons of ``Stalled``, each with its cause and remedy."""
+
+ACTIONS: Final[Mapping[str, str]] = {
+    "AddMember": "MemberAdded",
+    "AdoptIdentity": "ClusterAdopted",
+    "AllowEvictions": "",
+    "AnnotateBufferClaim": "",
+    "ApplyShared": "",
+    "AskForCertificate": "",
+    "BindMember": "",
+    "Bootstrap": "ClusterBootstrapped",
+    "ChangeAccounts": "",
+    "ChangeFirstMember": "",
+    "CheckHost": "",
+    "CondemnMember": "ReplacingMember",
+    "CreateBufferClaim": "",
+    "CreateClaim": "",
+    "CreateStatefulSet": "",
+    "DeclineRecovery": "RecoveryDeclined",
+    "Defragment": "Defragmenting",
+    "DeleteBufferClaim": "",
+    "DeleteClaim": "",
+    "DeleteNodeRequest": "",
+    "DeleteQuota": "",
+    "DeleteShared": "",
+    "DeleteStatefulSet": "",
+    "DeleteUnboundClaim": "",
+    "ForgetDeclined": "",
+    "ForgetMember": "",
+    "GrowDisk": "DiskGrows",
+    "Hibernate": "ClusterHibernates",
+    "IssueIdentity": "ClusterCreated",
+    "Join": "",
+    "LetWrite": "WritesGoOn",
+    "MakeLastBackup": "LastBackup",
+    "MoveLeader": "LeaderMoved",
+    "NoteConfiguration": "",
+    "NoteOrigin": "ClusterBootstrapped",
+    "NoteRecovery": "",
+    "NoteRevision": "",
+    "NoteTried": "",
+    "OpenCluster": "ClusterOpened",
+    "PardonMember": "KeepingMember",
+    "ProtectClaim": "",
+    "RecallMember": "",
+    "RecordBootstrapRequests": "",
+    "RecoverCluster": "ClusterGivenUp",
+    "ReleaseNumber": "",
+    "RemoveMember": "MemberRemoved",
+    "ReplaceMember": "ReplacingMember",
+    "RequestNode": "",
+    "ReserveNumbers": "",
+    "RestartMember": "MemberRestarted",
+    "Retire": "",
+    "Rewind": "ClusterRewinds",
+    "RunFollower": "",
+    "SetQuota": "",
+    "SetSecretOwners": "",
+    "SetSettings": "",
+    "StampClaim": "",
+    "StayAsIs": "ClusterStays",
+    "StopFollower": "",
+    "StopWrites": "WritesStopped",
+    "SyncNetworkPolicy": "",
+    "UpdateStatefulSet": "",
+    "Wake": "ClusterAwake",
+    "WriteCertificate": "CertificateWritten",
+}
+"""Each ``Action.kind``, with the Event that its success causes, if any."""
+
+WAITS: Final = (
+    "CatchUp Certificates Configuration Following Missing Move NoLeader Paused Preparing Quotas Recovery "
+    "Replace Restart Roles Starting Stop Strangers TokenNotRead Users"
+)
+"""Each ``Wait.kind`` that is not also the kind of an action."""
+
+MEMBER_REASONS: Final = "Absent Corrupt Gone NotStarted OOMKilled OtherDisk ProvenLost Unschedulable"
+"""The values of ``status.members[].reason``, besides those of conditions, of Kubernetes, and ``ExitCODE``."""
+
+REMEDIES: Final[Mapping[str, str]] = {}
+"""Each ``Remedy.action``, with its meaning."""
+
+EVENTS: Final[Mapping[str, tuple[str, str]]] = {
+    "Lifecycle": (
+        "ClusterCreated ClusterAdopted ClusterBootstrapped ClusterOpened ClusterHibernates ClusterAwake",
+        "ClusterPauses BootstrapIgnored",
+    ),
+    "Health": (
+        "Available AsWished",
+        "MembersNotReady QuorumCritical QuorumLost QuorumNeedsPerson MajorityOnOneHost MajorityInOneZone",
+    ),
+    "Damaged data": ("", "DataDamaged DataRepaired RepairFailed RepeatedDamage MembersDiverged ScrubOverdue"),
+    "[Defragmentation](../defragment.md)": ("Defragmenting Defragmented", "DefragmentationFailed"),
+    "Members": ("MemberAdded MemberRemoved KeepingMember LeaderMoved MemberRestarted DiskGrows", "ReplacingMember"),
+    "Upgrades": ("Upgrading GoingBack VersionReached UpgradeFinal", ""),
+    "Recovery": ("LastBackup WritesStopped WritesGoOn ClusterStays", "ClusterGivenUp ClusterRewinds RecoveryDeclined"),
+    "Replica clusters": ("SourceFollowed CutoverBegun SourceRefusesWrites CutoverDone", "PromotionBegun CutoverFailed"),
+    "Spec and Secrets": (
+        "CertificateWritten",
+        "ReconcileError RequestIgnored AuthRemovedFromSpec AuthNotInSpec SecretDeleted CertificatesNotReady",
+    ),
+    "Backups": ("", "BackupFileLeft"),
+}
+"""The reasons of Normal and of Warning Events, by subject. The reason of a problem above is also a Warning."""
+
+NORMAL_EVENTS: Final = frozenset(name for normal, _ in EVENTS.values() for name in normal.split())
+
+_BACKUP_REASONS: Final = "Pending Running Completed Failed FileMissing FileChanged NameInUse"
+BACKUP_CONDITIONS: Final[Mapping[str, ConditionType]] = {
+    "Complete": ConditionType("The file is saved and verified.", _BACKUP_REASONS),
+    "Failed": ConditionType("The operator has stopped retrying.", _BACKUP_REASONS),
+}
+
+SCHEDULE_CONDITIONS: Final[Mapping[str, ConditionType]] = {
+    "Ready": ConditionType(
+        "Backups and the archive are making progress.",
+        "Scheduled BackupRunning BackupFailed NotArchiving RestoreNotVerified ReconcileError ClusterMissing "
+        "ClusterHibernates Suspended InvalidSchedule",
+    ),
+    "Archiving": ConditionType(
+        "The age of the newest archived revision is at most one minute plus twice `archive.every`.",
+        "Running NotRunning NothingRestorable Behind Unreachable",
+    ),
+    "RestoreVerified": ConditionType(
+        "The latest drill succeeded, at most one hour plus twice `archive.drillEvery` ago.",
+        "HashMatches DrillPending DrillFailed DrillOverdue NotRunning VersionTooOld",
+    ),
+}
+
+
+def reasons_of(condition: str) -> set[str]:
+    """Returns every reason that a condition of a ``RaftKVCluster`` can have."""
+    operations = [*ACTIONS, *WAITS.split()]
+    shared = {"Ready": [*operations, *STALLS], "Reconciling": operations, "Stalled": [*STALLS]}
+    return {*CONDITIONS[condition].reasons, *shared.get(condition, ())}
+
+
+def all_names() -> set[str]:
+    """Returns every name in this table."""
+    found = {*STALLS, *ACTIONS, *REMEDIES, *WAITS.split(), *MEMBER_REASONS.split()}
+    for table in (CONDITIONS, BACKUP_CONDITIONS, SCHEDULE_CONDITIONS):
+        found.update(table, *(row.reasons for row in table.values()))
+    return found.union(*(" ".join(row).split() for row in EVENTS.values()))
