@@ -251,7 +251,7 @@ def test_too_weak_durability_halts_without_a_crash_loop_and_resumes_by_an_edit()
     warnings = [e for e in world.events if e["reason"] == "DurabilityTooWeak"]
     assert len(warnings) == 1
     world.refusals.clear()
-    world.apply({**sample(1), "version": "0.4.1"})
+    world.apply({**sample(1), "version": "0.5.1"})
     world.settle(loop)
     world.check_settled()
 
@@ -303,7 +303,7 @@ def test_an_edit_restarts_members_one_by_one_and_the_leader_last() -> None:
     assert first is not None
     leader = raft.members[raft.leader][0].number
     world.writes.clear()
-    world.apply({**sample(3), "version": "0.4.1"})
+    world.apply({**sample(3), "version": "0.5.1"})
     world.settle(loop)
     world.check_settled()
     restarts = [w.removeprefix(f"evict {NAME}-").removesuffix("-0") for w in world.writes if "evict" in w]

@@ -131,6 +131,6 @@ def test_a_changed_constant_of_the_pod_reaches_the_stateful_sets_and_restarts_no
     assert pods(world) == before
     assert {one["spec"]["containers"][0]["readinessProbe"]["periodSeconds"] for one in templates(world)} == {3}
     assert world.condition("MembersUpdated")["status"] == "True"
-    world.apply({**sample(3), "version": "0.4.1"})
+    world.apply({**sample(3), "version": "0.5.1"})
     world.settle(loop)
     assert {pod["spec"]["containers"][0]["readinessProbe"]["periodSeconds"] for pod in world.of(PODS)} == {3}

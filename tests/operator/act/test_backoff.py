@@ -97,7 +97,7 @@ def test_an_edit_is_tried_at_once() -> None:
     _with_a_typo(world)
     _steps(world, loop, 300)
     world.refused = {}
-    world.apply({**sample(3), "version": "0.4.1"})
+    world.apply({**sample(3), "version": "0.5.1"})
     world.writes.clear()
     world.step(loop)
     world.step(loop)

@@ -181,7 +181,7 @@ def test_m11_a_restart_that_costs_the_quorum(monkeypatch: pytest.MonkeyPatch) ->
     assert claim is not None
     world.refusals[claim["metadata"]["uid"]] = (137, "killed")
     world.tick()
-    world.apply({**sample(3), "version": "0.4.1"})
+    world.apply({**sample(3), "version": "0.5.1"})
     with pytest.raises(ViolationError, match="would cost the quorum"):
         world.settle()
 

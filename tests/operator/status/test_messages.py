@@ -58,8 +58,8 @@ def test_a_member_that_finds_no_host_is_told_in_the_schedulers_words() -> None:
 def test_an_image_that_cannot_be_pulled_is_told_in_the_kubelets_words() -> None:
     world = settled(3)
     loop = world.operator()
-    world.bad_versions.add("0.4.9")
-    world.apply({**sample(3), "version": "0.4.9"})
+    world.bad_versions.add("0.5.9")
+    world.apply({**sample(3), "version": "0.5.9"})
     _steps(world, loop, 60)
     assert world.status["phase"] == "Updating"
     _assert_told(world, "ErrImagePull: manifest unknown", "ErrImagePull", 3)
@@ -167,7 +167,7 @@ def test_phases_tell_what_happens() -> None:
     assert _phases(world, loop) == ["Running", "Scaling", "Running"]
     world.scale(3)
     assert _phases(world, loop) == ["Running", "Scaling", "Running"]
-    world.apply({**sample(3), "version": "0.4.1"})
+    world.apply({**sample(3), "version": "0.5.1"})
     assert _phases(world, loop) == ["Running", "Updating", "Running"]
     claim = world.of(CLAIMS)[1]
     world.refusals[claim["metadata"]["uid"]] = (66, "raftkv: lost")

@@ -82,7 +82,7 @@ class Life:
             self.world.touch(self.world.cluster)
 
     def _edit(self, patch: int) -> None:
-        self.world.apply({**self.world.cluster["spec"], "version": f"0.4.{patch}"})
+        self.world.apply({**self.world.cluster["spec"], "version": f"0.5.{patch}"})
 
     def _go_back(self, _: int) -> None:
         """Rolls back to release 0.1.0, which cannot start once the cluster's upgrade is finalized."""

@@ -81,11 +81,11 @@ def test_j1_a_member_whose_host_is_cordoned_waits_for_it(medium: str) -> None:
 def test_j1_an_image_that_cannot_be_pulled_is_no_fault_of_the_disk() -> None:
     world = settled(3)
     loop, before = world.operator(), disk_uuids(world)
-    world.bad_versions.add("0.4.9")
-    world.apply({**sample(3), "version": "0.4.9"})
+    world.bad_versions.add("0.5.9")
+    world.apply({**sample(3), "version": "0.5.9"})
     live(world, loop, HOUR)
     assert numbers(world) == [1, 2, 3]
-    world.apply({**sample(3), "version": "0.4.2"})
+    world.apply({**sample(3), "version": "0.5.2"})
     world.settle(loop)
     world.check_settled()
     assert disk_uuids(world) == before
@@ -101,7 +101,7 @@ def test_j1_a_member_that_was_halted_is_kept_when_the_setting_is_put_right() -> 
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
     assert workload is not None and workload["spec"]["replicas"] == 0
     world.refusals.clear()
-    world.apply({**sample(3), "version": "0.4.1"})
+    world.apply({**sample(3), "version": "0.5.1"})
     start_slowly(world, loop)
     assert disk_uuids(world) == before
 
@@ -362,7 +362,7 @@ def test_j8_the_only_member_is_not_restarted_while_its_claim_is_being_deleted() 
     world = settled(1)
     loop = world.operator()
     delete_claim(world, 1)
-    world.apply({**sample(1), "version": "0.4.1"})
+    world.apply({**sample(1), "version": "0.5.1"})
     world.step(loop)
     world.settle(loop)
     world.check_settled()
@@ -453,7 +453,7 @@ def test_j10_a_member_that_blocks_another_is_named_and_restarted_when_a_person_a
     assert reasons.index("ClusterPauses") < reasons.index("MemberRestarted")
     # The word stays in the manifest, as under GitOps, and restarts nothing later.
     world.events.clear()
-    world.apply({**world.cluster["spec"], "version": "0.4.1"})
+    world.apply({**world.cluster["spec"], "version": "0.5.1"})
     world.settle(loop)
     assert not any(event["reason"] == "ClusterPauses" for event in world.events)
 

@@ -17,7 +17,7 @@ from tests.support.operator.world import NAME, ViolationError, World, sample, se
 
 def decided(world: World) -> tuple[Executor, RestartMember]:
     """The first restart that an operator decides on, and does not do yet."""
-    world.apply({**world.cluster["spec"], "version": "0.4.1"})
+    world.apply({**world.cluster["spec"], "version": "0.5.1"})
 
     async def look() -> tuple[Executor, RestartMember] | None:
         operator = world.operator()
@@ -121,7 +121,7 @@ def test_m11_a_disruption_budget_is_heeded_and_the_status_says_so(monkeypatch: p
 
     world = settled(3)
     loop = world.operator()
-    world.apply({**world.cluster["spec"], "version": "0.4.1"})
+    world.apply({**world.cluster["spec"], "version": "0.5.1"})
     with monkeypatch.context() as patched:
         patched.setattr(FakeKube, "evict", forbid)
         for _ in range(10):
@@ -134,7 +134,7 @@ def test_m11_a_disruption_budget_is_heeded_and_the_status_says_so(monkeypatch: p
 
 def test_m11_a_sole_voter_restarts_with_words_that_say_so() -> None:
     world = settled(1)
-    world.apply({**sample(1), "version": "0.4.1"})
+    world.apply({**sample(1), "version": "0.5.1"})
     world.settle()
     told = [event["message"] for event in world.events if event["reason"] == "MemberRestarted"]
     assert len(told) == 1 and "only voter" in told[0]

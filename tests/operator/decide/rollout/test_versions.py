@@ -265,8 +265,8 @@ def test_a_pre_release_that_the_members_have_is_not_refused_nor_a_later_one() ->
 def test_files_of_a_newer_release_stop_the_rollout_and_cost_nobody_its_place() -> None:
     world = settled(3)
     loop = world.operator()
-    world.apply({**sample(3), "version": "0.4.1"})
-    while version_of(world.pod_of(3)) != "0.4.1":
+    world.apply({**sample(3), "version": "0.5.1"})
+    while version_of(world.pod_of(3)) != "0.5.1":
         world.step(loop)
     claim = world.get(CLAIMS, f"data-{NAME}-3")
     assert claim is not None
