@@ -320,6 +320,10 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients."),
         _gauge("raftkv_connections", "Open client connections."),
         _counter(
+            "raftkv_partial_requests_cancelled_total",
+            "Partially sent requests cancelled because of their [memory budget](../planning.md#memory-limit).",
+        ),
+        _counter(
             "raftkv_connections_turned_away_total",
             "Connections rejected because of the [connection limit](../planning.md#limits).",
         ),

@@ -49,6 +49,8 @@ class MemoryBudget:
     """Requests that the engine has received and the event loop has not taken yet."""
     connection_bytes: int = 64 << 20
     """The engine's limit for the requests and for the unsent responses of one connection."""
+    partial_request_bytes: int = 1 << 30
+    """Requests that are still arriving, on all connections."""
     stream_bytes: int = 256 << 20
     """Unsent messages of all streams."""
     watcher_bytes: int = 4 << 30
@@ -81,6 +83,7 @@ class MemoryBudget:
             inbox_bytes=min(spare // 16, default.inbox_bytes),
             # The engine signals a full stream with this value, so it must exceed the watch hub's limit per stream.
             connection_bytes=min(max(spare // 8, 16 << 20), default.connection_bytes),
+            partial_request_bytes=min(spare // 4, default.partial_request_bytes),
             stream_bytes=min(spare // 8, default.stream_bytes),
             watcher_bytes=min(spare // 4, default.watcher_bytes),
             chunk_bytes=min(spare // 16, default.chunk_bytes),

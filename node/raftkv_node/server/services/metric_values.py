@@ -84,6 +84,7 @@ def metric_values(node: NodeContext) -> Values:
     values["raftkv_memory_used_bytes"] = float(resident_bytes())
     values["raftkv_connections"] = float(stats.get("connections", 0))
     values["raftkv_streams_queued_bytes"] = float(stats.get("streams_queued_bytes", 0))
+    values["raftkv_partial_requests_cancelled_total"] = float(stats.get("partial_requests_cancelled", 0))
     values["raftkv_connections_turned_away_total"] = float(stats.get("connections_rejected", 0))
     values["raftkv_log_dropped_lines_total"] = float(node.logger.dropped_lines)
     values["raftkv_slow_requests_total"] = float(stats.get("slow_calls", 0))
