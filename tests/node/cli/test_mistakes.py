@@ -1,0 +1,347 @@
+"""Runs every command through ordinary mistakes. The commands and their flags come from the parsers.
+
+A new command is covered automatically. If it has a new required argument, add a valid value to `VALUES`.
+"""
+
+from __future__ import annotations
+
+import gzip
+import json
+import socket
+from pkgutil import resolve_name
+
+import pytest
+from raftkv_node import cli
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.util.usage import flags, subcommands
+
+from tests.support.commands import OWN_PARSERS, Command
+from tests.support.engine.certificates import Authority
+from tests.support.server.processes import NodeProcess, cluster, free_ports, wait_until
+from tests.support.server.users import Client, add_user
+
+pytestmark = pytest.mark.slow
+SECRET = "s3cr3t"
+VALUES = {
+    "PLACE": "{snapshot}",
+    "snapshot save PLACE": "new.db",
+    "snapshot delete PLACE": "old.db",
+    "snapshot list PLACE": ".",
+    "TO": "archive",
+    "FROM": "{archive}",
+    "OUTPUT": "new.db",
+    "DATA_DIR": "data",
+    "DIR": ".",
+    "PREFIX": "/a/",
+    "KEY": "/a/key",
+    "SHELL": "bash",
+}
+"""A value for each positional argument, by its name in the help."""
+LOCATIONS = ("PLACE", "TO", "FROM", "OUTPUT")
+MORE = {
+    "bench put": "--total=1 --clients=1",
+    "follow": "--buffer=. --endpoints={replica} --user=root:s3cr3t",
+    "quota set": "--max-keys=9",
+}
+"""Further flags that a command requires."""
+IS_WORKING = {"archive": "stored a snapshot", "follow": "following: "}
+"""The commands that run until they are stopped, each with a part of the line that shows success."""
+
+
+def _leaves(name, parser):
+    for word, inner in subcommands(parser).items():
+        if name != "bench" or word == "put":  # All workloads share one parent parser.
+            yield from _leaves(f"{name} {word}", inner)
+    if not subcommands(parser):
+        yield name, parser
+
+
+COMMANDS = dict(leaf for name, factory in OWN_PARSERS.items() for leaf in _leaves(name, resolve_name(factory)()))
+
+
+def positionals(name):
+    required = (action for action in COMMANDS[name]._actions if action.required and not action.option_strings)
+    return [(action.metavar or action.dest).upper() for action in required]
+
+
+def place_flags(name):
+    return [
+        action.option_strings[0]
+        for action in COMMANDS[name]._actions
+        if action.option_strings and action.metavar == "PLACE"
+    ]
+
+
+CONNECTING = [name for name, parser in COMMANDS.items() if "--endpoints" in flags(parser)]
+LOCATED = [name for name in COMMANDS if place_flags(name) or set(positionals(name)) & set(LOCATIONS)]
+READING = [
+    name for name in LOCATED if place_flags(name) or ("PLACE" in positionals(name) and f"{name} PLACE" not in VALUES)
+]
+LOGIN = f"--endpoints={{plain}} --user=root:{SECRET}"
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory):
+    """The values of the placeholders: a member with auth and two listeners, a replica cluster, and files."""
+    root = tmp_path_factory.mktemp("world")
+    (root / "other").mkdir()
+    authority, tls = Authority(root), f"localhost:{free_ports(1)[0]}"
+    pair = authority.pair("server")
+
+    class Member(NodeProcess):
+        def command(self):
+            words = super().command()
+            words[words.index("--listen-client-urls") + 1] += f",https://{tls}"
+            return [*words, "--cert-file", pair.cert, "--key-file", pair.key]
+
+    with (
+        cluster(root / "source", 1, "adr", ("--bcrypt-cost=4",), Member) as source,
+        cluster(root / "replica", 1, "adr") as replica,
+        socket.create_server(("127.0.0.1", 0)) as frozen,
+    ):
+        client = Client(source.members[0])
+        client.kv.Put(rpc_pb2.PutRequest(key=b"/a/key", value=b"value"))
+        add_user(client, "root", password=SECRET)
+        client.auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+        found = {
+            "client": client.log_in("root", SECRET),
+            "plain": source.members[0].endpoint,
+            "replica": replica.members[0].endpoint,
+            "frozen": f"127.0.0.1:{frozen.getsockname()[1]}",
+            "tls": tls,
+            "ca": authority.file,
+            "other_ca": Authority(root / "other").file,
+            **{name: root / name for name in ("snapshot", "archive", "password", "two_lines", "gzipped")},
+        }
+        login = LOGIN.format(**found).split()
+        assert cli.main(["snapshot", "save", str(root / "snapshot"), *login]) == 0
+        assert Command(root, ["archive", str(root / "archive"), *login], "").finish(IS_WORKING["archive"]) == 0
+        (root / "password").write_text(f"\ufeff{SECRET}\r\n")
+        (root / "two_lines").write_text(f"{SECRET}\n{SECRET}\n")
+        (root / "gzipped").write_bytes(gzip.compress((root / "snapshot").read_bytes()))
+        yield found
+
+
+USER_FILES = ("keys/mine", "snapshot.db", "spool", "users.db", "unproven.db", "new.db.part", "raftkv-save-1/mine")
+
+
+@pytest.fixture
+def start(world, tmp_path):
+    """Starts a command. Afterwards, checks the rules that hold for every command and every mistake."""
+    started = []
+
+    def start(name, connection=None, place=None, more="", **options):
+        words = name.split()
+        for argument in positionals(name):
+            usual = VALUES.get(f"{name} {argument}") or VALUES[argument]
+            words.append(place if place and argument in LOCATIONS else usual)
+        words += [f"{flag}={place}" for flag in place_flags(name)[:1] if place]
+        if connection is None:
+            connection = LOGIN if name in CONNECTING else ""
+        if name == "follow":
+            connection = connection.replace("--", "--source-").replace("-endpoints", "")
+        words += f"{MORE.get(name, '')} {connection} {more}".split()
+        root = tmp_path / str(len(started))
+        for file in USER_FILES:
+            (root / "work" / file).parent.mkdir(parents=True, exist_ok=True)
+            (root / "work" / file).write_text("mine")
+        started.append(Command(root, [word.format(**world) for word in words], world["plain"], **options))
+        return started[-1]
+
+    yield start
+    for command in started:
+        command.process.kill()
+    for command in started:
+        assert SECRET not in command.output and "Traceback" not in command.output
+        assert all((command.work / file).read_text() == "mine" for file in USER_FILES)
+        assert not list(command.tmp.iterdir())
+        allowed = {"new.db", "archive", "default.raftkv"} if command.process.exitcode == 0 else set()
+        assert {path.name for path in command.work.iterdir()} - allowed == {file.split("/")[0] for file in USER_FILES}
+
+
+def assert_works(name, command):
+    assert command.finish(IS_WORKING.get(name, "")) == 0
+    assert IS_WORKING.get(name, "") in command.output
+
+
+def test_every_command_has_a_registered_parser():
+    assert set(cli.OWN_COMMANDS) - {name.split()[0] for name in COMMANDS} == {"node", "version"}
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_a_misspelled_flag_is_reported_without_its_value(name, start):
+    command = start(name, more=f"--pasword={SECRET}")
+    assert command.finish() == 64 and "--pasword is not a flag" in command.output
+
+
+@pytest.mark.parametrize("name", [name for name in COMMANDS if "DATA_DIR" in positionals(name)])
+def test_a_missing_data_directory_is_reported_and_not_created(name, start):
+    command = start(name)
+    assert command.finish() != 0 and "data" in command.output
+
+
+@pytest.mark.parametrize("name", CONNECTING)
+@pytest.mark.parametrize(
+    "connection",
+    [
+        f"--endpoints={{tls}} --cacert={{ca}} --user=root:{SECRET}",
+        f"--endpoints=http://{{plain}}/, --user=root --password {SECRET}",
+        "--endpoints=https://{tls} --cacert={ca} --user=root --password-file={password}",
+    ],
+)
+def test_every_form_of_connection_works(name, connection, start):
+    assert_works(name, start(name, connection))
+
+
+@pytest.mark.parametrize("name", CONNECTING)
+@pytest.mark.parametrize(
+    ("connection", "message"),
+    [
+        ("--endpoints=,", "is empty"),
+        ("--endpoints=tcp://{plain}", "must be http or https"),
+        (f"--endpoints=http://root:{SECRET}@{{plain}}", "must not contain credentials"),
+        ("--endpoints={plain} --user=root", "has no password"),
+        (f"--endpoints={{plain}} --user root {SECRET}", "may be a password"),
+        (f"--endpoints={{plain}} --user=root --pass={SECRET}", "ambiguous"),
+        ("--endpoints={plain} --user=root --password-file=absent", "absent"),
+        ("--endpoints={tls} --cacert=absent", "absent"),
+        ("--endpoints={tls} --cacert={password}", "is not a PEM file"),
+        ("--endpoints={tls} --cert={ca}", "must be set together"),
+    ],
+)
+def test_invalid_connection_flags_are_rejected(name, connection, message, start):
+    command = start(name, connection)
+    assert command.finish() in (1, 64, 70)
+    assert message in command.output and not command.stdout.read_text()
+
+
+@pytest.mark.parametrize("name", CONNECTING)
+@pytest.mark.parametrize(
+    ("connection", "remedy"),
+    [
+        (f"{LOGIN}x", "password-file"),
+        (f"--endpoints={{tls}} --cacert={{other_ca}} --user=root:{SECRET}", "cacert to the CA"),
+    ],
+)
+def test_wrong_credentials_are_reported_with_a_remedy(name, connection, remedy, start):
+    command = start(name, connection)
+    if name in IS_WORKING:  # It may keep running, because its files can be replaced.
+        command.finish(remedy)
+    else:
+        assert command.finish() == 1
+    assert remedy in command.output
+
+
+@pytest.mark.parametrize(
+    ("name", "flag"), [(name, flag) for name in CONNECTING for flag in flags(COMMANDS[name]) if "token-file" in flag]
+)
+def test_an_invalid_token_is_not_printed(name, flag, start):
+    command = start(name, more=f"{flag}={{two_lines}}")
+    assert command.finish() != 0 and "not one line" in command.output
+
+
+@pytest.mark.parametrize("name", CONNECTING)
+def test_a_ca_file_prevents_plaintext(name, start):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(60)
+        command = start(name, f"--endpoints=127.0.0.1:{listener.getsockname()[1]} --cacert={{ca}} --user=root:{SECRET}")
+        with listener.accept()[0] as connection:
+            assert connection.recv(2) == b"\x16\x03", "a TLS handshake"
+            command.process.terminate()
+    command.finish()
+
+
+@pytest.mark.parametrize("name", [name for name in CONNECTING if COMMANDS[name].get_default("endpoints")])
+def test_etcdctl_endpoints_is_ignored_with_a_warning(name, start, world):
+    command = start(name, f"--user=root:{SECRET}", environment={"ETCDCTL_ENDPOINTS": world["replica"]})
+    assert_works(name, command)
+    assert f"ETCDCTL_ENDPOINTS is ignored, and this command connects to http://{world['plain']}" in command.output
+
+
+def test_a_frozen_first_endpoint_is_skipped(start, world, tmp_path):
+    connection = LOGIN.replace("{plain}", "{frozen},{plain}")
+    with cluster(tmp_path / "fenced", 1, "adr") as fenced:
+        stopping = start("snapshot save", f"--endpoints={{frozen}},{fenced.members[0].endpoint} --stop-writes")
+        # A benchmark of fewer members than requested would be a wrong result.
+        for name, command in [(name, start(name, connection)) for name in CONNECTING if name != "bench put"]:
+            if name == "contents":  # Its report lacks the frozen member's watches.
+                assert command.finish() == 1 and "/a/" in command.output and world["frozen"] in command.output
+            else:
+                assert_works(name, command)
+        assert stopping.finish() == 0
+
+
+@pytest.mark.parametrize("name", LOCATED)
+@pytest.mark.parametrize("place", ["gs://bucket/a.db", "s3:/bucket/a.db", f"s3://key:{SECRET}@bucket", "-"])
+def test_an_unsupported_location_is_rejected(name, place, start):
+    command = start(name, place=place)
+    assert command.finish() == 64 and not command.stdout.read_text()
+
+
+@pytest.mark.parametrize("name", READING)
+@pytest.mark.parametrize(
+    ("place", "code", "message"), [("{gzipped}", 76, "gunzip"), ("absent", 70, "absent"), ("{ca}", 76, "is not an")]
+)
+def test_a_file_that_is_no_snapshot_is_rejected(name, place, code, message, start):
+    command = start(name, place=place)
+    assert command.finish() == code and message in command.output
+
+
+@pytest.mark.parametrize("name", READING)
+@pytest.mark.parametrize("gibibytes", [16, 512])
+def test_a_backup_at_a_file_url_is_read_in_a_small_address_space(name, gibibytes, start):
+    for place in ("{snapshot}",) if name == "snapshot status" else ("{snapshot}", "{archive}"):
+        assert_works(name, start(name, place=f"file://{place}", address_space_bytes=gibibytes << 30))
+
+
+@pytest.mark.parametrize(
+    "name", [name for name in sorted({*CONNECTING, *READING}) if "--json" in flags(COMMANDS[name])]
+)
+def test_json_output_is_one_document(name, start):
+    command = start(name, more="--json")
+    assert_works(name, command)
+    assert json.loads(command.stdout.read_text())
+
+
+def test_save_and_delete_report_what_they_did(start, world, tmp_path):
+    path = tmp_path / "mounted" / "a.db"
+    saving = start("snapshot save", place=f"file://{path}", more="--verify")
+    assert saving.finish() == 0 and list(path.parent.iterdir()) == [path]
+    cluster_id = world["client"].kv.Range(rpc_pb2.RangeRequest(key=b"a")).header.cluster_id
+    assert f"cluster {cluster_id:x} from http://{world['plain']}" in saving.output
+    assert start("snapshot save", place=str(path.parent)).finish() == 70
+    for outcome in ("deleted", "does not exist"):
+        deleting = start("snapshot delete", place=f"file://{path}")
+        assert deleting.finish() == 0 and deleting.output == f"file://{path}: {outcome}\n"
+
+
+def test_follow_names_the_limit_that_a_value_exceeds_and_continues_once_it_is_raised(tmp_path):
+    limit = "--max-request-bytes=4000000"
+    with cluster(tmp_path / "a", 1, "disk", (limit,)) as source, cluster(tmp_path / "b", 1, "disk") as replica:
+        for value in (b"small", bytes(3_000_000)):
+            Client(source.members[0]).kv.Put(rpc_pb2.PutRequest(key=b"key", value=value))
+        member = replica.members[0]
+        words = ["follow", "--buffer=.", "--source", source.members[0].endpoint, "--endpoints", member.endpoint]
+        command = Command(tmp_path, words, "")
+        assert command.finish() == 1 and "raise --max-request-bytes" in command.output
+        member.stop()
+        member.arguments.append(limit)
+        member.start()
+        assert Command(tmp_path, words, "", address_space_bytes=512 << 30).finish("the snapshot is loaded") == 0
+        assert not list(command.work.iterdir())
+
+
+@pytest.mark.parametrize("wal_dir", ["disk/wal", "data/member/wal"])
+def test_a_member_starts_from_a_restore_with_a_wal_directory(wal_dir, start, tmp_path):
+    member = NodeProcess("default", tmp_path, *free_ports(2), [f"--wal-dir={tmp_path / wal_dir}"])
+    more = f"--initial-advertise-peer-urls={member.peer_url} {member.arguments[0]}"
+    assert start("snapshot restore", more=f"{more} --data-dir={member.data_dir}").finish() == 0
+    assert list((tmp_path / wal_dir).glob("*.seg")) and (member.data_dir / "wal").is_symlink()
+    second = start("snapshot restore", more=more)
+    assert second.finish() == 64 and "is not empty" in second.output
+    member.start()
+    try:
+        wait_until("healthy member", member.healthy)
+        assert Client(member).log_in("root", SECRET).kv.Range(rpc_pb2.RangeRequest(key=b"/a/key")).count == 1
+    finally:
+        member.kill()

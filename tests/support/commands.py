@@ -1,0 +1,73 @@
+"""Runs `raftkv` commands in processes without a terminal. They are forked, which saves the time for imports."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import resource
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from raftkv_node import cli
+from raftkv_node.cli.completion import PARSERS
+from raftkv_node.remote import flags
+
+from tests.support.server.processes import wait_until
+
+OWN_PARSERS = {name: factory for name, factory in PARSERS.items() if factory.startswith("raftkv_node.")}
+_CONTEXT = multiprocessing.get_context("forkserver")
+_CONTEXT.set_forkserver_preload(["pytest", __name__, *(factory.partition(":")[0] for factory in OWN_PARSERS.values())])
+
+
+class Command:
+    """A running command. Its working directory is `root/work`, and its `TMPDIR` is `root/tmp`."""
+
+    def __init__(
+        self,
+        root: Path,
+        words: Sequence[str],
+        default_endpoint: str,
+        environment: Mapping[str, str] | None = None,
+        address_space_bytes: int = 0,
+    ) -> None:
+        self.words, self.work, self.tmp = list(words), root / "work", root / "tmp"
+        self.stdout, self.stderr = root / "stdout", root / "stderr"
+        for directory in (self.work, self.tmp):
+            directory.mkdir(parents=True, exist_ok=True)
+        for path in (self.stdout, self.stderr):
+            path.write_text("")
+        process = _CONTEXT.Process(target=self._run, args=(default_endpoint, environment or {}, address_space_bytes))
+        process.start()
+        self.process = process
+
+    def _run(self, default_endpoint: str, environment: Mapping[str, str], address_space_bytes: int) -> None:
+        os.setsid()
+        os.chdir(self.work)
+        os.environ.update(environment)
+        os.dup2(os.open(self.stdout, os.O_WRONLY), 1)
+        os.dup2(os.open(self.stderr, os.O_WRONLY), 2)
+        tempfile.tempdir = str(self.tmp)
+        flags.DEFAULT_ENDPOINT = default_endpoint  # A developer's own cluster may listen on the real default.
+        if address_space_bytes:
+            resource.setrlimit(resource.RLIMIT_AS, (address_space_bytes, address_space_bytes))
+        sys.exit(cli.main(self.words))
+
+    @property
+    def output(self) -> str:
+        return self.stdout.read_text() + self.stderr.read_text()
+
+    def finish(self, stop_after: str = "") -> int | None:
+        """Waits for the command and returns its exit code. It receives SIGTERM once it has printed `stop_after`."""
+        try:
+            wait_until(
+                f"result of {self.words}",
+                lambda: not self.process.is_alive() or bool(stop_after and stop_after in self.output),
+            )
+            self.process.terminate()
+            self.process.join(60)
+        finally:
+            self.process.kill()
+            print(*self.words, "\n", self.output)
+        return self.process.exitcode
