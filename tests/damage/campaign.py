@@ -7,14 +7,11 @@ damage. A seed reproduces the workload and the draws, but not the timing that de
 
 from __future__ import annotations
 
-import argparse
 import math
 import random
 import shutil
 import signal
-import tempfile
 import time
-import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -31,7 +28,6 @@ from tests.damage.workload import Workload
 from tests.support.server.processes import START_SECONDS, NodeProcess, channel, cluster, wait_until
 from tests.support.store import page_faults
 
-FAULTS_PER_CLUSTER = 50
 MAX_RESTARTS_PER_FAULT = 6
 BACKUP_SHARE = 0.3
 """Share of the faults after which a backup is the first request. A backup costs as much CPU as the rest of a fault."""
@@ -189,23 +185,3 @@ def run_cluster(root: Path, seed: int, faults: int, counts: Counter[str]) -> Non
             except Exception as error:
                 error.add_note(f"seed {seed}, fault {number}: {campaign.fault}. The files are in {root}")
                 raise
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--faults", type=int, default=2000)
-    parser.add_argument("--seed", type=int, default=0, help="seed of the first cluster")
-    arguments = parser.parse_args()
-    seed, counts = arguments.seed, Counter[str]()
-    while (left := arguments.faults - counts["faults"]) > 0:
-        root = Path(tempfile.mkdtemp(prefix="raftkv-damage-"))
-        try:
-            run_cluster(root, seed, min(left, FAULTS_PER_CLUSTER), counts)
-            shutil.rmtree(root)
-        except Exception:
-            traceback.print_exc(limit=-3)
-            counts.update(("faults", "violations"))
-        print(f"seed {seed}: {counts['faults']} faults, {counts['violations']} violations", flush=True)
-        seed += 1
-    print("\n".join(f"{count:6} {name}" for name, count in sorted(counts.items())))
-    return int(counts["violations"] > 0)

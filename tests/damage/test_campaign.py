@@ -4,6 +4,7 @@ from collections import Counter
 from pathlib import Path
 
 from tests.damage.campaign import run_cluster
+from tests.damage.single_member import run_single
 from tests.support.store.page_faults import KINDS
 
 
@@ -11,3 +12,9 @@ def test_each_kind_of_fault_is_repaired_on_stopped_and_running_members(tmp_path:
     counts: Counter[str] = Counter()
     run_cluster(tmp_path, 1, 2 * len(KINDS), counts)
     assert any(name.startswith("outcome: repaired") for name in counts), counts
+
+
+def test_each_key_of_a_single_member_survives_or_is_reported(tmp_path: Path) -> None:
+    counts: Counter[str] = Counter()
+    run_single(tmp_path, 1, len(KINDS), counts)
+    assert any("salvaged" in name for name in counts), counts

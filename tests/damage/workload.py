@@ -41,6 +41,10 @@ class Workload:
         newest = {record[1]: record for record in self._history if record[0] <= revision}
         return [newest[key] for key in sorted(newest) if newest[key][2]]
 
+    @property
+    def history(self) -> set[Record]:
+        return set(self._history)
+
     def _once(self, stub: type, rpc: str, request: Any, repeated: str = "already exists") -> None:
         try:
             self._retry(lambda channel: getattr(stub(channel), rpc)(request, timeout=CALL_SECONDS))

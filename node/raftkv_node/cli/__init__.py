@@ -58,6 +58,21 @@ def verify_parser() -> argparse.ArgumentParser:
     return command
 
 
+def salvage_parser() -> argparse.ArgumentParser:
+    """Returns the argument parser of ``raftkv salvage``."""
+    command = argparse.ArgumentParser(
+        prog="raftkv salvage",
+        description="Writes a snapshot of the intact data in a stopped member's damaged files, and reports the "
+        "losses. It changes none of these files. See docs/salvage.md.",
+    )
+    add_log_arguments(command)
+    command.add_argument("output", type=Path, metavar="OUTPUT", help="the snapshot file to create")
+    command.add_argument(
+        "--accept-data-loss", action="store_true", help="write the snapshot even if current data may be affected"
+    )
+    return command
+
+
 def adr_parser() -> argparse.ArgumentParser:
     """Builds the argument parser of ``raftkv adr``."""
     parser = argparse.ArgumentParser(
@@ -147,6 +162,13 @@ def _verify(arguments: Sequence[str]) -> int:
     return run(args)
 
 
+def _salvage(arguments: Sequence[str]) -> int:
+    from raftkv_node.backup.command import run_command
+    from raftkv_node.cli.salvage import run
+
+    return run_command(salvage_parser(), arguments, run)
+
+
 def _completion(arguments: Sequence[str]) -> int:
     from raftkv_node.cli.completion import main as run_completion
 
@@ -167,6 +189,7 @@ OWN_COMMANDS: dict[str, Command] = {
     "contents": _contents,
     "identity": _identity,
     "quota": _quota,
+    "salvage": _salvage,
     "snapshot": _snapshot,
     "follow": _follow,
     "verify": _verify,

@@ -36,6 +36,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "snapshot save": "raftkv_node.backup.save:save_parser",
     "snapshot status": "raftkv_node.backup.save:status_parser",
     "snapshot verify": "raftkv_node.backup.restore_cli:verify_parser",
+    "salvage": "raftkv_node.cli:salvage_parser",
     "verify": "raftkv_node.cli:verify_parser",
     **{name: f"raftkv_operator.kubectl.arguments:{name.replace('-', '_')}" for name in ON_KUBERNETES},
 }

@@ -32,6 +32,7 @@ SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
     "Back up and migrate data": {
         "snapshot": "save, verify and restore snapshots",
         "archive": "archive a cluster continuously for point-in-time restore",
+        "salvage": "write a snapshot of a damaged member's intact data",
         "follow": "replicate a running cluster, to migrate from etcd or keep a replica",
     },
     "Inspect and measure": {

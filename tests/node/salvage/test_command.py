@@ -1,0 +1,51 @@
+"""The arguments, output and exit codes of `raftkv salvage`."""
+
+import json
+from pathlib import Path
+
+import pytest
+from raftkv_node.adr.errors import EXIT_CORRUPT, EXIT_NEWER, EXIT_OWNED, EXIT_UNUSABLE
+from raftkv_node.adr.files import Files, write_document
+from raftkv_node.cli import main
+from raftkv_node.config import EXIT_USAGE
+
+from tests.support.salvage.files import MemberFiles, put
+
+
+def _state(*directories: Path) -> dict[Path, tuple[int, bytes | bool]]:
+    paths = [path for directory in directories for path in (directory, *directory.rglob("*"))]
+    return {path: (path.stat().st_ctime_ns, path.is_file() and path.read_bytes()) for path in paths}
+
+
+def test_loss_of_current_data_requires_the_flag(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    files = MemberFiles(tmp_path, ring=True)
+    files.store(put(b"a\n\xff", b"current"), put(b"b", b"1"))
+    files.kill()
+    files.damage(b"current")
+    before, names = _state(files.member.data, files.member.pmem), set(tmp_path.iterdir())
+    command = ["salvage", str(files.member.data), str(files.output)]
+    assert main(command) == EXIT_CORRUPT
+    printed = capsys.readouterr()
+    assert r"missing: key a\x0a\xff: " in printed.out and "--accept-data-loss" in printed.err
+    assert set(tmp_path.iterdir()) == names
+    assert main([*command, "--accept-data-loss", "--json"]) == 0
+    report = json.loads(capsys.readouterr().out)
+    assert [(one["kind"], one["key"], one["revision"]) for one in report["findings"]] == [("missing", r"a\x0a\xff", 2)]
+    assert main(["snapshot", "verify", str(files.output)]) == 0
+    assert _state(files.member.data, files.member.pmem) == before
+
+
+def test_refusals(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"1"))
+    data, output = str(files.member.data), str(files.output)
+    assert main(["salvage", data, output]) == EXIT_OWNED
+    files.kill()
+    assert main(["salvage", data, f"{data}/backend/out.db"]) == EXIT_USAGE
+    assert main(["salvage", f"{data}-typo", output]) == EXIT_USAGE
+    assert main(["salvage", f"{data}/backend", output, "--accept-data-loss"]) == EXIT_UNUSABLE
+    assert main(["salvage", data, output]) == 0
+    assert main(["salvage", data, output]) == EXIT_USAGE
+    level = {"format": 1, "level": 999, "release": "9.0.0", "oldest_release": "9.0.0"}
+    write_document(Files(), files.member.data / "feature-level", level)
+    assert main(["salvage", data, f"{output}2"]) == EXIT_NEWER

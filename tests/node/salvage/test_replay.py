@@ -1,0 +1,137 @@
+"""The use of the log and the log buffer in a salvage (D33)."""
+
+from pathlib import Path
+
+import pytest
+from raftkv_node.adr import records
+from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb.rpc_pb2 import Compare
+from raftkv_node.salvage.report import Kind
+
+from tests.support.adr.harness import durably
+from tests.support.salvage.files import MemberFiles, put
+from tests.support.store import auth
+from tests.support.store.driver import TERM, As, Request
+
+LATER_WRITES = (Kind.LATER_WRITES, b"")
+
+
+def _put_if(key: bytes, value: bytes) -> rpc_pb2.TxnRequest:
+    return rpc_pb2.TxnRequest(
+        compare=[Compare(key=key, target=Compare.VALUE, value=value)], success=[{"request_put": put(b"then", b"1")}]
+    )
+
+
+def test_undrained_log_buffer_is_replayed_and_its_absence_is_reported(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path, ring=True)
+    files.store(put(b"a", b"1"))
+    files.append(put(b"b", b"2"), is_committed=False)
+    files.kill()
+    assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, set())
+    files.member.rewrite_manifest(boot_id="an earlier boot")
+    assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {LATER_WRITES})
+    files.member.rings()[0].path.unlink()
+    assert (files.salvage(), files.losses) == ({b"a": b"1"}, {LATER_WRITES})
+
+
+def test_complete_log_replaces_a_deleted_database(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"1"), put(b"a", b"2"), rpc_pb2.CompactionRequest(revision=3), keep_log=True)
+    files.kill()
+    files.database.unlink()
+    assert (files.salvage(), files.losses) == ({b"a": b"2"}, set())
+
+
+def test_damaged_value_is_rebuilt_from_the_log(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"older"))
+    for request in (put(b"a", b"newer"), put(b"b", b"1"), put(b"b", b"2")):
+        files.store(request, keep_log=True)
+    files.kill()
+    files.damage(b"newer")
+    assert (files.salvage(), files.losses) == ({b"a": b"newer", b"b": b"2"}, set())
+
+
+@pytest.mark.parametrize("ring", [False, True])
+@pytest.mark.parametrize(
+    ("damaged", "keys", "losses"),
+    [
+        (b"applied", b"abcd", set()),
+        (b"middle", b"ab", {LATER_WRITES, (Kind.NOT_REPLAYED, b"d")}),
+        (b"final", b"abc", {LATER_WRITES}),
+    ],
+)
+def test_replay_never_crosses_a_gap(tmp_path: Path, ring: bool, damaged: bytes, keys: bytes, losses: set) -> None:
+    files = MemberFiles(tmp_path, ring=ring)
+    files.store(put(b"a", b"applied"), keep_log=True)
+    for request in (put(b"b", b"1"), put(b"c", b"middle"), put(b"d", b"final")):
+        files.append(request, is_committed=False)
+    files.kill()
+    files.damage(damaged, path=files.member.rings()[0].path if ring else files.member.segments()[-1])
+    assert b"".join(files.salvage()) == keys
+    assert files.losses - {LATER_WRITES} == losses - {LATER_WRITES}
+    assert (LATER_WRITES in files.losses) == (ring or LATER_WRITES in losses)
+
+
+@pytest.mark.parametrize(
+    ("request_", "is_replayed"),
+    [
+        (_put_if(b"a", b"older"), False),
+        (_put_if(b"a", b"newer"), False),
+        (rpc_pb2.PutRequest(key=b"a", ignore_value=True), False),
+        (rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"b"), False),
+        (_put_if(b"b", b"intact"), True),
+    ],
+    ids=["compares with the older value", "compares with the lost value", "copies", "deletes", "independent"],
+)
+def test_replay_ends_where_it_needs_a_lost_value(tmp_path: Path, request_: Request, is_replayed: bool) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"older"), put(b"a", b"newer"), put(b"b", b"intact"))
+    for request in (put(b"before", b"1"), request_, put(b"after", b"1")):
+        files.append(request)
+    files.kill()
+    files.damage(b"newer")
+    assert set(files.salvage()) == {b"a", b"b", b"before", *(b"then", b"after") * is_replayed}
+    assert ((Kind.NOT_REPLAYED, b"after") in files.losses) != is_replayed
+
+
+def test_member_with_peers_lists_uncommitted_writes(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path, voters=3)
+    files.store(put(b"a", b"1"))
+    files.append(put(b"b", b"2"))
+    files.append(put(b"c", b"3"), is_committed=False)
+    files.kill()
+    assert (b"".join(files.salvage()), files.losses) == (b"abc", {LATER_WRITES, (Kind.UNCOMMITTED, b"c")})
+
+
+def test_entry_stays_replaced_if_its_replacement_is_damaged(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path, voters=3)
+    files.store(put(b"a", b"1"))
+    files.append(put(b"replaced", b"2"), is_committed=False)
+    entries = [records.entry(TERM + 1, 2, 0, b"new leader"), records.entry(TERM + 1, 3, 0, b"")]
+    durably(files.log, [*entries, records.hard_state(TERM + 1, 0, 3)])
+    files.kill()
+    files.damage(b"new leader", path=files.member.segments()[-1])
+    assert files.salvage() == {b"a": b"1"}
+
+
+def test_lost_entry_that_enabled_authentication_leaves_the_cluster_closed(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(auth.add_user("root"), auth.grant_role("root", "root"))
+    files.append(put(b"a", b"same entry"), rpc_pb2.AuthEnableRequest())
+    files.append(As("root"), put(b"b", b"2"))
+    files.kill()
+    files.damage(b"same entry", path=files.member.segments()[-1])
+    files.salvage()
+    assert b"e" in SnapshotFile(files.output).accounts() and (Kind.AUTH, b"") in files.losses
+
+
+def test_damaged_manifest_and_segment_header_lose_no_entry(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"1"))
+    files.append(put(b"b", b"2"))
+    files.kill()
+    files.damage(b"RAFTKVSG", path=files.member.segments()[-1])
+    files.damage(b"drained_lsn", path=files.member.data / "manifest.json")
+    assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {LATER_WRITES})
