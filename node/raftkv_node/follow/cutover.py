@@ -3,7 +3,7 @@
 No write is lost, because the source is *fenced* (`remote/fence.py`) before its final revision is read. Keep-alives
 still succeed on the source, so a client there still considers its lock valid. No lease may therefore expire in the
 replica cluster until the source is stopped (`source_shutdown`). A failure before the takeover request lifts the fence.
-After that request, the fence stays.
+After that request, the fence stays, and is raised again if something else removes it (`fence_monitor`).
 
 Several cutover commands may run at once, and earlier ones may have been killed. Each command *claims* the replica
 cluster before it raises a fence, and the fence's ID contains the claim's number. The cluster takes over only for the
@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node.follow.comparison import READ_SECONDS, compare_changes, compare_keys
+from raftkv_node.follow.fence_monitor import FenceMonitor, MissedWrites
 from raftkv_node.follow.leases import report_unknown_ttls
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Replicator
@@ -71,20 +72,23 @@ class Cutover:
         state = self._target.fetch_state()
         if state.phase == OPENED:
             self._log("the cluster is already open for writes")
+            if state.last_missed_revision:
+                raise MissedWrites(state.first_missed_revision, state.last_missed_revision)
             return
-        if state.phase != TAKING_OVER:
-            self._take_over()
+        final = state.source_revision if state.phase == TAKING_OVER else self._take_over()
         self._target.source = self._target.state.source_cluster_id
+        fence = FenceMonitor(self._source.remote.access, self._target, final, self._replicator.progress)
+        self._shutdown.probe(fence.check)
         if not is_closed:
-            self._shutdown.open_reasons()
             self._log(
                 "now close the client ports of the source by stopping it; until then no lease expires in this cluster"
             )
-            self._shutdown.wait()
-        self._target.step(OPENED)
+            self._shutdown.wait(fence.check)
+        fence.finish()
         self._log("done: all leases restart with their full TTL")
 
-    def _take_over(self) -> None:
+    def _take_over(self) -> int:
+        """Opens the replica cluster for writes, and returns the source's final revision."""
         self._check_endpoints()
         self._replicator.run(self._is_caught_up)
         revision = self._replicator.catch_up()
@@ -107,6 +111,7 @@ class Cutover:
             self._lift_fence()
             raise
         self._open(last, began)
+        return last
 
     def _claim(self) -> None:
         """Takes the next claim number. The replica cluster then rejects a takeover for any earlier claim."""

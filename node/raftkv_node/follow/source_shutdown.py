@@ -34,11 +34,14 @@ class Endpoint:
         self.url = url
         self._channel = connect(url, access.cacert, access.cert, access.key)
         self._was_connected = False
+        self.answers = False
+        """Whether the last probe got a response."""
 
     def open_reason(self) -> str:
         """Returns the reason why the endpoint may still serve clients, or an empty string if it is closed right now."""
         code = self._call()
-        if code not in _NO_ANSWER:
+        self.answers = code not in _NO_ANSWER
+        if self.answers:
             self._was_connected = True
             return "it answers"
         if code == grpc.StatusCode.DEADLINE_EXCEEDED:
@@ -78,11 +81,19 @@ class ShutdownMonitor:
             f"{endpoint.url} ({open_reason})" for endpoint in self._endpoints if (open_reason := endpoint.open_reason())
         ]
 
-    def wait(self) -> None:
-        """Returns once every endpoint has been closed for the configured time."""
+    def probe(self, check: Callable[[str], None]) -> list[str]:
+        """Returns `open_reasons`, after calling `check` with the URL of each endpoint that answers."""
+        open_reasons = self.open_reasons()
+        for endpoint in self._endpoints:
+            if endpoint.answers:
+                check(endpoint.url)
+        return open_reasons
+
+    def wait(self, check: Callable[[str], None] = lambda _url: None) -> None:
+        """Probes until every endpoint has been closed for the configured time."""
         last_open_at = reported_at = time.monotonic()
         while True:
-            open_reasons, now = self.open_reasons(), time.monotonic()
+            open_reasons, now = self.probe(check), time.monotonic()
             if open_reasons:
                 last_open_at = now
             left = self._closed_seconds - (now - last_open_at)

@@ -292,6 +292,7 @@ class MemberClient:
             source_revision=answer.source_revision,
             silent_seconds=answer.silent_seconds,
             claims=answer.claim,
+            missed=range(max(1, answer.first_missed_revision), answer.last_missed_revision + 1),
         )
 
     async def move_leader(self, address: str, target: int) -> None:

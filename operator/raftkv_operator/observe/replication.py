@@ -19,6 +19,8 @@ PROGRESS_TIMEOUT_SECONDS: Final = 30
 
 `raftkv follow` reports every five seconds while it can reach both clusters.
 """
+MISSED_WRITES: Final = "accepted writes after the takeover"
+"""The part of the status message that marks a cutover with lost writes."""
 _PROMOTE_HINT: Final = (
     "If the source is lost, set spec.bootstrap.follow.promote to true to accept writes here, without the writes that "
     "were not replicated"
@@ -45,6 +47,8 @@ class FollowState:
     silent_seconds: int = 0
     claims: int = 0
     """Number of cutover attempts that have started."""
+    missed: range = range(0)
+    """Revisions that the source wrote after the takeover, because something removed its fence."""
 
     @property
     def has_own_data(self) -> bool:
@@ -155,9 +159,19 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
                     "this cluster accepts writes, but leases do not expire. "
                     "Add spec.bootstrap.follow again to complete the cutover"
                 )
-            return Stage("TakingOver", _with_pod_error(text, pod_error))
+            return Stage("TakingOver", _with_pod_error(text + _missed_writes(state), pod_error))
         case FollowPhase.OPENED:
-            return Stage("Done", f"this cluster has replaced {source}", steady=True)
+            return Stage("Done", f"this cluster has replaced {source}{_missed_writes(state)}", steady=True)
+
+
+def _missed_writes(state: FollowState) -> str:
+    if not state.missed:
+        return ""
+    return (
+        f". The source {MISSED_WRITES}: its revisions {state.missed[0]} to {state.missed[-1]} are missing here. Keep "
+        f"the source's data, list them there with etcdctl watch --prefix '' --rev={state.missed[0]}, and repeat the "
+        "writes that are still needed"
+    )
 
 
 def _promoting(follower: FollowerView | None, source: str, pod_error: str) -> Stage:

@@ -16,7 +16,12 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.store import commands
-from raftkv_node.store.apply.replica_cluster import CONFIRMED_TTLS_LEVEL, record_digests, unconfirmed_leases
+from raftkv_node.store.apply.replica_cluster import (
+    CONFIRMED_TTLS_LEVEL,
+    MISSED_REVISIONS_LEVEL,
+    record_digests,
+    unconfirmed_leases,
+)
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
@@ -32,6 +37,8 @@ def propose_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: fl
     elif isinstance(call, ClientCall):
         step.DiscardUnknownFields()
         step.confirms_ttls = member.feature_level >= CONFIRMED_TTLS_LEVEL
+        if member.feature_level < MISSED_REVISIONS_LEVEL:
+            step.first_missed_revision = step.last_missed_revision = 0
         if member.writes.accept(commands.FOLLOW, [call.call_id], [step.SerializeToString()], now):
             call.error(TOO_MANY_REQUESTS)
 

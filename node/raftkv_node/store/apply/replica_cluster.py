@@ -40,6 +40,10 @@ from raftkv_node.store.mvcc.state import Mvcc
 _STORED: Final = Struct(">BQ12sqQ")
 """The stored state: the phase, the source's cluster id, the id of the last imported record, the source's newest known
 revision, and the number of claims made."""
+_MISSED: Final = Struct(">qq")
+"""Follows the stored state if the source accepted writes after the takeover: their first and last revision."""
+MISSED_REVISIONS_LEVEL: Final = 4
+"""The feature level from which those revisions are recorded."""
 UNKNOWN_LEASE_SECONDS: Final = 60
 """The TTL assumed for a lease that a key refers to before the lease's real TTL has been received.
 
@@ -95,8 +99,11 @@ class ReplicaState:
         self.source, self.position, self.source_revision = 0, bytes(RECORD_ID_BYTES), 0
         self.claim = 0
         """The number of the latest claim. Only its holder can make the cluster take over from the source."""
+        self.first_missed = self.last_missed = 0
+        if len(stored) > _STORED.size:
+            self.first_missed, self.last_missed = _MISSED.unpack(stored[_STORED.size :])
         if stored:
-            self.phase, self.source, self.position, self.source_revision, self.claim = _STORED.unpack(stored)
+            self.phase, self.source, self.position, self.source_revision, self.claim = _STORED.unpack_from(stored)
         self.last_step_at = monotonic()
         """The time at which this member last applied a step, or started. Used only for monitoring."""
         self.staged: list[Record] = []
@@ -135,6 +142,8 @@ class ReplicaState:
             source_revision=self.source_revision,
             taken=taken,
             claim=self.claim,
+            first_missed_revision=self.first_missed,
+            last_missed_revision=self.last_missed,
             silent_seconds=int(monotonic() - self.last_step_at),
         ).SerializeToString()
 
@@ -147,6 +156,8 @@ class ReplicaState:
         rejected step raises `EtcdError` or `DecodeError` before anything has changed.
         """
         step = admin_pb2.FollowStep.FromString(payload)
+        if step.last_missed_revision:
+            return self.state(mvcc, self._record_missed(step, mvcc)), 0, []
         if not step.source_cluster_id or self._is_stale(step):
             return self.state(mvcc, False), 0, []
         self.last_step_at = monotonic()
@@ -164,10 +175,25 @@ class ReplicaState:
         self.phase, self.source = step.phase, step.source_cluster_id
         self.source_revision = max(self.source_revision, step.source_revision, mvcc.revision)
         self.claim += step.claims
-        mvcc.chunk.following = _STORED.pack(self.phase, self.source, self.position, self.source_revision, self.claim)
-        mvcc.chunk.revision, mvcc.chunk.compact_revision = mvcc.revision, mvcc.compact_revision
+        self._store(mvcc)
         compact = step.compact_revision if mvcc.compact_revision < step.compact_revision <= mvcc.revision else 0
         return self.state(mvcc, True), compact, ids
+
+    def _record_missed(self, step: admin_pb2.FollowStep, mvcc: Mvcc) -> bool:
+        """Records the revisions that the source wrote after the takeover. Returns whether the step was applied."""
+        is_valid = step.source_cluster_id == self.source and 0 < step.first_missed_revision <= step.last_missed_revision
+        if not is_valid or self.phase not in (TAKING_OVER, OPENED):
+            return False
+        self.first_missed = self.first_missed or step.first_missed_revision
+        self.last_missed = max(self.last_missed, step.last_missed_revision)
+        mvcc.chunk.record_bytes += _MISSED.size
+        self._store(mvcc)
+        return True
+
+    def _store(self, mvcc: Mvcc) -> None:
+        stored = _STORED.pack(self.phase, self.source, self.position, self.source_revision, self.claim)
+        mvcc.chunk.following = stored + (_MISSED.pack(self.first_missed, self.last_missed) if self.last_missed else b"")
+        mvcc.chunk.revision, mvcc.chunk.compact_revision = mvcc.revision, mvcc.compact_revision
 
     # Validation.
 

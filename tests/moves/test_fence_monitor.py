@@ -1,0 +1,67 @@
+"""A cutover whose source is unfenced while the command waits for the source to stop."""
+
+import subprocess
+
+import grpc
+import pytest
+from raftkv_node.follow.fence_monitor import FenceMonitor
+from raftkv_node.follow.target import OPENED
+
+from tests.moves.harness import Follow, move
+
+
+def test_writes_after_a_disarm_are_reported_by_every_later_command(tmp_path):
+    with move(tmp_path) as sides:
+        etcd, member = sides.etcd.members[0], sides.cluster.members[0]
+        sides.source.put(b"before")
+        follow = Follow(sides.etcd, sides.cluster, tmp_path / "first", "--cutover")
+        try:
+            follow.wait_for("now close the client ports")
+            etcd.control("alarm", "disarm")
+            follow.wait_for("is now raised again")
+            assert "missing" not in follow.said()
+            follow.kill()
+
+            for _ in range(5):
+                sides.replica.put(b"new")  # The replica's own revision must not hide the source's writes.
+            etcd.control("alarm", "disarm")
+            assert [sides.source.put(key) for key in (b"lost", b"also lost")] == [3, 4]
+            follow = Follow(sides.etcd, sides.cluster, tmp_path / "second", "--cutover", "--closed-seconds=0")
+            follow.wait_for("is now raised again")
+            assert "revisions 3 to 4 are missing" in follow.said()
+            with pytest.raises(grpc.RpcError, match="corrupt cluster"):
+                sides.source.put(b"rejected")
+
+            assert "etcdctl watch --prefix '' --rev=3" in follow.said()
+            command = [etcd.programs / "etcdctl", f"--endpoints={etcd.endpoint}", "watch", "--prefix", "", "--rev=3"]
+            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watch:
+                lines = [watch.stdout.readline().strip() for _ in range(5)]
+                watch.kill()
+            assert lines == ["PUT", "lost", "", "PUT", "also lost"]
+
+            etcd.kill()
+            assert follow.process.wait(60) == 3
+            assert member.stop() == 0
+            member.start()
+            assert sides.replicator().target.fetch_state().phase == OPENED
+            follow = Follow(sides.etcd, sides.cluster, tmp_path / "third", "--cutover", "--source-is-closed")
+            assert follow.process.wait(60) == 3
+            assert "revisions 3 to 4 are missing" in follow.said()
+        finally:
+            follow.kill()
+
+
+def test_a_source_name_that_now_points_at_the_new_cluster_is_not_fenced(tmp_path):
+    with move(tmp_path) as sides:
+        final = sides.source.put(b"before")
+        follow = Follow(sides.etcd, sides.cluster, tmp_path / "first", "--cutover")
+        follow.wait_for("now close the client ports")
+        follow.kill()
+        replicator = sides.replicator()
+        target = replicator.target
+        target.source = target.fetch_state().source_cluster_id
+        sides.replica.put(b"new")
+        monitor = FenceMonitor(target.remote.access, target, final, replicator.progress)
+        monitor.check(target.remote.endpoint)
+        monitor.finish()
+        assert sides.replica.put(b"accepted") == final + 2
