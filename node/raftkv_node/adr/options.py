@@ -24,6 +24,14 @@ LOCAL_DISK_SIZE_MAXIMUM_BYTES: Final = SIZE_LIMIT_BYTES
 SEGMENT_DIRECTORY: Final = "wal"
 
 
+def is_unrelated(name: str) -> bool:
+    """Returns whether an entry of a data directory belongs to the system, such as `.bashrc` or a filer's `.snapshot`.
+
+    A directory with only such entries counts as empty. They are never deleted.
+    """
+    return name == "lost+found" or name.startswith(".")
+
+
 @dataclass(frozen=True, slots=True)
 class Identity:
     """The member that owns a log. `disk_uuid` is 16 random bytes, generated when the disk was initialized."""

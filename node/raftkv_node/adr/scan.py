@@ -37,7 +37,7 @@ from raftkv_node.adr.manifest import (
     read_manifest,
 )
 from raftkv_node.adr.open_state import OpenState, ScanResult
-from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.options import LogOptions, is_unrelated
 from raftkv_node.adr.ring_directories import inspect_recorded_directory, lock
 from raftkv_node.adr.ring_file import (
     DATA_OFFSET_BYTES,
@@ -51,7 +51,7 @@ SHARED_PATH_REMEDY = "give each member on a host its own --adr-path"
 #: Files that, like the identity files, do not mark a data directory as used: entries that file systems create
 #: themselves, and documents that do not imply that log data exists.
 _DOCUMENTS = (MANIFEST_FILE, LOSS_FILE, LEVEL_FILE)
-_IGNORED_FILES = frozenset({"lost+found", *(name + end for name in _DOCUMENTS for end in ("", ".tmp"))})
+_IGNORED_FILES = frozenset(name + end for name in _DOCUMENTS for end in ("", ".tmp"))
 
 
 def new_open_state(options: LogOptions) -> OpenState:
@@ -172,7 +172,7 @@ def _has_other_data(options: LogOptions) -> bool:
     if has_segments(options.segment_folder):
         return True
     for path in options.data_dir.iterdir():
-        if path.name in ignored:
+        if path.name in ignored or is_unrelated(path.name):
             continue
         if path.is_dir() and not any(path.iterdir()):
             continue

@@ -37,7 +37,7 @@ from raftkv_node.adr import Files, Level, Log, LogError, LogOptions, records
 from raftkv_node.adr import Identity as LogIdentity
 from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
 from raftkv_node.adr.manifest import MANIFEST_FILE
-from raftkv_node.adr.options import SEGMENT_DIRECTORY
+from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.builder import BackendBuilder
 from raftkv_node.backup.storage import make_folder
@@ -249,11 +249,7 @@ def _locked_work_dir(directory: Path, disk_uuid: bytes) -> Iterator[Path]:
 
 
 def _check_empty(directory: Path, disk_uuid: bytes) -> None:
-    names = (
-        {path.name for path in directory.iterdir()} - {unfinished_restore.LOST_AND_FOUND}
-        if directory.exists()
-        else set()
-    )
+    names = {path.name for path in directory.iterdir() if not is_unrelated(path.name)} if directory.exists() else set()
     is_unfinished_restore = RESTORING in names and identities.FILE_NAME not in names and names <= _RESTORE_FILES
     if names and not (
         is_unfinished_restore or (names <= {identities.FILE_NAME, RESTORING} and _awaits_ids(directory, disk_uuid))
@@ -268,7 +264,7 @@ def _check_empty(directory: Path, disk_uuid: bytes) -> None:
 def _check_wal_dir(data_dir: Path, wal_dir: Path) -> None:
     if data_dir.resolve().is_relative_to(wal_dir.resolve()):
         raise NotEmpty(f"--wal-dir {wal_dir} contains the data directory; use a separate directory")
-    if wal_dir.exists() and any(path.name != unfinished_restore.LOST_AND_FOUND for path in wal_dir.iterdir()):
+    if wal_dir.exists() and any(not is_unrelated(path.name) for path in wal_dir.iterdir()):
         raise NotEmpty(f"--wal-dir {wal_dir} is not empty; nothing was changed. Use an empty directory")
 
 

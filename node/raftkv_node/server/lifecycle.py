@@ -49,7 +49,7 @@ from raftkv_node.adr import (
 from raftkv_node.adr import wipe as wipe_log
 from raftkv_node.adr.disk_durability import is_network
 from raftkv_node.adr.feature_level import read_feature_level
-from raftkv_node.adr.options import SEGMENT_DIRECTORY
+from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
 from raftkv_node.api.methods import registrations
@@ -276,6 +276,7 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
         wipe(config, identity)
         logger.info("this member is retired and its data is deleted")
         return None
+    etcd_guard.check(config.data_dir, identity)
     if not _needs_repair_mode(config, identity):
         damage.record_crashes(config.data_dir)
         newer_data.check_store(config.data_dir)
@@ -678,7 +679,7 @@ def wipe(config: NodeConfig, identity: Identity) -> None:
         segments = config.adr_drain_dir if config.adr_drain_dir is not None else directory / SEGMENT_DIRECTORY
         wipe_log(Files(), directory, segments, config.adr_path, (identity.cluster_id, identity.number), Environment())
     for entry in directory.iterdir():
-        if entry.name == FILE_NAME or etcd_guard.is_etcd_data(entry):
+        if entry.name == FILE_NAME or is_unrelated(entry.name) or etcd_guard.is_etcd_data(entry):
             continue
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry, ignore_errors=True)

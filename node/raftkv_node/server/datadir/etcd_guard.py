@@ -1,21 +1,35 @@
-"""Keeps etcd from starting in a member's data directory.
+"""Keeps etcd from starting in a member's data directory, and detects a restore that replaced only `member`.
 
 etcd ignores RaftKV's files, and would serve an empty store next to them, for example after `kubeadm upgrade` without
 `--patches`. It keeps its data in the subdirectory `member`, so a plain file of that name makes it exit. If `member` is
 a directory, for example because `--wal-dir` is inside it, the plain file `member/snap` has the same effect.
+
+Runbooks for etcd restore a snapshot elsewhere and move the resulting `member` into the data directory. A member would
+ignore it and serve its old data. Each start therefore compares a fingerprint of `member` with the one in the file
+`member.seen`. Both files have checksums, so that damage to them is never mistaken for a restore.
 """
 
 from __future__ import annotations
 
 import errno
+import hashlib
+import os
+import zlib
 from pathlib import Path
 from typing import Final
 
 from raftkv_node.adr.files import Files, replace_file
+from raftkv_node.server.datadir.identity import FILE_NAME as IDENTITY_FILE_NAME
+from raftkv_node.server.datadir.identity import ForeignDirectory, Identity
 
 FILE_NAME: Final = "member"
+SEEN_FILE_NAME: Final = "member.seen"
 _NESTED_FILE_NAME: Final = "snap"
 _TEXT: Final = b"This is a RaftKV data directory. This file keeps etcd from starting here with an empty store.\n"
+_ANONYMOUS: Final = b"anonymous"
+"""The fingerprint of a guard file that 0.4.0 wrote, which names no disk."""
+_DISK: Final = b"disk "
+_MAX_READ_BYTES: Final = 1 << 20
 
 
 def is_etcd_data(entry: Path) -> bool:
@@ -28,15 +42,76 @@ def _etcd_paths(member: Path) -> list[Path]:
     return [snapshots] if snapshots.is_dir() else sorted(member.glob("*/*.wal"))
 
 
+def check(data_dir: Path, identity: Identity) -> None:
+    """Raises `ForeignDirectory` if `member` was replaced with the result of a restore. Writes nothing."""
+    found, seen = _fingerprint(data_dir), _decode(_read(data_dir / SEEN_FILE_NAME))
+    if found in (b"", seen, _own_fingerprint(identity)):
+        return
+    if not seen and not found.startswith(_DISK):
+        return  # An earlier release has started with this `member`.
+    raise ForeignDirectory(
+        f"{data_dir / FILE_NAME} was replaced, but RaftKV does not keep its data there and would serve the old data "
+        f"(nothing was changed). To restore a snapshot, move all of {data_dir} aside on every member, and run "
+        f"`raftkv snapshot restore` with --data-dir={data_dir}. To keep the old data, undo the replacement or move "
+        f"{data_dir / FILE_NAME} out of the data directory"
+    )
+
+
 def create(data_dir: Path) -> None:
-    """Creates the file unless it exists. Raises OSError if that fails, or if `member` holds etcd's data.
+    """Creates the guard file, and records what `member` is. Raises OSError if that fails, or if it holds etcd's data.
 
     The identity and the manifest must be durable, because earlier releases refuse an unknown file without them.
     """
+    identity = Identity.decode((data_dir / IDENTITY_FILE_NAME).read_bytes())
+    path, own = _guard_path(data_dir), _own_fingerprint(identity)
+    etcd_paths = _etcd_paths(data_dir / FILE_NAME)
+    if not etcd_paths and not path.is_symlink() and (not path.exists() or _read(path).startswith(_TEXT)):
+        _write(path, _TEXT + _encode(own))
+    _write(data_dir / SEEN_FILE_NAME, _encode(_fingerprint(data_dir) or own))
+    if etcd_paths:
+        raise FileExistsError(errno.EEXIST, "it may hold etcd's data; move etcd's files elsewhere", str(etcd_paths[0]))
+
+
+def _guard_path(data_dir: Path) -> Path:
     path = data_dir / FILE_NAME
-    if path.is_dir():
-        if found := _etcd_paths(path):
-            raise FileExistsError(errno.EEXIST, "it may hold etcd's data; move etcd's files elsewhere", str(found[0]))
-        path /= _NESTED_FILE_NAME
-    if not path.exists() and not path.is_symlink():
-        replace_file(Files(), path, _TEXT)
+    return path / _NESTED_FILE_NAME if path.is_dir() else path
+
+
+def _own_fingerprint(identity: Identity) -> bytes:
+    return _DISK + identity.disk_uuid.hex().encode()
+
+
+def _fingerprint(data_dir: Path) -> bytes:
+    """Identifies `member` by its content, so that a copied data directory still starts. Empty if it is unrecognized."""
+    path = _guard_path(data_dir)
+    if path.parent != data_dir and not os.access(path.parent, os.R_OK | os.X_OK):
+        return b"unreadable"  # For example, root has run `etcdutl snapshot restore`.
+    if _etcd_paths(data_dir / FILE_NAME):
+        return b"etcd " + hashlib.sha256(_read(path / "db")).hexdigest().encode()
+    if path.exists() and not os.access(path, os.R_OK):
+        return b"unreadable"
+    content = _read(path)
+    return _ANONYMOUS if content == _TEXT else _decode(content.removeprefix(_TEXT))
+
+
+def _encode(fingerprint: bytes) -> bytes:
+    return b"%s %08x\n" % (fingerprint, zlib.crc32(fingerprint))
+
+
+def _decode(line: bytes) -> bytes:
+    fingerprint = line.rpartition(b" ")[0]
+    return fingerprint if _encode(fingerprint) == line else b""
+
+
+def _read(path: Path) -> bytes:
+    """Returns the beginning of a file, or nothing if the file is missing or unreadable."""
+    try:
+        with path.open("rb") as file:
+            return file.read(_MAX_READ_BYTES)
+    except OSError:
+        return b""
+
+
+def _write(path: Path, content: bytes) -> None:
+    if _read(path) != content:
+        replace_file(Files(), path, content)

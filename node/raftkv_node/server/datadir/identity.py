@@ -25,7 +25,7 @@ from typing import Any
 from raftkv_node.adr import EXIT_CORRUPT, Newer
 from raftkv_node.adr.files import Files, replace_file
 from raftkv_node.adr.manifest import MANIFEST_FILE
-from raftkv_node.adr.options import SEGMENT_DIRECTORY
+from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.store.backend import install
 
@@ -295,7 +295,8 @@ def load_or_format(data_dir: Path, number: int, name: str, ignored: Collection[s
         return Identity.decode(path.read_bytes())
     except FileNotFoundError:
         pass
-    others = sorted({entry.name for entry in data_dir.iterdir()} - {"lost+found", f"{FILE_NAME}.tmp", *ignored})
+    names = {entry.name for entry in data_dir.iterdir() if not is_unrelated(entry.name)}
+    others = sorted(names - {f"{FILE_NAME}.tmp", *ignored})
     if others:
         raise _missing_identity_error(data_dir, others)
     identity = Identity(disk_uuid=os.urandom(16), number=number, name=name)

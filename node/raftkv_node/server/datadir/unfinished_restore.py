@@ -11,20 +11,20 @@ import os
 import shutil
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from raftkv_node.adr.files import Files
+from raftkv_node.adr.options import is_unrelated
 from raftkv_node.adr.ring_directories import lock
 from raftkv_node.server.datadir.etcd_guard import is_etcd_data
 from raftkv_node.server.datadir.identity import FILE_NAME, RESTORING
-
-LOST_AND_FOUND: Final = "lost+found"
 
 
 def clear(data_dir: Path) -> None:
     """Deletes the files that a restore has created. Keeps the `restoring` directory and the saved identity file."""
     for path in [*data_dir.iterdir(), *(data_dir / RESTORING).iterdir()]:
-        is_kept = path.name in (RESTORING, LOST_AND_FOUND) or path == data_dir / RESTORING / FILE_NAME
+        is_kept = (
+            path.name == FILE_NAME if path.parent != data_dir else path.name == RESTORING or is_unrelated(path.name)
+        )
         if not is_kept and not is_etcd_data(path):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
 

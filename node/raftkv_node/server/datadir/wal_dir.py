@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from raftkv_node.adr.files import Files, make_directory
-from raftkv_node.adr.options import SEGMENT_DIRECTORY
+from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.segments import has_segments
 from raftkv_node.config import NodeConfig, Settings
 
@@ -74,4 +74,4 @@ def _same_path(path: Path, other: Path) -> bool:
 
 
 def _is_empty(directory: Path) -> bool:
-    return directory.is_dir() and all(entry.name == "lost+found" for entry in directory.iterdir())
+    return directory.is_dir() and all(is_unrelated(entry.name) for entry in directory.iterdir())

@@ -224,7 +224,8 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         minimum_durability=Level(config.minimum_durability),
         segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
         identity_files=configured_entries(config)
-        | {identities.FILE_NAME, peer_generations.FILE_NAME, etcd_guard.FILE_NAME, AUTO_TLS_DIRECTORY},
+        | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY}
+        | {etcd_guard.FILE_NAME, etcd_guard.SEEN_FILE_NAME},
         begun=identity.begun,
         begins_cluster=bool(identity.founding) and not identity.begun,
         committed_index=lambda: committed_index(config.data_dir),

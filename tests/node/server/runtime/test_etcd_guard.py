@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from raftkv_node.config import ConfigError, check_founding, parse_arguments
 from raftkv_node.server.datadir import etcd_guard, identity, unfinished_restore
 
-from tests.support.server.etcd_process import EtcdProcess
+from tests.support.server.etcd_process import EtcdProcess, etcd_programs
 from tests.support.server.force_new_cluster import get, put
-from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.server.processes import RAFTKV, NodeProcess, cluster, wait_until
 from tools.releases import release
 
 
@@ -111,12 +113,15 @@ def test_the_cleanup_of_a_restore_keeps_etcd_data(tmp_path: Path, name: str) -> 
 
 def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
     (stopped.data_dir / "member").unlink()
+    (stopped.data_dir / etcd_guard.SEEN_FILE_NAME).unlink()  # as before the first start of 0.5.0
     database = stopped.data_dir / "member" / "snap" / "db"
     database.parent.mkdir(parents=True)
     database.write_bytes(b"etcd")
     assert_serves_its_data(stopped)
     assert database.read_bytes() == b"etcd"
     assert "keeps etcd out of the data directory" in stopped.log_text()
+    stopped.kill()
+    assert_serves_its_data(stopped)
     assert stopped.stop() == 0
     retire(stopped)
     assert [path.name for path in stopped.data_dir.iterdir()] == ["member"]
@@ -140,3 +145,71 @@ def test_an_earlier_release_starts_retires_and_restores_with_the_file(tmp_path: 
         subprocess.run([*snapshot, "restore", file, *place, *member.arguments], check=True)
         etcd_guard.create(member.data_dir)
         assert_serves_its_data(member)
+
+
+def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_entry(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk") as running:
+        (member,) = running.members
+        put(member, b"key", b"value")
+        file, entry = tmp_path / "backup.db", member.data_dir / "member"
+        subprocess.run([RAFTKV, "snapshot", "save", file, f"--endpoints={member.endpoint}"], check=True)
+        member.kill()
+        entry.unlink()
+        for number, tool in enumerate((RAFTKV, etcd_programs() / "etcdutl"), 1):
+            restored = tmp_path / f"restored-{number}"
+            if tool == RAFTKV:
+                (restored / ".snapshot").mkdir(parents=True)
+            subprocess.run([tool, "snapshot", "restore", file, f"--data-dir={restored}"], check=True)
+            (restored / "member").rename(entry)
+            member.start()
+            assert member.wait() == 64
+            assert member.log_text().count("would serve the old data") == number
+            entry.rename(restored / "member")
+        assert (tmp_path / "restored-1/.snapshot").exists()
+        assert_serves_its_data(member)
+
+
+def test_a_copy_a_new_disk_uuid_or_a_damaged_file_is_no_restore(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    stored = identity.load_or_format(tmp_path / "data", 0, "n1")
+    etcd_guard.create(tmp_path / "data")
+    copy = shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    etcd_guard.check(copy, replace(stored, disk_uuid=bytes(16)))
+    for path in (copy / "member", copy / etcd_guard.SEEN_FILE_NAME):
+        intact = path.read_bytes()
+        for at in range(len(intact)):
+            path.write_bytes(intact[:at] + bytes([intact[at] ^ 1]) + intact[at + 1 :])
+            etcd_guard.check(copy, stored)
+        path.write_bytes(intact)
+
+
+def test_a_guard_of_the_previous_release_is_accepted_only_at_the_first_start(tmp_path: Path) -> None:
+    stored = identity.load_or_format(tmp_path, 0, "n1")
+    released = "This is a RaftKV data directory. This file keeps etcd from starting here with an empty store.\n"
+    (tmp_path / "member").write_text(released)
+    etcd_guard.check(tmp_path, stored)
+    etcd_guard.create(tmp_path)
+    (tmp_path / "member").write_text(released)
+    with pytest.raises(identity.ForeignDirectory, match="was replaced"):
+        etcd_guard.check(tmp_path, stored)
+
+
+def test_a_first_start_beside_the_default_directory_of_etcd_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "default.etcd/member/snap").mkdir(parents=True)
+    config = parse_arguments([], {})  # An existing member still starts.
+    with pytest.raises(ConfigError, match="etcd's default data directory"):
+        check_founding(config)
+    check_founding(parse_arguments(["--data-dir=default.raftkv"], {}))
+
+
+def test_hidden_entries_in_a_new_data_directory_are_accepted_and_kept(tmp_path: Path) -> None:
+    (tmp_path / "n1/data/.snapshot/hourly.0").mkdir(parents=True)
+    (tmp_path / "n1/data/.bashrc").write_text("alias k=kubectl")
+    with cluster(tmp_path, 1, "disk") as running:
+        (member,) = running.members
+        assert member.stop() == 0
+        retire(member)
+        assert sorted(path.name for path in member.data_dir.iterdir()) == [".bashrc", ".snapshot"]
