@@ -124,6 +124,7 @@ class Method(IntEnum):
     SET_QUOTA = 90, ADMIN, "SetQuota", admin_pb2.Quota, WRITES, UNARY, SINCE_0_3
     DELETE_QUOTA = 91, ADMIN, "DeleteQuota", admin_pb2.DeleteQuotaRequest, WRITES, UNARY, SINCE_0_3
     LIST_QUOTAS = 92, ADMIN, "ListQuotas", admin_pb2.ListQuotasRequest, READS
+    RESOLVE_DISPUTE = 95, ADMIN, "ResolveDispute", admin_pb2.ResolveDisputeRequest, WRITES
 
     service: str
     rpc: str

@@ -129,6 +129,11 @@ class AdminStub:
                 request_serializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.SerializeToString,
                 response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.FromString,
                 _registered_method=True)
+        self.ResolveDispute = channel.unary_unary(
+                '/raftkv.admin.v1.Admin/ResolveDispute',
+                request_serializer=raftkv__node_dot_pb_dot_admin__pb2.ResolveDisputeRequest.SerializeToString,
+                response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.Dispute.FromString,
+                _registered_method=True)
 
 
 class AdminServicer:
@@ -273,6 +278,14 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ResolveDispute(self, request, context):
+        """Chooses the data that is kept when members hold different data (D31). The members of all other groups discard theirs.
+        Any member accepts it, also without a quorum.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AdminServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -370,6 +383,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListQuotas,
                     request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.FromString,
                     response_serializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.SerializeToString,
+            ),
+            'ResolveDispute': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResolveDispute,
+                    request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ResolveDisputeRequest.FromString,
+                    response_serializer=raftkv__node_dot_pb_dot_admin__pb2.Dispute.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -885,6 +903,33 @@ class Admin:
             '/raftkv.admin.v1.Admin/ListQuotas',
             raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.SerializeToString,
             raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ResolveDispute(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftkv.admin.v1.Admin/ResolveDispute',
+            raftkv__node_dot_pb_dot_admin__pb2.ResolveDisputeRequest.SerializeToString,
+            raftkv__node_dot_pb_dot_admin__pb2.Dispute.FromString,
             options,
             channel_credentials,
             insecure,

@@ -65,6 +65,7 @@ from raftkv_node.config import (
 from raftkv_node.raft import Configuration, ConfigurationTooNew, InvariantViolation, LostLogError
 from raftkv_node.server.check_config import check_config
 from raftkv_node.server.datadir import damage, data_loss, etcd_guard, newer_data, unfinished_restore, wal_dir
+from raftkv_node.server.datadir.dispute import REPLACE_FILE
 from raftkv_node.server.datadir.identity import (
     FILE_NAME,
     STALE_DISK_MESSAGE,
@@ -74,6 +75,7 @@ from raftkv_node.server.datadir.identity import (
     load_or_format,
     save,
 )
+from raftkv_node.server.integrity.disputes import DataRejected
 from raftkv_node.server.integrity.restart import hand_over, restart_process
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
@@ -347,7 +349,9 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
 
 
 def _needs_repair_mode(config: NodeConfig, identity: Identity) -> bool:
-    """Returns whether an earlier process has found damage, or has crashed in a way that damage can cause."""
+    """Returns whether an earlier process has found damage or rejected data, or has crashed as damage can cause."""
+    if identity.issued and (config.data_dir / REPLACE_FILE).exists():
+        return True
     return identity.issued and (damage.has_crashed(config.data_dir) or damage.read_marker(config.data_dir) is not None)
 
 
@@ -556,6 +560,12 @@ def _run(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
             trimmer.tick(now)
         systemd.notify("STOPPING=1", logger)
         return _shut_down(node, logger)
+    except DataRejected as error:
+        assert node.member is not None
+        logger.warn("restarting to replace the rejected data", reason=str(error))
+        hand_over(node.member, node.engine, _shutdown_step_seconds(node.config, TRANSFER_SECONDS))
+        restart_process(lambda: node.stopping)
+        return _crash(EXIT_FAILED)
     except LostLogError as error:
         _record_loss(node.config, node.identity, str(error), logger)
         logger.error("the log of this member is proven lost", reason=str(error))

@@ -1,6 +1,6 @@
 """Compares the members' digests (D22), and starts storing checksums once they match (D21).
 
-The leader requests the digests at its last log index, which no member has passed yet. A mismatch is only reported,
+The leader requests the digests at its last log index, which no member has passed yet. A mismatch opens a dispute,
 because it does not prove which member is right.
 """
 
@@ -12,6 +12,8 @@ from typing import Final
 
 from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.pb.peer_pb2 import DigestRequest, DigestResponse
+from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL
+from raftkv_node.server.integrity.dispute_groups import regroup
 from raftkv_node.server.integrity.report import Report
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, REQUEST_SECONDS, STORE_CHECKSUMS, Runner, Steps
 from raftkv_node.server.member.member import Member
@@ -20,23 +22,9 @@ from raftkv_node.store.backend.checksums import Digest
 
 INTERVAL_SECONDS: Final = 15.0
 FIRST_INTERVAL_SECONDS: Final = 0.25
-"""The interval doubles from this value after each change of the term, the members or the feature level."""
-PARTS: Final = {"items": "state other than keys", "history": "recent revisions", "compacted": "compacted revisions"}
+"""The interval doubles from this value after each change of the term, the members, the feature level or a dispute."""
 
 Digests = Mapping[int, DigestResponse]
-
-
-def describe_mismatch(digests: Digests) -> str:
-    """Returns the first part in which the digests differ, with the groups of members that agree. Empty if none does."""
-    for part, name in PARTS.items():
-        groups: dict[int, list[str]] = {}
-        for member_id, digest in sorted(digests.items()):
-            if part != "compacted" or digest.HasField("compacted"):
-                groups.setdefault(getattr(digest, part), []).append(f"{member_id:x}")
-        if len(groups) > 1:
-            listed = " and ".join(f"[{', '.join(group)}]" for group in groups.values())
-            return f"the members {listed} hold different {name}"
-    return ""
 
 
 def matching(digests: Digests, member_id: int) -> set[int]:
@@ -64,10 +52,12 @@ class DigestComparison:
         self._peers = peers
         self._report = report
         self._has_responded = False
-        self.is_disputed = False
-        """Whether the last known comparison has found a mismatch among the members that took part."""
-        self._disputed: set[int] = set()
-        """The members that took part in a comparison with a mismatch. All must match before the report is cleared."""
+        self._older_leader_disputes = False
+        """Whether a leader of release 0.4.0, which records no groups, has found a mismatch."""
+
+    def may_supply(self, peer: int) -> bool:
+        """Returns whether this member's snapshot may replace the data of `peer`."""
+        return self._member.dispute.may_send_to(peer) and not self._older_leader_disputes
 
     def run(self) -> Steps[None]:
         """Runs forever."""
@@ -75,11 +65,17 @@ class DigestComparison:
             yield lambda: self._runner.now > 0 and self._member.raft.is_leader
             yield from self._compare_while_unchanged()
             if not self._member.raft.is_leader:  # The next leader reports its own result.
-                self._report.divergence, self._report.verified_ids, self._disputed = "", [], set()
+                self._report.verified_ids = []
 
     def _circumstances(self) -> object:
-        raft = self._member.raft
-        return raft.is_leader, raft.term, raft.configuration_index, self._member.recorded_feature_level
+        member, raft = self._member, self._member.raft
+        return (
+            raft.is_leader,
+            raft.term,
+            raft.configuration_index,
+            member.recorded_feature_level,
+            member.dispute.entries,
+        )
 
     def _compare_while_unchanged(self) -> Steps[None]:
         before, interval_seconds = self._circumstances(), FIRST_INTERVAL_SECONDS
@@ -93,22 +89,18 @@ class DigestComparison:
         members = frozenset(member.configuration.ids)
         if members == {own_id}:
             self.store_checksums()
-        request = DigestRequest(applied_index=member.raft.last_index, disputed=self.is_disputed)
+        dispute, entries_before = member.dispute, member.dispute.entries
+        request = DigestRequest(applied_index=member.raft.last_index, disputed=dispute.is_open)
         requested = member.store.request_digest(request.applied_index)
         digests = yield from self._runner.ask(self._peers(), DIGEST, request, DigestResponse)
         if (own := (yield from self._await_digest(requested))) is not None:
             digests[own_id] = own
-        mismatch = describe_mismatch(digests)
         if len(digests) > 1:
             self._report.comparisons += 1
-            self.is_disputed = bool(mismatch)
+            self._older_leader_disputes = False
         self._report.verified_ids = sorted(matching(digests, own_id))
-        if mismatch:
-            self._disputed.update(digests)
-            self._report.diverged(mismatch)
-        elif self._disputed & members <= matching(digests, own_id):
-            self._disputed.clear()
-            self._report.diverged("")
+        if dispute.entries == entries_before:  # Otherwise a member may have replaced its data since it responded.
+            dispute.merge(regroup(dispute, digests), member.raft.committed_configuration[1].removed)
         for member_id, digest in digests.items():
             if digest.has_checksums or not may_store_checksums(digests, member_id, members):
                 continue
@@ -132,7 +124,8 @@ class DigestComparison:
 
     def serve(self, call: Call, request: DigestRequest) -> Steps[None]:
         """Responds with this member's digest. A newer request cancels the previous one."""
-        self.is_disputed = request.disputed
+        leader = self._member.admission.runs.get(self._member.leader_id)
+        self._older_leader_disputes = request.disputed and leader is not None and leader.level < DISPUTES_LEVEL
         digest = yield from self._await_digest(self._member.store.request_digest(request.applied_index))
         self._has_responded = digest is not None
         respond_with(call, TIMEOUT if digest is None else digest.SerializeToString())

@@ -28,7 +28,7 @@ from raftkv_node.server.integrity.records import (
     retry_seconds,
     snapshot_sources,
 )
-from raftkv_node.server.integrity.report import RESTORE, Report, name_revisions, no_copy
+from raftkv_node.server.integrity.report import DISPUTED_COPIES, RESTORE, Report, name_revisions, no_copy
 from raftkv_node.server.integrity.steps import SNAPSHOT, Runner, Steps
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.snapshots.receiver import FAULTS
@@ -127,7 +127,9 @@ class OfflineRepair:
                     f"replace this member or, if it is the only one, {RESTORE}"
                 )
             if runner.now - began >= BLOCKED_SECONDS:
-                self._report.blocked(no_copy(self._missing))
+                self._report.blocked(
+                    DISPUTED_COPIES if self._exchange.is_blocked_by_dispute else no_copy(self._missing)
+                )
             yield from runner.sleep(pause_seconds)
         yield from runner.work(self._report.repaired)
 
@@ -147,6 +149,25 @@ class OfflineRepair:
                 yield from self._install(snapshot)
                 return True
         return False
+
+    def replace_rejected(self) -> Steps[int]:
+        """Replaces an intact backend with a kept member's snapshot (D31). Returns that member, or 0 on failure."""
+        deadline = self._runner.now + BLOCKED_SECONDS
+        for pause_seconds in retry_seconds():
+            states = yield from self._exchange.peer_states()
+            for peer in snapshot_sources(states, max(self._recovered.first_index - 1, 1)):
+                try:
+                    snapshot = yield from self._download(peer)
+                except FAULTS as error:
+                    self._report.blocked(f"cannot write the chosen data: {error}")
+                    return 0
+                if snapshot is not None:
+                    yield from self._install(snapshot)
+                    return peer
+            if self._runner.now >= deadline:
+                break
+            yield from self._runner.sleep(pause_seconds)
+        return 0
 
     def _is_usable(self, index: int, term: int) -> bool:
         """Returns whether a snapshot leaves the log at least as up to date as this member has acknowledged."""

@@ -23,7 +23,7 @@ from raftkv_node.server.integrity.records import (
     retry_seconds,
     snapshot_sources,
 )
-from raftkv_node.server.integrity.report import Report, no_copy
+from raftkv_node.server.integrity.report import DISPUTED_COPIES, Report, no_copy
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call
@@ -98,7 +98,9 @@ class OnlineRepair:
             backend, waited_seconds = self._store.backend, self._runner.now - began
             if not snapshot_sources(states):
                 # The state in memory may be the last intact copy, so the member keeps running.
-                if waited_seconds >= BLOCKED_SECONDS or len(states) + 1 == len(self._member.configuration.ids):
+                if self._exchange.is_blocked_by_dispute:
+                    self._report.blocked(DISPUTED_COPIES)
+                elif waited_seconds >= BLOCKED_SECONDS or len(states) + 1 == len(self._member.configuration.ids):
                     self._report.blocked(no_copy([] if needs_snapshot(backend) else backend.damaged_ids()))
             elif waited_seconds >= self._restart_after_seconds(states):
                 raise StoreDamaged(str(backend.damage))

@@ -11,6 +11,7 @@ from typing import Final
 import lmdb
 
 from raftkv_node.pb.peer_pb2 import RecordsRequest, RecordsResponse
+from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.integrity.steps import RECORDS, Runner, Steps
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.workers import ShuttingDown
@@ -43,7 +44,12 @@ def retry_seconds() -> Iterator[float]:
 class RecordExchange:
     """Both sides of the `RECORDS` request. `peers` returns the connected members that support it."""
 
-    def __init__(self, runner: Runner, peers: Callable[[], list[int]], *, is_offline: bool) -> None:
+    def __init__(
+        self, runner: Runner, peers: Callable[[], list[int]], dispute: StoredDispute, *, is_offline: bool
+    ) -> None:
+        self._dispute = dispute
+        self.is_blocked_by_dispute = False
+        """Whether only a dispute kept the peers from supplying a snapshot when they were last asked."""
         self._runner = runner
         self._peers = peers
         self._is_offline = is_offline
@@ -74,8 +80,12 @@ class RecordExchange:
         return call.ok(response.SerializeToString())
 
     def peer_states(self) -> Steps[dict[int, RecordsResponse]]:
-        """Returns whether each responding peer is damaged or offline."""
-        return self._runner.ask(self._peers(), RECORDS, RecordsRequest(), RecordsResponse)
+        """Returns whether each responding peer is damaged, offline or on another side of a dispute."""
+        states = yield from self._runner.ask(self._peers(), RECORDS, RecordsRequest(), RecordsResponse)
+        for peer, state in states.items():
+            state.disputed |= not self._dispute.may_receive_from(peer)
+        self.is_blocked_by_dispute = {state.disputed for state in states.values() if not state.damaged} == {True}
+        return states
 
     def fetch(self, backend: Backend) -> Steps[None]:
         """Supplies the records that are known to be damaged, as far as any peer has them."""
@@ -113,10 +123,8 @@ class RecordExchange:
 
 
 def snapshot_sources(states: Mapping[int, RecordsResponse], min_index: int = 0) -> list[int]:
-    """Returns the peers whose snapshot may replace this member's data. None may while their digests differ (D22)."""
-    if any(state.disputed for state in states.values()):
-        return []
-    intact = [peer for peer, state in states.items() if not state.damaged]
+    """Returns the peers whose snapshot may replace this member's data."""
+    intact = [peer for peer, state in states.items() if not (state.damaged or state.disputed)]
     trusted = [peer for peer in intact if states[peer].has_checksums] or intact
     return [peer for peer in trusted if states[peer].snapshot_index >= min_index]
 

@@ -16,6 +16,10 @@ from raftkv_node.store.encoding import main_of
 
 MAX_NAMED_RANGES: Final = 20
 RESTORE: Final = "restore a backup into a new cluster (docs/troubleshoot.md#a-member-is-damaged)"
+DISPUTE_GUIDE: Final = "docs/troubleshoot.md#members-hold-different-data"
+DISPUTED_COPIES: Final = (
+    f"the members with an intact copy are on another side of a dispute: choose the data to keep ({DISPUTE_GUIDE})"
+)
 
 
 def name_revisions(ids: Sequence[bytes]) -> str:
@@ -75,9 +79,9 @@ class Report:
     def diverged(self, description: str) -> None:
         """Reports that the digests differ or, if `description` is empty, that they match."""
         if description and description != self.divergence:
-            self._logger.error("the members' digests differ", reason=description)
+            self._logger.error("the members' digests differ", reason=description, remedy=DISPUTE_GUIDE)
         elif self.divergence and not description:
-            self._logger.info("the members' digests match again")
+            self._logger.info("the dispute has ended")
         self.divergence = description
 
     def describe(self) -> admin_pb2.Integrity:

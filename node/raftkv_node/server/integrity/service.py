@@ -8,11 +8,12 @@ from raftkv_node.adr import Refused
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft.quorum import has_majority
 from raftkv_node.server.integrity.digests import DigestComparison
+from raftkv_node.server.integrity.disputes import Disputes
 from raftkv_node.server.integrity.online_repair import Defragment, OnlineRepair
 from raftkv_node.server.integrity.records import RecordExchange
 from raftkv_node.server.integrity.report import Report
 from raftkv_node.server.integrity.scrubber import Scrubber
-from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, RECORDS, SNAPSHOT, Runner, Steps
+from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, DIGEST, DISPUTE, RECORDS, SNAPSHOT, Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.runtime.calls import Call
@@ -32,8 +33,9 @@ class Integrity:
         self._scrubber = Scrubber(
             member.config, member, workers, logger, lambda error: runner.start(self._leave(error))
         )
-        self._exchange = RecordExchange(runner, self._peers, is_offline=False)
+        self._exchange = RecordExchange(runner, self._peers, member.dispute, is_offline=False)
         self._digests = DigestComparison(member, runner, self._peers, report)
+        self._disputes = Disputes(member, runner, self._exchange, report, logger)
         runner.start(self._digests.run())
         runner.start(OnlineRepair(member, runner, self._exchange, report, defragment).run())
 
@@ -62,6 +64,10 @@ class Integrity:
         """Raises `StoreDamaged` if the member must restart in repair mode."""
         self._scrubber.tick(now)
         self._runner.tick(now)
+        self._disputes.tick()
+
+    def resolve_dispute(self, call: Call, request: admin_pb2.ResolveDisputeRequest) -> None:
+        self._runner.start(self._disputes.resolve(call, request))
 
     def handle(self, call: Call, sender: int, message: bytes, now: float) -> None:
         """Handles a peer's request for one of `PEER_METHODS`."""
@@ -71,10 +77,16 @@ class Integrity:
             elif call.method == RECORDS:
                 request = peer_pb2.RecordsRequest.FromString(message)
                 self._runner.start(
-                    self._exchange.serve(call, request, self._member.store.backend, self._digests.is_disputed)
+                    self._exchange.serve(
+                        call, request, self._member.store.backend, not self._digests.may_supply(sender)
+                    )
                 )
             elif call.method == DIGEST:
                 self._runner.start(self._digests.serve(call, peer_pb2.DigestRequest.FromString(message)))
+            elif call.method == DISPUTE:
+                self._disputes.exchange.serve(call, message)
+            elif call.method == SNAPSHOT and not self._digests.may_supply(sender):
+                call.error(PERMISSION)
             elif call.method == SNAPSHOT:
                 self._member.admin_reads.snapshot(call, admin_pb2.ReadSnapshotRequest.FromString(message), now)
             else:
@@ -85,6 +97,8 @@ class Integrity:
     def describe(self) -> admin_pb2.Integrity:
         state = self._report.describe()
         state.scrubbed_unix_seconds, state.scrub_overdue = int(self._scrubber.completed_at), self._scrubber.is_overdue
+        if (dispute := self._disputes.describe()) is not None:
+            state.dispute.CopyFrom(dispute)
         return state
 
     def metric_values(self) -> Values:

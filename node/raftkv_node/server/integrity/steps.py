@@ -27,7 +27,8 @@ RECORDS: Final = 1000
 SNAPSHOT: Final = 1001
 DIGEST: Final = 1002
 STORE_CHECKSUMS: Final = 1003
-PEER_METHODS: Final = frozenset((RECORDS, SNAPSHOT, DIGEST, STORE_CHECKSUMS))
+DISPUTE: Final = 1010
+PEER_METHODS: Final = frozenset((RECORDS, SNAPSHOT, DIGEST, STORE_CHECKSUMS, DISPUTE))
 """The numbers of the requests that only members send. They share their number space with `Method`."""
 CHECKSUMS_LEVEL: Final = 3
 """The feature level at which checksums are stored. A release that supports it answers `PEER_METHODS` at any level."""

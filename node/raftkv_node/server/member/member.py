@@ -44,6 +44,7 @@ from raftkv_node.server.consensus.storage_stall import StorageStall
 from raftkv_node.server.consensus.timestamps import Timestamps
 from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.leases.lessor import Lessor
@@ -147,6 +148,7 @@ class Member:
         if self.log.on_durable is None:
             self.log.on_durable = lambda _lsn: transport.wake()
         self.store = self.storage.store
+        self.dispute = StoredDispute(config.data_dir, identity.member_id)
         self.quota = Quota(self.store, logger)
         self._build_consensus(environment, workers, initial_configuration, peer_generations, tls)
         self._tracker = ConfigurationTracker(
@@ -201,10 +203,20 @@ class Member:
             self.raft, self.log, self.peers, workers, self.metrics, self._transport.flush
         )
         self.snapshot_sender = SnapshotSender(
-            self.raft, workers, self.metrics, self._logger, self._open_source, config.election_timeout / 1000
+            self.raft,
+            workers,
+            self.metrics,
+            self._logger,
+            self._open_source,
+            config.election_timeout / 1000,
+            self.dispute.may_send_to,
         )
-        self.admin_reads = AdminReads(workers, self.log, self._open_source, identity.cluster_id)
-        self.snapshot_receiver = SnapshotReceiver(self.raft, workers, self.metrics, self._logger, self.storage)
+        self.admin_reads = AdminReads(
+            workers, self.log, self._open_source, identity.cluster_id, self.dispute.doubts_own_data
+        )
+        self.snapshot_receiver = SnapshotReceiver(
+            self.raft, workers, self.metrics, self._logger, self.storage, self.dispute.may_receive_from
+        )
         self._retention = LogRetention(
             config, self.log, self.store, self.replica, self.snapshot_sender, self.snapshot_receiver, environment.files
         )

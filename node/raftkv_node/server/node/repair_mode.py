@@ -22,7 +22,9 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir import damage
+from raftkv_node.server.datadir.dispute import REPLACE_FILE, StoredDispute
 from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
 from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash
 from raftkv_node.server.integrity.records import RecordExchange
 from raftkv_node.server.integrity.report import Report
@@ -92,7 +94,13 @@ class RepairMode:
         self._peers.set_members(urls_to_dial(configuration, identity))
         self._requests = PendingRequests(self._peers)
         self._runner = Runner(self._peers, self._requests, workers)
-        self._exchange = RecordExchange(self._runner, lambda: self._sources(self._peers.connected), is_offline=True)
+        self._dispute = StoredDispute(config.data_dir, identity.member_id)
+        self._dispute_exchange = DisputeExchange(
+            self._dispute, self._runner, logger, self._dispute_peers, lambda: configuration.removed
+        )
+        self._exchange = RecordExchange(
+            self._runner, lambda: self._sources(self._peers.connected), self._dispute, is_offline=True
+        )
         self._repair = OfflineRepair(
             config,
             identity.cluster_id,
@@ -109,6 +117,9 @@ class RepairMode:
     def _sources(self, peers: frozenset[int]) -> list[int]:
         """Returns the `peers` that are not known to run a release without repairs."""
         return sorted(peer for peer in peers if self._handshake.levels.get(peer, CHECKSUMS_LEVEL) >= CHECKSUMS_LEVEL)
+
+    def _dispute_peers(self) -> list[int]:
+        return sorted(peer for peer in self._peers.connected if self._handshake.levels.get(peer, 0) >= DISPUTES_LEVEL)
 
     def run(self, marker: damage.DamageMarker | None, is_stopping: Callable[[], bool]) -> None:
         """Runs until the backend can be loaded, or until `is_stopping`. Raises `StoreCorrupt` if it never can be."""
@@ -128,7 +139,17 @@ class RepairMode:
                 self._report.damaged(marker.reason)
                 systemd.notify("READY=1", self._logger)  # The repair may take longer than a start is allowed to.
             yield from self._repair.run(marker)
+        if (data_dir / REPLACE_FILE).exists():
+            (data_dir / REPLACE_FILE).unlink()  # After a failure the member runs on its own data, and retries later.
+            yield from self._replace_rejected_data()
         self._is_finished = True
+
+    def _replace_rejected_data(self) -> Steps[None]:
+        dispute = self._dispute
+        if dispute.entry(dispute.member_id).rejected and (source := (yield from self._repair.replace_rejected())):
+            dispute.copied(source, dispute.member_id)
+            yield from self._dispute_exchange.await_stored()
+            self._logger.info("replaced the rejected data", source=f"{source:x}")
 
     def _turn(self) -> None:
         batch, now = self._engine.poll(POLL_SECONDS), monotonic()

@@ -325,6 +325,12 @@ class AdminService(UnaryService):
         watched = frontend.watches.watched(MAX_EXAMINED_WATCHES)
         member.admin_reads.contents(call, request, member.store, watched, frontend.watches.hub.watchers_total)
 
+    def _resolve_dispute(self, call: Call, request: admin_pb2.ResolveDisputeRequest, _now: float) -> None:
+        if self._host.integrity is None:
+            call.error(_failed_precondition("this node has no identity yet"))
+        else:
+            self._host.integrity.resolve_dispute(call, request)
+
     def _restart_ticket(self, call: Call, request: admin_pb2.RestartTicketRequest, now: float) -> None:
         """Grants permission to restart a member, or responds with the reason for denying it (M11)."""
         member = self._require_leader(call)

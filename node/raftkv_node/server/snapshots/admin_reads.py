@@ -57,10 +57,18 @@ class _OpenSnapshot:
 class AdminReads:
     """Handles the ReadLog, ReadSnapshot and Contents admin calls. Runs on the event loop thread."""
 
-    def __init__(self, workers: Workers, log: Log, open_source: Callable[[], SnapshotSource], cluster_id: int) -> None:
+    def __init__(
+        self,
+        workers: Workers,
+        log: Log,
+        open_source: Callable[[], SnapshotSource],
+        cluster_id: int,
+        is_disputed: Callable[[], bool] = lambda: False,
+    ) -> None:
         """Initializes the handler. `open_source` is called on a worker thread."""
         self._workers = workers
         self._log = log
+        self._is_disputed = is_disputed
         self._open_source = open_source
         self._cluster_id = cluster_id
         self._snapshots: dict[int, _OpenSnapshot] = {}
@@ -233,6 +241,7 @@ class AdminReads:
                 revision=source.revision,
                 data=snapshot.chunk,
                 last=source.done,
+                disputed=self._is_disputed(),
             ).SerializeToString()
             return lambda: call.ok(response)
 

@@ -26,7 +26,14 @@ from raftkv_node.raft import Message, Raft, Snapshot
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.snapshots.sender import ACK_CONTEXT, CHUNK_BYTES, CHUNK_CONTEXT, CHUNKS_PER_JOB, WINDOW_BYTES
+from raftkv_node.server.snapshots.sender import (
+    ACK_CONTEXT,
+    CHUNK_BYTES,
+    CHUNK_CONTEXT,
+    CHUNKS_PER_JOB,
+    DISPUTED,
+    WINDOW_BYTES,
+)
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import StoreError
 from raftkv_node.store.store import Store
@@ -96,13 +103,20 @@ class SnapshotReceiver:
     """Receives and installs one snapshot at a time. Runs on the event loop thread."""
 
     def __init__(
-        self, raft: Raft, workers: Workers, metrics: Metrics, logger: Logger, storage: SnapshotStorage
+        self,
+        raft: Raft,
+        workers: Workers,
+        metrics: Metrics,
+        logger: Logger,
+        storage: SnapshotStorage,
+        may_receive_from: Callable[[int], bool] = lambda _peer: True,
     ) -> None:
         self._raft = raft
         self._workers = workers
         self._metrics = metrics
         self._logger = logger
         self._storage = storage
+        self._may_receive_from = may_receive_from
         self._incoming: IncomingTransfer | None = None
         self._complete: IncomingTransfer | None = None
         """The last transfer that was received completely."""
@@ -147,6 +161,9 @@ class SnapshotReceiver:
                 self._raft.answer_snapshot(message, ACK_CONTEXT.pack(0), reject=True)
                 return
             incoming = self._start(message, now)
+        if not self._may_receive_from(message.sender):
+            self._failed(incoming, message, DISPUTED)
+            return
         if offset != incoming.expected or incoming.has_last_chunk:
             self._raft.answer_snapshot(message, ACK_CONTEXT.pack(incoming.written))
             return
@@ -297,7 +314,7 @@ class SnapshotReceiver:
                 sink.close()
                 reason = str(error)
                 return lambda: self._prepare_failed(incoming, message, reason)
-            return lambda: self._ready(prepared)
+            return lambda: self._ready(prepared, message.sender)
 
         self._submit(prepare)
 
@@ -306,10 +323,10 @@ class SnapshotReceiver:
         self._metrics.snapshots.installing = 0
         self._failed(incoming, message, reason)
 
-    def _ready(self, prepared: Prepared) -> None:
+    def _ready(self, prepared: Prepared, sender: int) -> None:
         """Offers a durable, opened snapshot to the Raft core, and discards it if the core no longer needs it."""
         self.preparing = False
-        if self._raft.restore(prepared.snapshot):
+        if self._may_receive_from(sender) and self._raft.restore(prepared.snapshot):
             self.prepared = prepared
             return
         self._metrics.snapshots.installing = 0

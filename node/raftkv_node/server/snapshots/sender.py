@@ -47,6 +47,7 @@ RETRY_SECONDS = 1.0
 RETRY_MAXIMUM_SECONDS = 30.0
 """Upper limit of the delay after a failed transfer. The delay starts at `RETRY_SECONDS` and doubles with each
 failure."""
+DISPUTED = "a dispute is open, and the two members are not known to hold the same data"
 
 CHUNK_CONTEXT = struct.Struct("<QIB")
 """Context of a SNAPSHOT message: the chunk's offset, the CRC32C of its bytes, and 1 if it is the last chunk."""
@@ -110,6 +111,7 @@ class SnapshotSender:
         logger: Logger,
         open_source: Callable[[], SnapshotSource],
         election_seconds: float = 1.0,
+        may_send_to: Callable[[int], bool] = lambda _peer: True,
     ) -> None:
         """Initializes the sender. `open_source` is called on a worker thread."""
         self._raft = raft
@@ -117,12 +119,16 @@ class SnapshotSender:
         self._metrics = metrics
         self._logger = logger
         self._open_source = open_source
+        self._may_send_to = may_send_to
+        self.withheld: set[int] = set()
+        """The members that were denied a snapshot because of a dispute (D22). The reader resets it."""
         self._resend_seconds = min(RESEND_SECONDS * max(election_seconds, 1.0), RESEND_MAXIMUM_SECONDS)
         self._running: dict[int, OutgoingTransfer] = {}
         self._opening: set[int] = set()
         self._failures: dict[int, tuple[int, float]] = {}
         """For each member, the number of consecutive failures and the earliest time for the next transfer."""
         self._last_transfer_number = 0
+        self._withheld_log_at = 0.0
         self._now = 0.0
         """Time of the latest tick or request. The retry delay after a worker's failure starts at this time."""
 
@@ -143,6 +149,13 @@ class SnapshotSender:
         if peer in self._opening:
             return  # a view is already being opened for an earlier term, and is used for this request
         self._close(peer)
+        if not self._may_send_to(peer):
+            self.withheld.add(peer)
+            if now >= self._withheld_log_at:
+                self._withheld_log_at = now + RETRY_MAXIMUM_SECONDS
+                self._logger.warn("withholding a snapshot", to=member(peer), reason=DISPUTED)
+            self._raft.snapshot_failed(peer)
+            return
         _, not_before = self._failures.get(peer, (0, 0.0))
         if now < not_before or self.running >= MAX_TRANSFERS:
             self._raft.snapshot_failed(peer)
@@ -298,6 +311,9 @@ class SnapshotSender:
         for peer, transfer in list(self._running.items()):
             if not self._raft.awaits_snapshot(peer):
                 self._finish(transfer, now)
+            elif not self._may_send_to(peer):
+                self._close(peer)
+                self._failed(peer, now, DISPUTED)
             elif now - transfer.started_at >= transfer_timeout_seconds(transfer.source.size_bytes):
                 self._close(peer)
                 self._failed(peer, now, "the transfer exceeded its time limit")

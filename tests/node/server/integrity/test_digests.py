@@ -5,7 +5,9 @@ from unittest.mock import MagicMock
 
 import pytest
 from raftkv_node.pb.peer_pb2 import DigestResponse, RecordsResponse
-from raftkv_node.server.integrity.digests import describe_mismatch, may_store_checksums
+from raftkv_node.server.datadir.dispute import Dispute, StoredDispute
+from raftkv_node.server.integrity.digests import may_store_checksums
+from raftkv_node.server.integrity.dispute_groups import regroup
 from raftkv_node.server.integrity.records import snapshot_sources
 from raftkv_node.server.integrity.service import Integrity
 from raftkv_node.server.integrity.steps import PEER_METHODS
@@ -18,9 +20,70 @@ STORED = DigestResponse(items=1, history=2, compacted=3, has_checksums=True)
 DAMAGED = DigestResponse(items=1, history=2, compacted=3, damaged=True)
 
 
-def test_d22_a_mismatch_names_all_sides_and_a_purge_is_no_mismatch() -> None:
-    assert describe_mismatch({1: SAME, 2: PURGING, 3: STORED}) == ""
-    assert "[1, 3] and [2] hold different compacted" in describe_mismatch({1: SAME, 2: OTHER, 3: SAME})
+def compared(dispute: Dispute, *digests: DigestResponse | None) -> list[list[int]]:
+    """Records a comparison of the members 1, 2 and so on. Returns the groups if a dispute is open afterwards."""
+    responses = {member: digest for member, digest in enumerate(digests, 1) if digest is not None}
+    dispute.merge(regroup(dispute, responses))
+    assert not regroup(dispute, responses), "a repeated comparison changes nothing"
+    return list(dispute.groups().values()) if dispute.is_open else []
+
+
+def suppliers(dispute: Dispute, receiver: int) -> list[int]:
+    return [member for member in (1, 2, 3, 4) if member != receiver and dispute.may_supply(member, receiver)]
+
+
+def test_d22_only_members_whose_digests_matched_supply_each_other() -> None:
+    dispute = Dispute()
+    assert compared(dispute, SAME, PURGING, STORED) == []
+    assert compared(dispute, SAME, OTHER, SAME) == [[1, 3], [2]]
+    assert [suppliers(dispute, member) for member in (1, 2, 3, 4)] == [[3], [], [1], []]
+    first_id = dispute.id
+    assert compared(dispute, None, OTHER, None, OTHER) == [[1, 3], [2, 4]]
+    assert dispute.id == first_id
+
+
+def test_d22_an_incomplete_digest_opens_a_dispute_but_proves_no_match() -> None:
+    dispute = Dispute()
+    assert compared(dispute, SAME, PURGING, DigestResponse(items=9)) == [[1], [2], [3]]
+    assert compared(dispute, SAME, SAME, PURGING) == [[1, 2], [3]]
+
+
+def test_d31_matching_digests_or_a_removal_end_a_dispute_for_good() -> None:
+    dispute = Dispute()
+    compared(dispute, SAME, OTHER, SAME)
+    stale, first_id = dispute.entries, dispute.id
+    assert compared(dispute, SAME, None, SAME) == [[1, 3], [2]]
+    assert compared(dispute, SAME, SAME) == []
+    dispute.merge(stale)
+    assert not dispute.is_open
+    assert compared(dispute, SAME, OTHER) == [[1], [2]], "the absent member may be on either side"
+    assert dispute.id != first_id
+    dispute.merge({}, removed={2})
+    assert not dispute.is_open
+
+
+def test_d31_a_choice_holds_until_each_rejected_member_has_the_kept_data() -> None:
+    dispute = Dispute()
+    compared(dispute, SAME, OTHER, OTHER)
+    dispute.keep(1)
+    compared(dispute, SAME, OTHER, OTHER)
+    assert [suppliers(dispute, member) for member in (1, 2, 3, 4)] == [[], [1], [1], [1]]
+    assert compared(dispute, SAME, SAME) == [[1, 2], [3]]
+    assert [dispute.doubts(member) for member in (1, 2, 3, 4)] == [False, False, True, True]
+    dispute.copied(2, 3)
+    assert not dispute.is_open
+
+
+def test_d31_contradicting_choices_cancel_each_other() -> None:
+    first, second = Dispute(), Dispute()
+    compared(first, SAME, OTHER)
+    second.merge(first.entries)
+    first.keep(1)
+    second.keep(2)
+    first.merge(second.entries)
+    assert not (first.is_decided or suppliers(first, 1) or suppliers(first, 2))
+    first.keep(2)
+    assert suppliers(first, 1) == [2]
 
 
 @pytest.mark.parametrize(
@@ -45,12 +108,13 @@ def test_d22_a_snapshot_is_taken_only_from_the_best_undisputed_peers() -> None:
     assert snapshot_sources({1: plain, 2: stored}, 5) == [2]
     assert snapshot_sources({1: plain, 2: stored}, 6) == []
     assert snapshot_sources({1: plain, 2: RecordsResponse(has_checksums=True, damaged=True)}) == [1]
-    assert snapshot_sources({1: RecordsResponse(disputed=True), 2: stored}) == []
+    assert snapshot_sources({1: RecordsResponse(disputed=True, has_checksums=True), 2: plain}) == [2]
 
 
 @pytest.mark.parametrize("method", sorted(PEER_METHODS))
 def test_a_peer_outside_the_configuration_is_refused(tmp_path: Path, method: int) -> None:
     member, call = MagicMock(), MagicMock(method=method)
     member.config.data_dir, member.configuration.ids = tmp_path, {1, 2, 3}
+    member.dispute = StoredDispute(tmp_path, 1)
     Integrity(member, MagicMock(), MagicMock(), MagicMock()).handle(call, 4, b"", 0.0)
     call.error.assert_called_once_with(PERMISSION)

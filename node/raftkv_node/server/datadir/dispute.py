@@ -1,0 +1,134 @@
+"""A member's record of a dispute: which members are known to hold the same data (D22, D31).
+
+The record has one entry per compared member. Members exchange their records outside the log, so that a dispute can end
+without a quorum. The greater of two entries wins, so all records converge in any order of exchanges. Entries stay after
+a dispute has ended, because a member that was down would otherwise bring the dispute back.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftkv_node.adr.files import Files, read_document, write_document
+
+FILE_NAME: Final = "dispute"
+REPLACE_FILE: Final = "replace-backend"
+"""An empty file that sends the next start into repair mode, to copy the data that a person has chosen."""
+NO_GROUP: Final = 0
+
+
+class Entry(NamedTuple):
+    """The known state of one member's data."""
+
+    version: int = 0
+    group: int = NO_GROUP
+    """An arbitrary number, which is equal for members whose digests have matched."""
+    rejected: bool = False
+    """Whether a person has chosen the data of another group."""
+
+
+def fingerprint(value: object) -> int:
+    """Returns a nonzero 64-bit hash of the value's `repr`."""
+    return int.from_bytes(hashlib.sha256(repr(value).encode()).digest()[:8]) or 1
+
+
+class Dispute:
+    """The record in memory. `entries` is replaced instead of changed, so that any thread may read it."""
+
+    def __init__(self) -> None:
+        self.entries: Mapping[int, Entry] = {}
+
+    def entry(self, member_id: int) -> Entry:
+        return self.entries.get(member_id, Entry())
+
+    @property
+    def next_version(self) -> int:
+        return max((entry.version for entry in self.entries.values()), default=0) + 1
+
+    def groups(self) -> dict[tuple[int, bool], list[int]]:
+        """Returns the IDs of the members, by their group and whether they are rejected."""
+        found: dict[tuple[int, bool], list[int]] = {}
+        for member_id, entry in sorted(self.entries.items()):
+            if entry.group != NO_GROUP:
+                found.setdefault((entry.group, entry.rejected), []).append(member_id)
+        return found
+
+    @property
+    def id(self) -> str:
+        return f"{fingerprint(sorted({group for group, _ in self.groups()})):016x}"[:8]
+
+    @property
+    def is_open(self) -> bool:
+        """Whether members are known to hold different data, or rejected data."""
+        groups = self.groups()
+        return len(groups) > 1 or any(rejected for _, rejected in groups)
+
+    @property
+    def is_decided(self) -> bool:
+        return sum(not rejected for _, rejected in self.groups()) == 1
+
+    def _is_candidate(self, member_id: int) -> bool:
+        return self.entry(member_id).group != NO_GROUP and not self.entry(member_id).rejected
+
+    def doubts(self, member_id: int) -> bool:
+        """Returns whether the member's data may be wrong."""
+        return self.is_open and not (self.is_decided and self._is_candidate(member_id))
+
+    def may_supply(self, sender: int, receiver: int) -> bool:
+        """Returns whether a snapshot of `sender` may replace the data of `receiver`."""
+        is_same = self._is_candidate(sender) and self.entry(sender).group == self.entry(receiver).group
+        return is_same or not self.doubts(sender)
+
+    def merge(self, entries: Mapping[int, Entry], removed: Collection[int] = ()) -> None:
+        """Adopts the newer `entries`, and drops those of the `removed` members."""
+        merged = {**self.entries, **{member: max(entry, self.entry(member)) for member, entry in entries.items()}}
+        self.entries = {member: entry for member, entry in merged.items() if member not in removed}
+
+    def keep(self, member_id: int) -> None:
+        """Records a person's choice of this member's data."""
+        kept, version = self.entry(member_id).group, self.next_version
+        self.entries = {
+            member: Entry(version, entry.group, entry.group not in (kept, NO_GROUP))
+            for member, entry in self.entries.items()
+        }
+
+    def copied(self, sender: int, receiver: int) -> None:
+        """Records that a snapshot has replaced the data of `receiver`."""
+        self.merge({receiver: self.entry(sender)._replace(version=self.next_version)})
+
+
+class StoredDispute(Dispute):
+    """The record and its file. A file of another member ID is ignored, so `--force-new-cluster` ends a dispute."""
+
+    def __init__(self, data_dir: Path, member_id: int) -> None:
+        super().__init__()
+        self.path = data_dir / FILE_NAME
+        self.member_id = member_id
+        self.read_error = ""
+        try:
+            document = read_document(self.path)
+            if document is not None and int(document["member_id"], 16) == member_id:
+                self.entries = {int(member, 16): Entry(*entry) for member, entry in document["entries"].items()}
+        except (OSError, ValueError, KeyError) as error:  # The other members have the same record.
+            self.read_error = str(error)
+        self.stored = self.entries
+        """The entries that are durable."""
+
+    def may_send_to(self, peer: int) -> bool:
+        return self.may_supply(self.member_id, peer)
+
+    def may_receive_from(self, peer: int) -> bool:
+        return self.may_supply(peer, self.member_id)
+
+    def doubts_own_data(self) -> bool:
+        return self.doubts(self.member_id)
+
+    def write(self) -> None:
+        """Makes the entries durable. Runs on one worker thread at a time, and raises OSError."""
+        entries = self.entries
+        encoded = {f"{member:x}": entry for member, entry in entries.items()}
+        write_document(Files(), self.path, {"format": 1, "member_id": f"{self.member_id:x}", "entries": encoded})
+        self.stored = entries

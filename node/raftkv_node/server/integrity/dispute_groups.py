@@ -1,0 +1,48 @@
+"""Derives the groups of a dispute from one comparison of digests (D22). Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+
+from raftkv_node.pb.peer_pb2 import DigestResponse
+from raftkv_node.server.datadir.dispute import NO_GROUP, Dispute, Entry, fingerprint
+
+
+def regroup(dispute: Dispute, digests: Mapping[int, DigestResponse]) -> dict[int, Entry]:
+    """Returns the entries that the comparison changes. A group keeps its number unless its members now differ."""
+    classes, version = _classes(digests, dispute.is_open), dispute.next_version
+    if len(classes) < 2 and not dispute.is_open:
+        return {}
+    kept = {member: entry.group for member, entry in dispute.entries.items() if entry.group and not entry.rejected}
+    earlier = {key: {kept[member] for member in members if member in kept} for key, members in classes.items()}
+    counts = Counter(group for groups in earlier.values() for group in groups)
+    # An absent member of a group that has split may belong to either part.
+    renamed = {group: NO_GROUP for group, count in counts.items() if count > 1}
+    changed: dict[int, Entry] = {}
+    for key, members in classes.items():
+        rejected = [dispute.entry(member) for member in members if dispute.entry(member).rejected]
+        if whole := {group for group in earlier[key] if counts[group] == 1}:
+            entry = Entry(version, min(whole))
+            renamed |= dict.fromkeys(whole, entry.group)
+        elif rejected and not earlier[key]:
+            entry = rejected[0]._replace(version=version)
+        elif len(classes) > 1:
+            entry = Entry(version, fingerprint((version, key, members)))
+        else:
+            continue
+        changed |= dict.fromkeys(members, entry)
+    changed = {member: Entry(version, renamed[group]) for member, group in kept.items() if group in renamed} | changed
+    return {member: entry for member, entry in changed.items() if entry[1:] != dispute.entry(member)[1:]}
+
+
+def _classes(digests: Mapping[int, DigestResponse], is_open: bool) -> dict[tuple[int, ...], list[int]]:
+    """Returns the members by digest. An incomplete digest can open a dispute, but never proves a match."""
+    opens = not is_open and len({(digest.items, digest.history) for digest in digests.values()}) > 1
+    classes: dict[tuple[int, ...], list[int]] = {}
+    for member, digest in sorted(digests.items()):
+        if digest.HasField("compacted"):
+            classes.setdefault((digest.items, digest.history, digest.compacted), []).append(member)
+        elif opens:
+            classes[member, digest.history] = [member]
+    return classes
