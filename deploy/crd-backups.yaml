@@ -201,6 +201,9 @@ spec:
                 possiblyIncomplete:
                   description: True if the member had no quorum, so that acknowledged writes may be missing.
                   type: boolean
+                disputed:
+                  description: True if the members held different data, so that this copy may be wrong. It expires no undisputed backup.
+                  type: boolean
                 clusterID: {description: ID of the cluster that was backed up. Empty if the file was found by its name., type: string}
                 searched: {description: True once a search has found no earlier file with this name., type: boolean}
                 checkedFor: {description: The last value of the annotation raftkv.dev/check that was handled., type: string}

@@ -293,6 +293,8 @@ def _complete(observed: ObservedBackup, spec: BackupSpec, pod: Object, result: M
         message += f"; this is the existing file from {format_time(saved_at)}"
     if incomplete:
         message += "; possibly incomplete: the member had no quorum, so newer writes may be missing"
+    if disputed := result.get("disputed") or recorded.get("disputed"):
+        message += "; disputed: the members held different data, so this copy may be wrong"
     status = report(
         observed,
         "Completed",
@@ -304,6 +306,7 @@ def _complete(observed: ObservedBackup, spec: BackupSpec, pod: Object, result: M
         keys=result["keys"],
         clusterID=recorded.get("clusterID", cluster_id),
         possiblyIncomplete=True if incomplete else None,
+        disputed=True if disputed else None,
         runsAs=observed.status.get("runsAs") or _stored(objects.user_for("verify", observed.runs_as)),
     )
     return Decision(status, None, AFTER_ACTION_SECONDS)

@@ -35,6 +35,7 @@ _RESULT_FIELDS: Final[Mapping[str, type]] = {
     "clusterID": str,
     "completedAt": str,
     "possiblyIncomplete": bool,
+    "disputed": bool,
 }
 _MAX_CREATION_DELAY: Final = timedelta(minutes=10)
 """Allowed time between a schedule's request and the creation of the object, including clock skew."""

@@ -71,21 +71,29 @@ def expired(backups: Sequence[ScheduledBackup], spec: ScheduleSpec, now: datetim
     """Returns the backups that the retention policy no longer keeps, oldest first. Pinned backups do not count."""
     counted = [backup for backup in backups if not backup.raw["spec"].get("pinned")]
     successful = completed(counted, now)
+    disputed = [backup for backup in successful if backup.status.get("disputed")]
+    # Undisputed backups are counted alone, so that a dispute displaces none of them.
+    old = _surplus([backup for backup in successful if not backup.status.get("disputed")], spec, now)
+    old += [backup for backup in _surplus(successful, spec, now) if backup in disputed]
+    failed = [backup for backup in counted if backup.phase == "Failed" and not _may_have_good_file(backup)]
+    failed.sort(key=lambda backup: backup.due or now, reverse=True)
+    return [*sorted(old, key=lambda backup: backup.completed(now)), *failed[KEPT_FAILURES:]]
+
+
+def _surplus(successful: Sequence[ScheduledBackup], spec: ScheduleSpec, now: datetime) -> list[ScheduledBackup]:
+    """Returns the backups beyond the maximum count or age. Both lists start with the newest."""
     # The newest backup of each cluster id may be all that remains of a cluster that was lost and re-created. A possibly
     # incomplete backup does not replace a complete one.
     newest = {
         (backup.status.get("clusterID"), backup.status.get("possiblyIncomplete")): backup.name
         for backup in reversed(successful)
     }
-    old = [
+    return [
         backup
         for position, backup in enumerate(successful)
         if position >= spec.max_count or (spec.max_age is not None and now - backup.completed(now) > spec.max_age)
         if backup.name not in newest.values()
     ]
-    failed = [backup for backup in counted if backup.phase == "Failed" and not _may_have_good_file(backup)]
-    failed.sort(key=lambda backup: backup.due or now, reverse=True)
-    return [*reversed(old), *failed[KEPT_FAILURES:]]
 
 
 def _may_have_good_file(failed: ScheduledBackup) -> bool:

@@ -256,6 +256,19 @@ def test_a_possibly_incomplete_backup_does_not_expire_the_last_complete_one():
     assert [name[-4:] for name in world.of(BACKUPS)] == ["1300", "1600"]
 
 
+def test_d22_disputed_backups_are_marked_and_displace_no_undisputed_one():
+    world = BackupWorld()
+    world.schedule(schedule="@hourly", retention={"maxCount": 2})
+    world.run(2 * HOUR + 60)
+    world.result = {**RESULT, "disputed": True}
+    world.run(3 * HOUR)
+    marks = {name[-4:]: backup["status"].get("disputed") for name, backup in world.of(BACKUPS).items()}
+    assert marks == {"1300": None, "1400": None, "1600": True, "1700": True}
+    world.result = RESULT
+    world.run(2 * HOUR)
+    assert [name[-4:] for name in world.of(BACKUPS)] == ["1800", "1900"]
+
+
 # --- the archive ---
 
 
