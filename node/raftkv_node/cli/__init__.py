@@ -146,6 +146,12 @@ def _identity(arguments: Sequence[str]) -> int:
     return run_identity(arguments)
 
 
+def _dispute(arguments: Sequence[str]) -> int:
+    from raftkv_node.cli.dispute import main as run_dispute
+
+    return run_dispute(arguments)
+
+
 def _quota(arguments: Sequence[str]) -> int:
     from raftkv_node.cli.quota import main as run_quota
 
@@ -188,6 +194,7 @@ OWN_COMMANDS: dict[str, Command] = {
     "completion": _completion,
     "contents": _contents,
     "identity": _identity,
+    "dispute": _dispute,
     "quota": _quota,
     "salvage": _salvage,
     "snapshot": _snapshot,

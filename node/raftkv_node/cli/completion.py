@@ -29,6 +29,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "identity": "raftkv_node.cli.identity:parser",
     "operator": "raftkv_operator.arguments:parser",
     "playground": "raftkv_playground.cli:parser",
+    "dispute": "raftkv_node.cli.dispute:parser",
     "quota": "raftkv_node.cli.quota:parser",
     "snapshot delete": "raftkv_node.backup.delete:delete_parser",
     "snapshot list": "raftkv_node.backup.listing:list_parser",

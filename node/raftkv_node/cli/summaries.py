@@ -27,6 +27,7 @@ SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
         "node": "run one member, with etcd's flags",
         "operator": "manage the RaftKVCluster objects of a Kubernetes cluster",
         "quota": "limit the keys and bytes under a prefix",
+        "dispute": "choose the data to keep when members differ",
     },
     "On Kubernetes, as kubectl raftkv": ON_KUBERNETES,
     "Back up and migrate data": {
