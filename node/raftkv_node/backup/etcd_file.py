@@ -71,6 +71,7 @@ _KEY, _META, _LEASE, _AUTH = b"key", b"meta", b"lease", b"auth"
 _USERS, _ROLES = b"authUsers", b"authRoles"
 _RAFTKV = b"raftkv"
 """The bucket for state that etcd does not have. etcd ignores buckets that it does not know."""
+_DISPUTED = b"disputed"
 _EMPTY = (b"alarm", b"cluster", b"members", b"members_removed")
 """Buckets that etcd requires. They are written empty, and the restore or the new cluster fills them."""
 
@@ -116,6 +117,8 @@ class SnapshotFile:
         self.compact_revision = compacted or -1
         """The compact revision, or -1 if the store was never compacted."""
         self.revision = max(self._newest(), compacted, 1)
+        self.is_disputed = _DISPUTED in dict(self._items(_RAFTKV))
+        """Whether other members held different data when the snapshot was taken (D22)."""
 
     def records(self, after: int = 0) -> Iterator[tuple[bytes, bytes]]:
         """Yields (record ID, record) in revision order, for main revisions greater than `after`.
@@ -265,7 +268,9 @@ def _integers(message: bytes) -> Iterator[tuple[int, int]]:
 
 
 @contextmanager
-def open_snapshot(backend: Path, min_index: int = 0) -> Iterator[tuple[int, Iterator[bytes]]]:
+def open_snapshot(
+    backend: Path, min_index: int = 0, is_disputed: bool = False
+) -> Iterator[tuple[int, Iterator[bytes]]]:
     """Converts a member's LMDB directory, which the member may have open. Yields the snapshot's size and its pieces.
 
     The snapshot holds the state of a single commit. The data is read twice, because a Bolt file starts with its size
@@ -282,7 +287,7 @@ def open_snapshot(backend: Path, min_index: int = 0) -> Iterator[tuple[int, Iter
 
         def pages(writer: BoltWriter) -> Iterator[bytes]:
             try:
-                for name, items in _buckets(commit):
+                for name, items in _buckets(commit, is_disputed):
                     writer.begin(name)
                     yield from map(writer.add, _batches(items))
             except (BoltError, IndexError, ValueError, struct.error):
@@ -321,7 +326,7 @@ def write_snapshot(backend: Path, path: Path) -> None:
 Items = Iterable[tuple[bytes, bytes]]
 
 
-def _buckets(commit: Commit) -> Iterator[tuple[bytes, Items]]:
+def _buckets(commit: Commit, is_disputed: bool) -> Iterator[tuple[bytes, Items]]:
     """Yields the name of each etcd bucket and its items in key order."""
     meta = dict(commit.read(b"meta"))
     revision, compacted = REVISIONS.unpack(meta.get(REVISION_KEY, REVISIONS.pack(1, -1)))
@@ -334,8 +339,9 @@ def _buckets(commit: Commit) -> Iterator[tuple[bytes, Items]]:
     yield _AUTH, [(_AUTH_ENABLED, enabled), (_AUTH_REVISION, _U64.pack(auth_revision))]
     for bucket, tag in ((_USERS, USER_TAG), (_ROLES, ROLE_TAG)):
         yield bucket, sorted((key[1:], value) for key, value in accounts.items() if key[:1] == tag and len(key) > 1)
-    if meta.get(QUOTAS_KEY):
-        yield _RAFTKV, [(QUOTAS_KEY, meta[QUOTAS_KEY])]
+    own = {_DISPUTED: b"\1" if is_disputed else b"", QUOTAS_KEY: meta.get(QUOTAS_KEY, b"")}
+    if any(own.values()):
+        yield _RAFTKV, sorted(item for item in own.items() if item[1])
     for bucket in _EMPTY:
         yield bucket, ()
 

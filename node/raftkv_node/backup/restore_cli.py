@@ -14,11 +14,11 @@ from google.protobuf import json_format
 
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import is_archive
-from raftkv_node.backup.archive.replay import Point, parse_time, restored
+from raftkv_node.backup.archive.replay import PastState, Point, parse_time, restored
 from raftkv_node.backup.command import run_command
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.backup.restore import IssuedMember, NewMember, Source, is_restored, restore, restore_issued
-from raftkv_node.backup.save import warn_if_incomplete
+from raftkv_node.backup.restore import IssuedMember, NewMember, is_restored, restore, restore_issued
+from raftkv_node.backup.save import warn_if_disputed, warn_if_incomplete
 from raftkv_node.backup.storage import NotStored, downloaded, is_remote, local_path, open_storage
 from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
@@ -164,7 +164,7 @@ def _is_archive(place: str) -> bool:
 
 
 @contextmanager
-def _source(args: argparse.Namespace) -> Iterator[Source]:
+def _source(args: argparse.Namespace) -> Iterator[SnapshotFile | PastState]:
     """Yields the snapshot or the archived state that the arguments select. Temporary files are deleted on exit."""
     place, point = args.file, Point(args.to_revision, args.to_time)
     if _is_archive(place):
@@ -174,6 +174,7 @@ def _source(args: argparse.Namespace) -> Iterator[Source]:
             last = found.last()
             if point == Point() and last is not None and last.index > state.index:
                 print(f"warning: revisions after {state.revision} are lost, because files are missing", file=sys.stderr)
+            warn_if_disputed(state.is_disputed)
             yield state
         return
     if point != Point():
@@ -181,6 +182,7 @@ def _source(args: argparse.Namespace) -> Iterator[Source]:
     with downloaded(place) as path:
         opened = _open_snapshot(path, args.skip_hash_check)
         warn_if_incomplete(place)
+        warn_if_disputed(opened.is_disputed)
         yield opened
 
 
@@ -260,7 +262,7 @@ def _verify(args: argparse.Namespace) -> None:
             write_result(args.result_file, {"missing": True})
             raise
     with _source(args) as source:
-        found = asdict(verify(source))
+        found = asdict(verify(source)) | ({"disputed": True} if source.is_disputed else {})
     write_result(args.result_file, stored | found)
     if args.json:
         print(json.dumps(found))

@@ -33,7 +33,16 @@ from .storage import (
     open_storage,
     split_file,
 )
-from .stored import INCOMPLETE_WARNING, MAX_RESULT_FILES, is_incomplete, mark_incomplete, matching, write_result
+from .stored import (
+    DISPUTED,
+    DISPUTED_WARNING,
+    INCOMPLETE_WARNING,
+    MAX_RESULT_FILES,
+    is_incomplete,
+    mark_incomplete,
+    matching,
+    write_result,
+)
 from .verify import verify
 
 Saved = dict[str, Any]
@@ -162,12 +171,29 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
             )
         contents = asdict(verify(found)) if args.verify else {"revision": found.revision}
         saved = {"bytes": part.stat().st_size, "quorum": origin.quorum, **contents}
+        if found.is_disputed:
+            _spare_existing(storage, name, part, args.file)
+            warn_if_disputed(True)
+            saved["disputed"] = True
         if not origin.quorum:  # The marker comes first, so that an incomplete file is never without it.
             mark_incomplete(args.file, True)
     if origin.quorum:
         with suppress(StorageError):  # Credentials may allow only uploads. A stale marker merely causes a warning.
             mark_incomplete(args.file, False)
     return origin, saved
+
+
+def _spare_existing(storage: Storage, name: str, disputed: Path, place: str) -> None:
+    """If the name is taken, stores the disputed snapshot beside that file and raises `RemoteError` (D22)."""
+    with suppress(StorageError):  # Credentials may allow only uploads. The name may then be taken.
+        if storage.find(name) is None:
+            return
+    with disputed.open("rb") as file:
+        storage.put(name + DISPUTED, file, disputed.stat().st_size)
+    raise RemoteError(
+        f"the members hold different data, so the snapshot was saved as {place}{DISPUTED} instead of replacing "
+        f"{place}: see raftkv dispute status"
+    )
 
 
 def _fetch_first(access: Access, part: Path) -> Origin:
@@ -263,6 +289,11 @@ def _status(args: argparse.Namespace) -> None:
         print(f"{name.replace('_', ' ')}: {value}")
 
 
+def warn_if_disputed(is_disputed: bool) -> None:
+    if is_disputed:
+        print(f"warning: {DISPUTED_WARNING}", file=sys.stderr)
+
+
 def warn_if_incomplete(place: str) -> None:
     """Prints a warning if the snapshot was taken without a quorum."""
     with suppress(StorageError):  # Credentials for a restore may be limited to the one file.
@@ -272,6 +303,7 @@ def warn_if_incomplete(place: str) -> None:
 
 def _contents(path: Path) -> dict[str, int | str]:
     found = SnapshotFile(path)
+    warn_if_disputed(found.is_disputed)
     accounts = found.accounts()
     return {
         "bytes": path.stat().st_size,

@@ -1,8 +1,8 @@
 """The subprocess in which a member converts its backend to a snapshot for a client.
 
-It is started as `python -m raftkv_node.backup.snapshot_process BACKEND COMMITTED_INDEX`. Its standard output receives
-the snapshot's size as a decimal line, and then the snapshot. It runs at a reduced CPU priority, and is killed when the
-member exits.
+It is started as `python -m raftkv_node.backup.snapshot_process BACKEND COMMITTED_INDEX [disputed]`. Its standard output
+receives the snapshot's size as a decimal line, and then the snapshot. It runs at a reduced CPU priority, and is killed
+when the member exits.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def main() -> int:
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     try:
-        with open_snapshot(Path(sys.argv[1]), int(sys.argv[2])) as (size_bytes, pieces):
+        with open_snapshot(Path(sys.argv[1]), int(sys.argv[2]), "disputed" in sys.argv[3:]) as (size_bytes, pieces):
             sys.stdout.buffer.write(b"%d\n" % size_bytes)
             sys.stdout.buffer.writelines(pieces)
             sys.stdout.buffer.flush()

@@ -14,6 +14,9 @@ from .storage import NotStored, open_storage, split_file
 INCOMPLETE: Final = ".incomplete"
 """Suffix of the marker. The snapshot itself has etcd's format, which has no room for a mark."""
 INCOMPLETE_WARNING: Final = "this snapshot was taken from a member without a quorum, and newer writes may be missing"
+DISPUTED: Final = ".disputed"
+"""Suffix of a disputed snapshot whose requested name was taken."""
+DISPUTED_WARNING: Final = "this snapshot is disputed: the members held different data, and its member's may be wrong"
 MAX_RESULT_FILES: Final = 20
 """Kubernetes truncates a termination message at 4 KiB."""
 

@@ -574,20 +574,22 @@ class LogEntry(_message.Message):
     def __init__(self, term: _Optional[int] = ..., type: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class ReadLogResponse(_message.Message):
-    __slots__ = ("cluster_id", "unix_milliseconds", "applied_index", "revision", "entries", "gone")
+    __slots__ = ("cluster_id", "unix_milliseconds", "applied_index", "revision", "entries", "gone", "disputed")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     UNIX_MILLISECONDS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     GONE_FIELD_NUMBER: _ClassVar[int]
+    DISPUTED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     unix_milliseconds: int
     applied_index: int
     revision: int
     entries: _containers.RepeatedCompositeFieldContainer[LogEntry]
     gone: bool
-    def __init__(self, cluster_id: _Optional[int] = ..., unix_milliseconds: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., gone: _Optional[bool] = ...) -> None: ...
+    disputed: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., unix_milliseconds: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., gone: _Optional[bool] = ..., disputed: _Optional[bool] = ...) -> None: ...
 
 class ReadSnapshotRequest(_message.Message):
     __slots__ = ("number", "offset")

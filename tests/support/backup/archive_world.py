@@ -72,6 +72,7 @@ class Cluster:
         self.states = {1: {}}
         """The keys and values at each revision."""
         self.answer_entries = 1000
+        self.is_disputed = False
 
     def append(self, data):
         entry = raft.Entry(self.term, len(self.log) + 1, 0, data)
@@ -124,6 +125,7 @@ class Endpoints:
             unix_milliseconds=int(time.time() * 1000),
             applied_index=len(cluster.log),
             revision=cluster.store.revision,
+            disputed=cluster.is_disputed,
         )
         in_log = cluster.first_index - 1 <= index <= len(cluster.log)
         answer.gone = not in_log or term != (cluster.log[index - 1].term if index else 0)
@@ -147,7 +149,11 @@ class Endpoints:
         source = SnapshotSource(self.cluster.store.backend, CLUSTER_ID, _FOUNDING)
         snapshot = _Snapshot(source.read(1 << 30))
         snapshot.head = admin_pb2.ReadSnapshotResponse(
-            cluster_id=CLUSTER_ID, index=source.index, term=source.term, revision=source.revision
+            cluster_id=CLUSTER_ID,
+            index=source.index,
+            term=source.term,
+            revision=source.revision,
+            disputed=self.cluster.is_disputed,
         )
         source.close()
         time.sleep(0.002)  # A snapshot's name holds the time in milliseconds, and must not repeat.

@@ -27,6 +27,7 @@ from typing import Final
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError, Snapshot
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
+from raftkv_node.backup.stored import DISPUTED_WARNING
 from raftkv_node.pb import admin_pb2
 
 from . import catalogue
@@ -203,8 +204,8 @@ class Archiver:
             self._restorable = replace(self._restorable, time=max(before.time, self._restorable.time))
         if self._base is not None:
             # Without an anchor file the chain may be the work of 0.2.0, which did not keep histories apart.
-            anchored = self._base in found.anchored
-            self._snapshot_due = self._base.time / 1000 + self._plan.base_every_seconds if anchored else 0.0
+            is_final = self._base in found.anchored - found.disputed
+            self._snapshot_due = self._base.time / 1000 + self._plan.base_every_seconds if is_final else 0.0
 
     # -- the log ------------------------------------------------------------------------------------------------------
 
@@ -295,7 +296,8 @@ class Archiver:
     def _snapshot_is_needed(self) -> bool:
         if self._upload is not None or monotonic() < self._snapshot_retry_at:
             return False
-        return self._base is None or time() >= self._snapshot_due
+        # The log is never disputed, so continuing a chain is safer than a snapshot of a member that may be wrong.
+        return self._base is None or (time() >= self._snapshot_due and not self._members.describe().disputed)
 
     def _start_snapshot(self, proven: bool) -> bool:
         """Starts to upload a snapshot on another thread. Returns False if the snapshot is too old to be used."""
@@ -331,6 +333,9 @@ class Archiver:
     def _upload_snapshot(self, snapshot: Snapshot, base: Base, position: Position, upload: Future[None]) -> None:
         try:
             with snapshot:
+                if snapshot.head.disputed:
+                    self._storage.put_bytes(base.disputed_name, f"{DISPUTED_WARNING}\n".encode())
+                    self._log(f"warning: {DISPUTED_WARNING}")
                 store_base_anchor(self._storage, base, position.anchor)
                 self._storage.put(base.name, BufferedReader(snapshot, SNAPSHOT_BUFFER_BYTES), snapshot.expected_bytes)
         except Exception as error:
@@ -357,7 +362,7 @@ class Archiver:
 def prune(storage: Storage, plan: Plan) -> None:
     """Deletes the snapshots that the retention does not need, and the segments before the oldest remaining one."""
     found = catalogue.read(storage)
-    bases = found.bases
+    bases = [base for base in found.bases if base not in found.disputed] or found.bases
     oldest = (time() - plan.keep_seconds) * 1000
     surplus = 0
     while surplus + 1 < len(bases) and (
@@ -366,9 +371,13 @@ def prune(storage: Storage, plan: Plan) -> None:
         surplus += 1
     if not surplus:
         return
-    for base in bases[:surplus]:
-        storage.delete(base.name)
     first = bases[surplus]
+    for base in found.bases:
+        if base < first:
+            storage.delete(base.name)
+    for base in found.disputed:
+        if base < first:
+            storage.delete(base.disputed_name)
     for base in found.anchored:
         if base < first:
             storage.delete(base.anchor_name)

@@ -20,6 +20,7 @@ BASES: Final = "base/"
 SEGMENTS: Final = "log/"
 _BASE = re.compile(r"base/(\d+)-(\d+)-(\d+)-(\d+)\.snapshot")
 _ANCHOR = re.compile(r"base/(\d+)-(\d+)-(\d+)-(\d+)\.anchor")
+_DISPUTED = re.compile(r"base/(\d+)-(\d+)-(\d+)-(\d+)\.disputed")
 _SEGMENT = re.compile(r"log/(\d+)-(\d+)-(\d+)-(\d+)-(\d+)-(\d+)\.entries")
 
 
@@ -44,6 +45,10 @@ class Base:
     @property
     def anchor_name(self) -> str:
         return f"{self.name.removesuffix('.snapshot')}.anchor"
+
+    @property
+    def disputed_name(self) -> str:
+        return f"{self.name.removesuffix('.snapshot')}.disputed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +122,7 @@ class Catalogue:
         segments: Iterable[Segment],
         complete: tuple[int, int, int],
         anchored: Iterable[Base] = (),
+        disputed: Iterable[Base] = (),
     ) -> None:
         """`complete` is (index, term, time), and means that this entry was still the cluster's last at that time."""
         self.cluster_id = cluster_id
@@ -124,6 +130,8 @@ class Catalogue:
         self.segments = sorted(segments, key=lambda segment: (segment.first, segment.last_term, segment.last))
         self.anchored = frozenset(anchored)
         """The snapshots that have an anchor file. The snapshot itself may be missing."""
+        self.disputed = frozenset(disputed)
+        """The snapshots that were taken while the members held different data (D22)."""
         self._complete = complete
 
     def last(self) -> Base | Segment | None:
@@ -182,9 +190,9 @@ def read(storage: Storage) -> Catalogue:
     """Lists the archive in `storage`. Raises `NotStored` if there is no archive."""
     cluster_id = int(_document(storage, ARCHIVE)["cluster_id"], 16)
     names = [file.name for file in storage.list(BASES)]
-    bases, anchored = (
+    bases, anchored, disputed = (
         [Base(*map(int, found.groups())) for name in names if (found := pattern.fullmatch(name))]
-        for pattern in (_BASE, _ANCHOR)
+        for pattern in (_BASE, _ANCHOR, _DISPUTED)
     )
     segments = [
         Segment(*[*map(int, found.groups()), file.size_bytes])
@@ -196,7 +204,7 @@ def read(storage: Storage) -> Catalogue:
         complete = int(document["index"]), int(document["term"]), int(document["time"])
     except (NotStored, Damaged):  # The file only extends the time range of an idle cluster.
         complete = 0, 0, 0
-    return Catalogue(cluster_id, bases, segments, complete, anchored)
+    return Catalogue(cluster_id, bases, segments, complete, anchored, disputed)
 
 
 def _document(storage: Storage, name: str) -> dict[str, str]:

@@ -90,6 +90,9 @@ class MixedHistories(Damaged):
 class PastState:
     """A past state of a cluster, as yielded by `restored`. It implements `backup.restore.Source`."""
 
+    is_disputed = False
+    """Whether the state builds on a disputed snapshot (D22)."""
+
     def __init__(self, directory: Path, store: Store, last_revision: int) -> None:
         """Exposes the store's data up to `last_revision`, or all of it if that is 0.
 
@@ -173,7 +176,9 @@ def _restore(storage: Storage, found: Catalogue, point: Point, directory: Path) 
             break  # An older state must not be passed off as the newest.
         try:
             _check_unlinked(storage, found, chain, point, directory)
-            return _replay(storage, found, chain, point, directory)
+            state = _replay(storage, found, chain, point, directory)
+            state.is_disputed = base in found.disputed
+            return state
         except _ChainEnded as error:
             first = first or PointNotCovered(
                 f"{storage.place} does not reach {wanted}: {error}; the archive has {found}"

@@ -128,8 +128,8 @@ class SnapshotService:
                 raise denied
             index = self._member.store.applied_index
             yield partial(self._poll_until, lambda: b"" if self._is_on_disk(index) else None)
-            store = self._member.store
-            yield partial(self._run_job, submit, partial(builder.start, store.backend))
+            store, is_disputed = self._member.store, self._member.dispute.doubts_own_data()
+            yield partial(self._run_job, submit, partial(builder.start, store.backend, is_disputed))
             yield partial(self._run_job, submit, builder.read_size)
             size = builder.size
             offset = 0
@@ -256,11 +256,12 @@ class _Builder:
         self._has_checksums = False
         self._is_killed = False
 
-    def start(self, backend: Backend) -> bytes:
+    def start(self, backend: Backend, is_disputed: bool = False) -> bytes:
         self.max_backend_bytes = max_backend_bytes(backend)
         self._source, self._damage = backend, backend.database.damage
         self._has_checksums = backend.has_checksums
         command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(backend.committed_index)]
+        command += ["disputed"] if is_disputed else []
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self._process = process
         assert process.stdout is not None

@@ -122,6 +122,7 @@ class AdminReads:
             unix_milliseconds=milliseconds,
             applied_index=store.applied_index,
             revision=store.revision,
+            disputed=self._is_disputed(),
         )
         after = request.after_index
 
