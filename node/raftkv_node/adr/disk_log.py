@@ -16,7 +16,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from raftkv_node._engine import RingFull, log_encode
-from raftkv_node.adr.files import may_retry
 from raftkv_node.adr.log import Log, now
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.open_state import OpenState
@@ -121,7 +120,7 @@ class DiskLog(Log):
             self._write_and_release(self.flush)
         except OSError as error:
             self._drain_error(error)
-            if not may_retry(error):
+            if not self._may_retry(error):
                 self._fail(error)
             return error
         except Exception as error:

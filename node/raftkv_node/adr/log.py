@@ -15,19 +15,21 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import ClassVar, Final
 
-from raftkv_node._engine import LogCorrupt, LogIndex
+from raftkv_node._engine import LogCorrupt, LogIndex, RingFull
 from raftkv_node.adr import records
 from raftkv_node.adr.environment import Medium
 from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.files import SyncFailed, may_retry
+from raftkv_node.adr.held_files import HeldDirectory, name_taken
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.manifest import Manifest, write_manifest
+from raftkv_node.adr.manifest import MANIFEST_FILE, Manifest, ManifestInvalid, State, read_manifest, write_manifest
 from raftkv_node.adr.open_state import OpenState, Recovered
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import Record, StoredEntry
-from raftkv_node.adr.ring_directories import RingDirectory, wipe
+from raftkv_node.adr.ring_directories import RingDirectory, lock, wipe
 from raftkv_node.adr.ring_file import LSN_LIMIT
 from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
 from raftkv_node.util.threads import Wakeup, daemon
@@ -82,6 +84,11 @@ class Log(ABC):
         self._segment_start = 0
         self._release_below = 0
         self._closing = False
+        #: Set by the appending thread while files are missing. Appends then raise `RingFull`, and nothing is drained.
+        self.is_paused = False
+        #: Held while a thread changes the segments or the manifest.
+        self._writing = threading.Lock()
+        self._directories: list[HeldDirectory] = []
         self._wake = Wakeup()
         self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
@@ -158,6 +165,8 @@ class Log(ABC):
             raise LogFailed(f"the log failed: {self.failed}") from self.failed
         if self._closing:
             raise LogFailed("the log is closed")
+        if self.is_paused:
+            raise RingFull("files of the log are missing")
 
     def _preamble(self) -> list[Record]:
         return preamble(self._index)
@@ -248,6 +257,69 @@ class Log(ABC):
         """
         return self._segments.verify(lsn, on_read)
 
+    # --- deleted files (D32) ---
+
+    def hold_files(self) -> None:
+        """Keeps the log's files open. The caller must then poll `missing_files`, because no deletion fails the log."""
+        with self._writing:
+            self._directories = [HeldDirectory(path) for path in self._directory_paths()]
+            self._segments.hold_files()
+
+    def _directory_paths(self) -> list[Path]:
+        return [self._options.data_dir, self._options.segment_folder]
+
+    def missing_files(self) -> list[Path]:
+        """Returns the files and directories that have lost their names. Safe on any thread, and raises OSError."""
+        if not self._find_missing():
+            return []
+        with self._writing:  # The background thread may have been releasing or rebuilding a segment.
+            return self._find_missing()
+
+    def _find_missing(self) -> list[Path]:
+        found = [directory.path for directory in self._directories if directory.is_missing]
+        found += [segment.path for segment in self._segments.missing()]
+        manifest = self._options.data_dir / MANIFEST_FILE
+        return found if manifest.exists() else [*found, manifest]
+
+    def save_missing_files(self, below_index: int) -> None:
+        """Writes the missing files again, on any thread. Requires `is_paused`. Raises OSError or `LogError`.
+
+        `below_index` is as in `release`. It applies only to old segments that are deleted and not open.
+        """
+        assert self.is_paused
+        with self._writing:
+            self._save_missing(below_index)
+
+    def _save_missing(self, below_index: int) -> None:
+        data_directory, segment_directory, *_ = self._directories
+        with contextlib.suppress(ManifestInvalid):
+            if (found := read_manifest(data_directory.path)) is not None and found.nonce != self._manifest.nonce:
+                raise name_taken(data_directory.path / MANIFEST_FILE)
+        self._save_directory(data_directory, "data directory")
+        self._save_directory(segment_directory)
+        self._segments.save_missing(below_index, self._index)
+        self._write_manifest(self._manifest)
+
+    def _save_directory(self, directory: HeldDirectory, lock_as: str = "") -> None:
+        if directory.is_missing:
+            directory.create_again(self._files)
+            if lock_as:
+                self._locks.append(lock(directory.path, lock_as))
+            directory.reopen()
+
+    @property
+    def is_marked_clean(self) -> bool:
+        """Whether a start would not need the log buffer."""
+        return self._manifest.state == State.CLEAN
+
+    def resume(self) -> None:
+        """Ends `is_paused`. Requires that no file is missing."""
+        self.is_paused = False
+        self._wake.set()
+
+    def _may_retry(self, error: OSError) -> bool:
+        return may_retry(error) or (isinstance(error, FileNotFoundError) and bool(self._directories))
+
     # --- background ---
 
     def release(self, below_index: int) -> None:
@@ -264,13 +336,16 @@ class Log(ABC):
 
     def _write_and_release(self, write: Callable[[], None]) -> None:
         """Writes to the segments and deletes released ones, whose space a failed write may need for its retry."""
-        try:
-            write()
-        except OSError as error:
-            if may_retry(error):
-                self._release_segments(self._manifest.drained_lsn)  # The manifest may lag behind the segments.
-            raise
-        self._release_segments()
+        with self._writing:
+            if self.is_paused:
+                return
+            try:
+                write()
+            except OSError as error:
+                if may_retry(error):
+                    self._release_segments(self._manifest.drained_lsn)  # The manifest may lag behind the segments.
+                raise
+            self._release_segments()
 
     def _release_segments(self, proven_lsn: int = LSN_LIMIT) -> None:
         if self._release_below:
@@ -372,6 +447,9 @@ class Log(ABC):
 
     def _close_files(self) -> None:
         self._segments.close()
+        self._segments.held.close()
+        while self._directories:
+            self._directories.pop().close()
 
     def retire(self) -> None:
         """Closes the log and deletes its log buffers, its segments and finally its manifest.

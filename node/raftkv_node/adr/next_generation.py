@@ -6,7 +6,10 @@ import contextlib
 import errno
 import os
 import secrets
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from raftkv_node._engine import Ring
 from raftkv_node.adr.disk_log import DiskLog
@@ -126,12 +129,24 @@ def start_ring_log(state: OpenState, scan: ScanResult) -> RingLog | LocalDiskLog
             log = LocalDiskLog(state, ring, header, path)
         else:
             log = RingLog(state, ring, header, path)
+        log.create_ring = partial(_create_ring_again, state, scan, path)
         log.begin()
         _remove_older_rings(state, log, path)
     except BaseException:
         ring.close()
         raise
     return log
+
+
+def _create_ring_again(state: OpenState, scan: ScanResult, path: Path, lsn: int) -> Any:
+    """Replaces the drained log buffer of the current generation with an empty one of the same kind (D32)."""
+    files, size_bytes = state.options.files, state.manifest.ring_size_bytes
+    if path.exists():
+        files.unlink(path)
+    create_zeroed(files, path, size_bytes)
+    if not _is_free_of_bad_blocks(state, scan, path):
+        raise Unusable(f"the new log buffer {path} has bad blocks")
+    return open_ring(state, replace(scan, end_lsn=lsn), path, size_bytes)
 
 
 def _remove_older_rings(state: OpenState, log: Log, current: Path | None) -> None:

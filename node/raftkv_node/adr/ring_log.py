@@ -15,13 +15,14 @@ from __future__ import annotations
 import dataclasses
 import threading
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
 
 from raftkv_node._engine import LogCorrupt, LogIndex, Ring, RingFull, log_extract
 from raftkv_node.adr.errors import LogFailed, Unusable
-from raftkv_node.adr.files import DirectorySyncFailed, may_retry
+from raftkv_node.adr.files import DirectorySyncFailed
+from raftkv_node.adr.held_files import leads_to
 from raftkv_node.adr.local_disk_ring import BLOCK_BYTES, LocalDiskRing
 from raftkv_node.adr.log import Log, now, preamble
 from raftkv_node.adr.manifest import State
@@ -70,6 +71,9 @@ class DrainedLog(Log, Generic[_RingT]):
         self._ring: _RingT = ring
         self._header = header
         self._path = path
+        self._file = path.stat()
+        #: Creates an empty file for this generation's buffer, and opens it at an LSN. Set when the log is opened.
+        self.create_ring: Callable[[int], _RingT]
         self._drained = ring.durable_lsn
         self._data_bytes = ring.data_bytes
         #: Undrained size that triggers a drain. It is at most half of the buffer, regardless of `drain_size_bytes`.
@@ -140,7 +144,7 @@ class DrainedLog(Log, Generic[_RingT]):
             self._write_and_release(self.drain)
         except OSError as error:
             self._drain_error(error)
-            self._failures += not may_retry(error)
+            self._failures += not self._may_retry(error)
             if self._failures >= DRAIN_TRIES or isinstance(error, DirectorySyncFailed):
                 self._fail(error)
             return error
@@ -209,6 +213,36 @@ class DrainedLog(Log, Generic[_RingT]):
         )
         self._ring.store_header(header.sequence % HEADER_COPIES, header.encode())
         self._header = header
+
+    # --- deleted files (D32) ---
+
+    def _directory_paths(self) -> list[Path]:
+        return [*super()._directory_paths(), self._path.parent]
+
+    @property
+    def _lacks_ring(self) -> bool:
+        return self.is_marked_clean or not leads_to(self._path, self._file)
+
+    def _find_missing(self) -> list[Path]:
+        return super()._find_missing() + ([self._path] if self._lacks_ring else [])
+
+    def _save_missing(self, below_index: int) -> None:
+        """Drains a deleted buffer and replaces it. The log is clean in between, so a crash there loses nothing."""
+        super()._save_missing(below_index)
+        if not (self._lacks_ring or self._directories[-1].is_missing):
+            return
+        self.drain()
+        if self._behind:
+            return  # A local disk is still syncing its last batch.
+        self._write_manifest(self._manifest.replace(state=State.CLEAN))
+        self._save_directory(self._directories[-1], "log buffer")
+        deleted, self._ring = self._ring, self.create_ring(self._drained)
+        deleted.close()
+        self._file = self._path.stat()
+        for _ in range(HEADER_COPIES):
+            self._write_next_header(reclaimed_lsn=self._drained)
+        self._options.environment.deep_flush(self._path.parent)
+        self._write_manifest(self._manifest.replace(state=State.DIRTY))
 
     # --- closing ---
 

@@ -34,6 +34,7 @@ from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_s
 from raftkv_node.adr.decision_table import Owner
 from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, Unusable, check_record_format
 from raftkv_node.adr.files import Files, is_directory, may_retry
+from raftkv_node.adr.held_files import HeldSegments, name_taken
 from raftkv_node.adr.manifest import seed_of
 from raftkv_node.adr.os_errors import is_repairable, with_path
 from raftkv_node.adr.records import StoredEntry, declared_bytes
@@ -228,6 +229,7 @@ class Segments:
         self.zero_ahead_bytes = 0
         #: Offset in the open file up to which writing zeros was attempted. The attempt may have run out of space.
         self._zeros_to = 0
+        self.held = HeldSegments()
         self.rebuilds = 0
         self.sync_seconds: deque[float] = deque(maxlen=DURATIONS_KEPT)
 
@@ -399,6 +401,7 @@ class Segments:
                 self._files.unlink(path)
             raise
         self._fd = fd
+        self.held.hold(path, fd)
         with self._lock:
             self._chain.append(Segment(path, generation, lsn, lsn))
 
@@ -455,6 +458,7 @@ class Segments:
         segment = self._chain[-1]
         if self._replacement is not None:
             self._files.rename(self._replacement, segment.path)
+            self.held.hold(segment.path, self._fd)
             self._replacement = None
             self._files.sync_folder(self._directory)
             self.rebuilds += 1
@@ -492,7 +496,9 @@ class Segments:
             self._files.unlink(temporary)
         fd = self._files.create(temporary)
         try:
-            with segment.path.open("rb") as file:
+            held = self.held.descriptor(segment.path)
+            with segment.path.open("rb") if held is None else os.fdopen(held, "rb", closefd=False) as file:
+                file.seek(0)
                 header = file.read(SEGMENT_HEADER_BYTES)
                 self._header(segment.path, header, segment.start_lsn)
                 self._files.pwrite(fd, header, 0)
@@ -510,6 +516,51 @@ class Segments:
             self._files.close(self._fd)
             self._fd = None
         self._zeros_to = 0
+
+    # --- deleted files (D32) ---
+
+    def hold_files(self) -> None:
+        self.held.is_enabled = True
+        for segment in self._chain:
+            with contextlib.suppress(FileNotFoundError), segment.path.open("rb") as file:
+                self.held.hold(segment.path, file.fileno())
+        if self._fd is not None and self._replacement is None:  # This file may have been deleted since the start.
+            self.held.hold(self._chain[-1].path, self._fd)
+
+    def missing(self) -> list[Segment]:
+        with self._lock:
+            chain = list(self._chain)
+        return [segment for segment in chain if self.held.is_missing(segment.path)]
+
+    def save_missing(self, below_index: int, index: LogIndex) -> None:
+        """Copies the deleted segments that are open, and releases the others as far as `below_index` allows.
+
+        The newest comes first, because a crash must not leave a shorter log that looks complete.
+        """
+        for segment in reversed(self.missing()):
+            if self.held.descriptor(segment.path) is None:
+                self.release(below_index, index, max_segments=self._chain.index(segment) + 1)
+                return
+            self._save(segment)
+
+    def _save(self, segment: Segment) -> None:
+        with contextlib.suppress(FileNotFoundError), segment.path.open("rb") as other:
+            if other.read(SEGMENT_HEADER_BYTES) != encode_header(self._member, segment.generation, segment.start_lsn):
+                raise name_taken(segment.path)
+        fd, temporary = self._copy(segment)
+        try:
+            self._files.fsync(fd)
+            self._files.rename(temporary, segment.path)
+            self._files.sync_folder(self._directory)
+        except OSError:
+            self._files.close(fd)
+            raise
+        self.held.hold(segment.path, fd)
+        if segment is self._chain[-1]:
+            self.close()
+            self._fd, self._replacement, self._suspect = fd, None, False
+        else:
+            self._files.close(fd)
 
     # --- reading: any thread ---
 
@@ -551,7 +602,9 @@ class Segments:
                     on_read(len(data))
                 if segment.offset(end_lsn) > CACHED_BYTES:
                     self._files.uncache(file.fileno(), segment.offset(end_lsn) - CACHED_BYTES)
-        except (Refused, FileNotFoundError):
+        except (Refused, FileNotFoundError) as error:
+            if self.held.is_enabled and isinstance(error.__cause__ or error, FileNotFoundError):
+                return end_lsn  # A deleted file is saved again, which verifies it.
             # `release` deletes the oldest file before it removes that segment from the chain.
             with self._lock:
                 may_be_released = segment not in (self._chain[1:] or self._chain)
@@ -585,6 +638,7 @@ class Segments:
             # it. Remove the segment from the chain last, so that it is retried first after an error.
             with contextlib.suppress(FileNotFoundError):
                 self._files.unlink(oldest.path)
+            self.held.drop(oldest.path)
             self._files.sync_folder(self._directory)
             with self._lock:
                 self._chain.pop(0)

@@ -1,0 +1,106 @@
+"""An open log saves the files that are deleted under it."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+from raftkv_node.adr import Log, Owned, RingFull
+from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
+
+from tests.support.adr.harness import LOCAL_DISK, Member, durably, entries
+
+
+def append(log: Log, count: int = 3) -> None:
+    durably(log, entries(1, log.last_index + 1, count))
+
+
+def held_log(member: Member, earlier_starts: int = 2) -> Log:
+    for _ in range(earlier_starts):
+        log, _ = member.open()
+        append(log)
+        log.close()
+    log, _ = member.open()
+    log.hold_files()
+    append(log)
+    assert not log.missing_files()
+    return log
+
+
+def save(log: Log, below_index: int = 0) -> list[Path]:
+    """Returns the files that are still missing."""
+    assert log.missing_files()
+    log.is_paused = True
+    with pytest.raises(RingFull):
+        append(log)
+    log.save_missing_files(below_index)
+    return log.missing_files()
+
+
+def indexes_after_a_crash(member: Member, log: Log) -> list[int]:
+    log.close(clean=False)
+    log, recovered = member.open()
+    log.close()
+    return [entry.index for entry in recovered.entries]
+
+
+@pytest.mark.parametrize("medium", ["pmem", "local disk", "disk"])
+@pytest.mark.parametrize("patterns", ["data/wal", "data/manifest.json", "**/*.seg **/*.ring", "data pmem"])
+@pytest.mark.parametrize("later", [0, 3])
+def test_d32_no_entry_is_lost(member: Member, medium: str, patterns: str, later: int) -> None:
+    member.ring = medium != "disk"
+    member.changes |= LOCAL_DISK if medium == "local disk" else {}
+    log = held_log(member)
+    for _ in range(2):
+        for path in [path for pattern in patterns.split() for path in member.folder.glob(pattern)]:
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        append(log)
+        assert log.verify_segment(0, lambda _: None), "a scrub must not stop the member"
+        assert not save(log)
+        log.is_paused = False  # `resume` would start a drain, which races with the next deletion.
+    with pytest.raises(Owned):
+        member.open()
+    if later:
+        append(log, later)
+    assert indexes_after_a_crash(member, log) == list(range(1, 16 + later))
+
+
+def test_d32_a_drain_into_a_deleted_directory_does_not_fail_the_log(member: Member) -> None:
+    log = held_log(member)
+    shutil.rmtree(member.data)
+    for _ in range(10):
+        assert isinstance(log.background_pass(), FileNotFoundError)
+    assert log.failed is None and not save(log)
+    log.resume()
+    assert log.background_pass() is None
+    assert indexes_after_a_crash(member, log) == list(range(1, 10))
+
+
+def test_d32_old_segments_that_are_not_open_are_released_once_the_backend_covers_them(member: Member) -> None:
+    log = held_log(member, MAX_HELD_SEGMENTS + 2)
+    shutil.rmtree(member.data / "wal")
+    assert len(save(log)) == 2
+    assert not save(log, log.last_index)
+    assert indexes_after_a_crash(member, log) == list(range(7, log.last_index + 1))
+
+
+def test_d32_a_buffer_that_cannot_be_replaced_is_not_needed_for_a_start(member: Member) -> None:
+    log = held_log(member)
+    moved = member.pmem.rename(member.folder / "moved")
+    with pytest.raises(OSError, match=f"is now at {moved}.*move it back"):
+        save(log)
+    assert not member.pmem.exists()
+    member.pmem.mkdir()
+    assert indexes_after_a_crash(member, log) == list(range(1, 10))
+
+
+def test_d32_another_log_in_the_same_place_is_not_overwritten(member: Member) -> None:
+    member.ring = False
+    log = held_log(member)
+    shutil.rmtree(member.data)
+    member.data.mkdir()
+    held_log(member, 0).close()
+    with pytest.raises(OSError, match="another file has replaced"):
+        save(log)
+    assert indexes_after_a_crash(member, log) == [1, 2, 3]
