@@ -26,7 +26,15 @@ TTL_SECONDS = (2, 3)
 MAX_VALUE_BYTES = 20_000
 MAX_LEASES = 3
 REPLAY_SECONDS = 0.3
-MECHANISMS = ("pagination", "keep-alive", "lock", "permission change", "alarm disarmed", "response counters")
+MECHANISMS = (
+    "pagination",
+    "keep-alive",
+    "lock",
+    "permission change",
+    "password change",
+    "alarm disarmed",
+    "response counters",
+)
 
 
 def configure(cluster: ChaosCluster, record: Record) -> None:
@@ -80,8 +88,16 @@ class ApiClient(Client):
 
     def _step(self) -> None:
         self._requests.revision = self._limited.revision = self._newest
-        actions = (self._key_value, self._stream, self._lease, self._lock, self._replay, self._change_permission)
-        self._rng.choices(actions, (70, 8, 15, 3, 2, 2 * self._record.auth))[0]()
+        actions = (
+            self._key_value,
+            self._stream,
+            self._lease,
+            self._lock,
+            self._replay,
+            self._change_permission,
+            self._change_password,
+        )
+        self._rng.choices(actions, (70, 8, 15, 3, 2, 2 * self._record.auth, self._record.auth))[0]()
 
     def _key_value(self) -> None:
         request = (self._limited if self._rng.random() < 0.15 else self._requests).any()
@@ -146,6 +162,18 @@ class ApiClient(Client):
                 raise Contradiction("PERMISSIONS_HOLD", "a revoked permission still gives access", operation)
             if change is grant and operation.error == errors.PERMISSION.message:
                 raise Contradiction("PERMISSIONS_HOLD", "a granted permission gives no access", operation)
+
+    def _change_password(self) -> None:
+        """Checks that a token is rejected after its user's password was set, even to the same value."""
+        member = self._rng.choice(self._cluster.members)
+        token = self._record.tokens.get((member.name, TENANT))
+        if not token or not self._call(rpc_pb2.AuthUserChangePasswordRequest(name=TENANT, password=PASSWORD)):
+            return
+        self._record.mechanisms.append("password change")
+        with Session(TENANT, self._record, TENANT, token).at(member) as tenant:
+            operation = tenant.call(Range(key=b"tenant"))
+        if operation.outcome is Outcome.OK or operation.error == errors.PERMISSION.message:
+            raise Contradiction("PERMISSIONS_HOLD", "a token is still valid after a password change", operation)
 
 
 class Administrator(Client):

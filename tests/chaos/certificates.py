@@ -46,15 +46,18 @@ class Certificates:
         credentials = grpc.ssl_channel_credentials(Path(self._authority.file).read_bytes(), key, chain)
         return grpc.secure_channel(endpoint, credentials, options=(*CHANNEL_OPTIONS, *options))
 
-    def shows_newest(self, name: str, address: tuple[str, int], host: str) -> bool:
-        """Whether the member presents its newest certificate on a new connection to this address."""
+    def client_context(self) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=self._authority.file)
         context.load_cert_chain(self._client.cert, self._client.key)
+        return context
+
+    def shows_newest(self, name: str, address: tuple[str, int], host: str) -> bool:
+        """Whether the member presents its newest certificate on a new connection to this address."""
         newest = (Path(self._client.cert).parent / f"{name}.crt").read_text()
         try:
             with (
                 socket.create_connection(address, HANDSHAKE_SECONDS) as plain,
-                context.wrap_socket(plain, server_hostname=host) as line,
+                self.client_context().wrap_socket(plain, server_hostname=host) as line,
             ):
                 shown = line.getpeercert(binary_form=True)
         except OSError:

@@ -1,4 +1,4 @@
-"""Faults that well-meaning clients cause: idle connections, watchers that stop reading, and large values.
+"""Faults that well-meaning clients cause: idle connections, stalled senders and watchers, and large values.
 
 These faults must not cause another client to lose its connection, or a watcher to miss an event. The watch faults
 therefore finish by checking that the paused or catching-up watchers received every event.
@@ -11,12 +11,14 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
+import h2.exceptions
 from raftkv_node.pb import rpc_pb2
 
 from tests.chaos.load import LARGE, LONG_CALL_SECONDS, Delete, Op, Put, Range, Record, Session, Txn, Watcher
 from tests.chaos.members import DESCRIPTORS, ChaosCluster, ChaosMember, Patience
+from tests.support.engine.raw_http2 import Raw
 from tests.support.histories.records import Outcome
 
 VALUE_BYTES = 490_000
@@ -25,6 +27,9 @@ AT_ONCE = 3
 LARGE_END = b"large0"
 MOST_VALUES = 150
 """75 MB in total, which is more than a member buffers for one connection."""
+STALLED_CLIENTS = 20
+STALLED_PUTS = 10
+"""280 MB in total, which exceeds the smaller memory limits."""
 STREAM_SECONDS = (60.0, 90.0)
 CONNECT_SECONDS = 1.0
 STALL_SECONDS = 2.0
@@ -45,6 +50,20 @@ def idle_connections(member: ChaosMember) -> Iterator[int]:
             except OSError:
                 break
         yield made
+
+
+@contextmanager
+def stalled_senders(member: ChaosMember) -> Iterator[int]:
+    """Stalls clients without a token near the end of large puts. Yields the number of these clients."""
+    with ExitStack() as stack:
+        stalled = 0
+        with suppress(OSError, h2.exceptions.ProtocolError):  # Another fault may stop the member.
+            while stalled < STALLED_CLIENTS:
+                raw = Raw(member.client_port, member.certificates and member.certificates.client_context())
+                stack.enter_context(raw.sock).settimeout(STALL_SECONDS)
+                raw.stall_puts(STALLED_PUTS)
+                stalled += 1
+        yield stalled
 
 
 class LargeValues:

@@ -21,6 +21,7 @@ from tests.support.combined.requests import STATE_ERRORS
 
 NEVER_SENT = "failed to connect to all addresses"
 QUOTA_EXCEEDED = "raftkv: quota exceeded"
+PARTIAL_REQUEST_CANCELLED = "raftkv: too many partially sent requests"
 LOGIN_REQUIRED = (errors.INVALID_AUTH_TOKEN.message, errors.AUTH_OLD_REVISION.message)
 REFUSALS = (
     *STATE_ERRORS,
@@ -28,6 +29,7 @@ REFUSALS = (
     *(one.message for one in (errors.NO_SPACE, errors.TOO_MANY_REQUESTS, errors.PERMISSION, EXCEEDS_MEMORY)),
     QUOTA_EXCEEDED,
     NEVER_SENT,
+    PARTIAL_REQUEST_CANCELLED,
     WRITE_NOT_ACCEPTED.message,
     COPIES_EXCEED_MEMORY.message,
 )
@@ -102,6 +104,8 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[Struck] | None)
         "database quota": epoch.database_quota_mib and no_space,
         "memory limit": setup.memory_limit_mib and has_large_values and too_large,
         "full queue": has_large_values and overloaded,
+        "stalled senders": message.startswith(PARTIAL_REQUEST_CANCELLED)
+        and any(one.kind is Kind.STALLED_SENDERS for one in earlier),
         "fault": faults is not None and (unavailable or timed_out),
         "removed member": failure.member.gone and message.startswith(NEVER_SENT),
     }

@@ -31,7 +31,7 @@ from raftkv_node.pb.rpc_pb2 import DefragmentRequest
 from raftkv_node.pb.rpc_pb2_grpc import MaintenanceStub
 from raftkv_node.store.verify import CRASH_SIGNALS
 
-from tests.chaos.client_faults import LargeValues, idle_connections
+from tests.chaos.client_faults import LargeValues, idle_connections, stalled_senders
 from tests.chaos.copies import Copies
 from tests.chaos.disks import Trouble
 from tests.chaos.links import FREE, Links, Rule, listen_host
@@ -150,7 +150,8 @@ class Injector:
             Kind.RING_LOST: self._lose_ring,
             Kind.DAMAGE: self._damage,
             Kind.CLOCK: self._shift_clock,
-            Kind.IDLE_CONNECTIONS: self._use_up_descriptors,
+            Kind.IDLE_CONNECTIONS: self._hold_connections,
+            Kind.STALLED_SENDERS: self._hold_connections,
             Kind.WATCHERS_STOPPED: self._write_large_values,
             Kind.LARGE_VALUES: self._write_large_values,
             Kind.CERTIFICATES: self._renew_certificates,
@@ -459,9 +460,9 @@ class Injector:
 
     # -- faults that clients cause -------------------------------------------------------------------------------------
 
-    def _use_up_descriptors(self, planned: Planned, rng: random.Random) -> None:
+    def _hold_connections(self, planned: Planned, rng: random.Random) -> None:
         member = next((one for one in self._shuffled(rng) if one.running), self._cluster.members[0])
-        with idle_connections(member) as made:
+        with (stalled_senders if planned.kind is Kind.STALLED_SENDERS else idle_connections)(member) as made:
             if not made:
                 self._skip()
                 return

@@ -150,8 +150,9 @@ def _send(line: grpc.Channel, rpc: str, request: Message, stall_seconds: float, 
 class Session:
     """Sends and records the calls of one client."""
 
-    def __init__(self, name: str, record: Record, user: str = "root") -> None:
-        self.name, self._record, self._user = name, record, user
+    def __init__(self, name: str, record: Record, user: str = "root", token: Metadata = ()) -> None:
+        """Without a `token`, the session shares the user's logins with the other sessions."""
+        self.name, self._record, self._user, self._token = name, record, user, token
         self._line: grpc.Channel | None = None
         self.member: ChaosMember | None = None
 
@@ -202,7 +203,7 @@ class Session:
         seconds = max(seconds, self._record.min_call_seconds)
         sent, status = "Authenticate", "OK"
         try:
-            token = tokens.get(login, ())
+            token = self._token or tokens.get(login, ())
             if self._record.auth and not token:
                 token = tokens[login] = log_in(self._line, self._user, seconds)
             sent = rpc

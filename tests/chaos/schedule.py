@@ -40,6 +40,7 @@ class Kind(StrEnum):
     DAMAGE = "damaged database"
     CLOCK = "wall clock shifted"
     IDLE_CONNECTIONS = "descriptors used up"
+    STALLED_SENDERS = "clients stall while sending"
     WATCHERS_STOPPED = "watchers stop reading"
     LARGE_VALUES = "large values"
     CERTIFICATES = "certificates renewed"
@@ -69,6 +70,7 @@ SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.DAMAGE: (0.2, 1.0),
     Kind.CLOCK: (2.0, 8.0),
     Kind.IDLE_CONNECTIONS: (1.0, 5.0),
+    Kind.STALLED_SENDERS: (1.0, 5.0),
     Kind.WATCHERS_STOPPED: (4.0, 12.0),
     Kind.LARGE_VALUES: (8.0, 14.0),
     Kind.CERTIFICATES: (0.0, 2.0),
@@ -122,7 +124,7 @@ def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]
         and (disks or kind not in DISK_KINDS)
         and (any(one.medium is not Medium.DISK for one in epoch.members) or kind is not Kind.RING_LOST)
         and (epoch.archive or epoch.replica or kind is not Kind.KILL_COPIERS)
-        and not (any(one.previous_release for one in epoch.members) and kind is Kind.DAMAGE)
+        and not (any(one.previous_release for one in epoch.members) and kind in (Kind.DAMAGE, Kind.STALLED_SENDERS))
         and (epoch.tls or kind is not Kind.CERTIFICATES)
     ]
 

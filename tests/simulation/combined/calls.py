@@ -37,6 +37,8 @@ class Call:
     """The committed revision, compact revision and log index when the call was sent."""
     logged_in_at: int = 0
     """Time at which the call's token was requested. 0 if it has none, or if the member had not enabled auth yet."""
+    login_indexes: tuple[int, int] = (0, 0)
+    """The committed index when the call's token was requested, and when it was returned."""
     auth_revision: int = 0
     """The auth revision of the member when the call was sent."""
     on_end: Callable[[], None] = lambda: None

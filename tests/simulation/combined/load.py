@@ -45,8 +45,8 @@ class Load:
         self._rng = random.Random(f"{world.seed} load")
         self._requests = Requests(self._rng, "v", KEYS, MAX_REQUEST_BYTES // 3)
         self._is_ready = not world.features.has_users
-        self.tokens: dict[str, tuple[bytes, int]] = {}
-        """Each user's token, and the time at which it was requested."""
+        self.tokens: dict[str, tuple[bytes, int, tuple[int, int]]] = {}
+        """Each user's token, the time at which it was requested, and its `Call.login_indexes`."""
         self._logged_out = ["root", GUEST] if world.features.has_users else []
         optional: dict[Callable[[], Steps], float] = {
             self._burst: 1,
@@ -61,6 +61,7 @@ class Load:
             self._change_quota: 0.1,
             self._act_as_guest: 2 * world.features.has_users,
             self._get: 1,
+            self._change_twice: 0.3,
         }
         weights = random.Random(f"{world.setup.features_seed} weights")
         self._weights = {self._single: 10, **{one: w * weights.choice((0, 1, 3)) for one, w in optional.items()}}
@@ -120,6 +121,12 @@ class Load:
         if keys:
             request = rpc_pb2.TxnRequest(success=[{"request_put": {"key": key, "ignore_value": True}} for key in keys])
             yield [call_of(request) for _ in range(rng.choice((1, 1, 1, 8, 8, 60)))]
+
+    def _change_twice(self) -> Steps:
+        """Puts and deletes a key in one revision, which only nested transactions can do."""
+        key = self._rng.choice(KEYS)
+        changes = ({"request_put": {"key": key, "value": b"twice"}}, {"request_delete_range": {"key": key}})
+        yield call_of(rpc_pb2.TxnRequest(success=[{"request_txn": {"success": [change]}} for change in changes]))
 
     def _get(self) -> Steps:
         yield [call_of(rpc_pb2.RangeRequest(key=key)) for key in self._rng.sample(KEYS, 4)]
@@ -223,7 +230,11 @@ class Load:
             for user in list(self._logged_out):
                 yield (login := call_of(rpc_pb2.AuthenticateRequest(name=user, password=PASSWORD), user=""))
                 if not login.error:
-                    self.tokens[user] = login.response.token.encode(), login.sent_at
+                    self.tokens[user] = (
+                        login.response.token.encode(),
+                        login.sent_at,
+                        (login.index, self._world.checks.index),
+                    )
                     self._logged_out.remove(user)
             self._is_ready = self._is_ready or not self._logged_out
             yield self._up_to(0.5)
@@ -235,4 +246,7 @@ class Load:
             grant = rpc_pb2.AuthRoleGrantPermissionRequest(name=GUEST, perm=permission)
             yield call_of(rng.choice((grant, rpc_pb2.AuthRoleRevokePermissionRequest(role=GUEST, key=GUEST_KEY))))
         requests = (rpc_pb2.PutRequest(key=GUEST_KEY, value=self._value()), rpc_pb2.RangeRequest(key=GUEST_KEY))
-        yield [call_of(request, user=GUEST) for request in requests]
+        calls = [call_of(request, user=GUEST) for request in requests]
+        if rng.random() < 0.15:  # Even an unchanged password invalidates the tokens.
+            calls += [call_of(rpc_pb2.AuthUserChangePasswordRequest(name=GUEST, password=PASSWORD)), self._put()]
+        yield calls

@@ -65,6 +65,8 @@ class CombinedChecks(LeaseChecks):
         """The index and the expected result of each committed write."""
         self.guest_permitted = [(0, False)]
         """The indexes at which the guest's permission was granted or revoked."""
+        self.password_changes: list[tuple[int, int]] = []
+        """The index and the revision at which the guest's password was changed."""
         self._unapplied: Counter[WriteKey] = Counter()
         """Number of calls of each write that were neither refused nor applied."""
         self._reference_results: Iterator[Any] = iter(())
@@ -111,6 +113,8 @@ class CombinedChecks(LeaseChecks):
             return super()._model(kind, payload)
         if kind in (commands.ROLE_GRANT_PERMISSION, commands.ROLE_REVOKE_PERMISSION) and isinstance(result, bytes):
             self.guest_permitted.append((self.index + 1, kind == commands.ROLE_GRANT_PERMISSION))
+        if kind == commands.USER_CHANGE_PASSWORD and isinstance(result, bytes):
+            self.password_changes.append((self.index + 1, self.model.revision))
         if kind not in MODELLED:
             return result
         request = MODELLED[kind].FromString(payload)

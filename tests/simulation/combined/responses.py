@@ -105,6 +105,8 @@ class ResponseChecks:
         method, response = call.method, call.response
         if call.user == GUEST:
             self._require("PERMITTED", True in self._guest_permissions(call), call)
+            revoked_at = self._password_changes_after(call.login_indexes[1])
+            self._require("TOKEN_IS_VALID", not revoked_at or response.header.revision <= revoked_at[0], call)
         if is_read(call):
             self._check_read(call)
         elif method in (Method.LEASE_GRANT, Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE):
@@ -151,6 +153,10 @@ class ResponseChecks:
 
     def _logged_results(self, call: Call) -> list[Any]:
         return [result for index, result in self._checks.results.get(key_of(call.request), ()) if index > call.index]
+
+    def _password_changes_after(self, index: int) -> list[int]:
+        """Returns the revisions at which the guest's password was changed after a log index."""
+        return [revision for changed_at, revision in self._checks.password_changes if changed_at > index]
 
     def _guest_permissions(self, call: Call) -> set[bool]:
         """Returns whether the guest had its permission, for each moment of the call."""
@@ -231,7 +237,8 @@ class ResponseChecks:
         if call.error == errors.PERMISSION.message:
             return call.user == GUEST and False in self._guest_permissions(call)
         if call.error == errors.INVALID_AUTH_TOKEN.message:
-            return call.logged_in_at <= self._world.nodes[call.member].reloaded_at
+            is_revoked = call.user == GUEST and bool(self._password_changes_after(call.login_indexes[0]))
+            return is_revoked or call.logged_in_at <= self._world.nodes[call.member].reloaded_at
         if call.error in _texts(errors.USER_EMPTY, AUTH_REQUIRED):
             return not call.logged_in_at
         if call.error == errors.AUTH_OLD_REVISION.message:

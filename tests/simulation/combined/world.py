@@ -153,7 +153,7 @@ class CombinedWorld(LeaseWorld):
         model, accounts = self.checks.model, node.member.store.accounts
         call.number, call.member, call.sent_at = self.next_request, node.id, self.now
         call.revision, call.compacted, call.index = model.revision, model.compacted, self.checks.index
-        token, logged_in_at = self._load.tokens.get(call.user, (None, 0))
+        token, logged_in_at, call.login_indexes = self._load.tokens.get(call.user, (None, 0, (0, 0)))
         call.logged_in_at, call.auth_revision = logged_in_at if accounts.enabled else 0, accounts.revision
         self._open_calls[call.number] = call
         if call.method == Method.WATCH:

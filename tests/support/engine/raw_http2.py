@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import ssl
 import struct
 import time
 from collections.abc import Callable
@@ -23,8 +24,10 @@ def message(payload: bytes, flags: int = 0) -> bytes:
 class Raw:
     """A client connection; `pump` reads until a condition on the collected events holds."""
 
-    def __init__(self, port: int, **options: bool) -> None:
+    def __init__(self, port: int, tls: ssl.SSLContext | None = None, **options: bool) -> None:
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=20)
+        if tls is not None:
+            self.sock = tls.wrap_socket(self.sock, server_hostname="127.0.0.1")
         config = h2.config.H2Configuration(client_side=True, validate_outbound_headers=False, **options)
         self.h2 = h2.connection.H2Connection(config)
         self.h2.initiate_connection()
@@ -59,11 +62,17 @@ class Raw:
             self.flush()
             sent += size
 
+    def stall_puts(self, count: int) -> None:
+        """Sends all but the last byte of `count` puts of 1.4 MB."""
+        for _ in range(count):
+            self.send(self.request("/etcdserverpb.KV/Put", end=False), message(bytes(1_400_000))[:-1])
+
     def pump(self, until: Callable[[], object], seconds: float = 20) -> None:
         deadline = time.monotonic() + seconds
         while not until():
             assert time.monotonic() < deadline, self.events
-            assert not self.closed, self.events
+            if self.closed:
+                raise ConnectionError(f"the server has closed the connection after {self.events}")
             data = self.sock.recv(1 << 20)
             if not data:
                 self.closed = True
