@@ -1,133 +1,131 @@
 """Finds which of many key intervals contain a given key.
 
-The interval bounds divide the key space into segments. If the intervals overlap little, as prefixes do, a
-table lists the intervals that cover each segment, and a query is one binary search. If that table would be too large, a
-sorted array is used as a balanced search tree ordered by start. Each node stores the greatest end in its subtree, so a
-query visits only subtrees that can contain a match.
-
-Either structure is rebuilt on the first query after a change, because watches change far less often than keys.
+The intervals form a treap: a search tree that is ordered by their bounds and balanced by pseudo-random priorities. Each
+node stores the greatest end in its subtree, so a query visits only subtrees that can contain a match. A change visits
+one path from the root, however much the intervals overlap, so the event loop never rebuilds anything.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Hashable
-from typing import Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, final
 
-V = TypeVar("V", bound=Hashable)
+from mypy_extensions import mypyc_attr
 
-_End = tuple[bool, bytes]
+V = TypeVar("V")
 
-SEGMENTS_PER_INTERVAL = 8
-"""The segment table is abandoned if its size exceeds this many entries per interval and `MIN_SEGMENT_TABLE_SIZE`."""
-MIN_SEGMENT_TABLE_SIZE = 1000
+
+@final
+@mypyc_attr(acyclic=True)
+class _Node:
+    """An interval and its subtree. Its value is in `IntervalMap._values`, because a value may refer back to the map."""
+
+    __slots__ = ("bounds", "end", "left", "max_end", "priority", "right", "start")
+
+    def __init__(self, start: bytes, end: bytes | None) -> None:
+        self.start: Final = start
+        self.end: Final = end
+        self.bounds: Final[Any] = (start, end)  # With a tuple type, compiled code would allocate it at each use.
+        # The hash is seeded per process, so a client cannot choose intervals that unbalance the tree.
+        self.priority: Final = hash(self.bounds) & 0xFFFF_FFFF
+        self.max_end = end
+        self.left: _Node | None = None
+        self.right: _Node | None = None
+
+    def precedes(self, start: bytes, end: bytes | None) -> bool:
+        return self.start < start or (self.start == start and _ends_before(self.end, end))
+
+    def with_children(self, left: _Node | None, right: _Node | None) -> _Node:
+        """Sets the children, updates `max_end`, and returns this node."""
+        self.left, self.right, self.max_end = left, right, self.end
+        if left is not None and _ends_before(self.max_end, left.max_end):
+            self.max_end = left.max_end
+        if right is not None and _ends_before(self.max_end, right.max_end):
+            self.max_end = right.max_end
+        return self
+
+
+def _ends_before(end: bytes | None, other: bytes | None) -> bool:
+    return end is not None and (other is None or end < other)
+
+
+def _insert(node: _Node | None, new: _Node) -> _Node:
+    """Returns the subtree `node` with `new` added."""
+    if node is None:
+        return new
+    if node.precedes(new.start, new.end):
+        right = _insert(node.right, new)
+        if right.priority > node.priority:
+            return right.with_children(node.with_children(node.left, right.left), right.right)
+        return node.with_children(node.left, right)
+    left = _insert(node.left, new)
+    if left.priority > node.priority:
+        return left.with_children(left.left, node.with_children(left.right, node.right))
+    return node.with_children(left, node.right)
+
+
+def _remove(node: _Node | None, start: bytes, end: bytes | None) -> _Node | None:
+    """Returns the subtree `node` without an interval that it contains."""
+    assert node is not None
+    if node.precedes(start, end):
+        return node.with_children(node.left, _remove(node.right, start, end))
+    if node.start == start and node.end == end:
+        return _join(node.left, node.right)
+    return node.with_children(_remove(node.left, start, end), node.right)
+
+
+def _join(left: _Node | None, right: _Node | None) -> _Node | None:
+    """Returns one tree for two. All intervals of `left` must precede those of `right`."""
+    if left is None or right is None:
+        return right if left is None else left
+    if left.priority > right.priority:
+        return left.with_children(left.left, _join(left.right, right))
+    return right.with_children(_join(left, right.left), right.right)
 
 
 class IntervalMap(Generic[V]):
-    """A map from half-open key intervals to distinct values. An end of `None` is unbounded."""
+    """A map from half-open key intervals to values. An end of `None` is unbounded."""
 
-    __slots__ = ("_ends", "_items", "_max_ends", "_points", "_segments", "_starts", "_values")
+    __slots__ = ("_root", "_values")
 
     def __init__(self) -> None:
-        self._items: dict[tuple[bytes, bytes | None], V] = {}
-        self._starts: list[bytes] | None = None
-        self._ends: list[_End] = []
-        self._max_ends: list[_End] = []
-        self._values: list[V] = []
-        self._points: list[bytes] = []
-        self._segments: list[tuple[V, ...]] | None = None
-        """The values that cover the segment from each point to the next, or None if the tree is used."""
+        self._values: dict[Any, V] = {}
+        self._root: _Node | None = None
 
     def __len__(self) -> int:
-        return len(self._items)
+        return len(self._values)
 
     def get(self, start: bytes, end: bytes | None) -> V | None:
         """Returns the value of exactly this interval, or None."""
-        return self._items.get((start, end))
+        return self._values.get((start, end))
 
     def values(self) -> list[V]:
         """Returns all values."""
-        return list(self._items.values())
+        return list(self._values.values())
 
     def set(self, start: bytes, end: bytes | None, value: V) -> None:
         """Sets the value of an interval."""
-        self._items[start, end] = value
-        self._starts = None
+        node = _Node(start, end)
+        if node.bounds not in self._values:
+            self._root = _insert(self._root, node)
+        self._values[node.bounds] = value
 
     def remove(self, start: bytes, end: bytes | None) -> None:
         """Removes an interval, which must exist."""
-        del self._items[start, end]
-        self._starts = None
+        del self._values[start, end]
+        self._root = _remove(self._root, start, end)
 
     def containing(self, key: bytes) -> list[V]:
-        """Returns the values of all intervals that contain `key`, in no particular order."""
-        if self._starts is None:
-            self._build()
-        if self._segments is not None:
-            i = bisect_right(self._points, key)
-            return list(self._segments[i - 1]) if i else []
-        starts = self._starts
-        assert starts is not None
-        ends, max_ends, values = self._ends, self._max_ends, self._values
-        wanted = (False, key)
-        found = []
-        todo = [(0, len(starts))]
-        while todo:
-            low, high = todo.pop()
-            if low >= high:
-                continue
-            middle = (low + high) // 2
-            if max_ends[middle] <= wanted:
-                continue
-            todo.append((low, middle))
-            if starts[middle] <= key:
-                if ends[middle] > wanted:
-                    found.append(values[middle])
-                todo.append((middle + 1, high))
+        """Returns the values of all intervals that contain `key`, ordered by their bounds."""
+        found: list[V] = []
+        self._collect(self._root, key, found)
         return found
 
-    def _build(self) -> None:
-        ordered = sorted(self._items.items(), key=lambda item: item[0][0])
-        self._starts = [interval[0] for interval, _ in ordered]
-        self._ends = [(end is None, end or b"") for (_, end), _ in ordered]
-        self._values = [value for _, value in ordered]
-        self._segments = self._build_segments()
-        if self._segments is not None:
-            return
-        self._max_ends = list(self._ends)
-        self._compute_max_ends(0, len(ordered))
-
-    def _build_segments(self) -> list[tuple[V, ...]] | None:
-        """Builds the segment table, or returns None if it would be too large."""
-        opening: dict[bytes, list[V]] = {}
-        closing: dict[bytes, list[V]] = {}
-        for (start, end), value in self._items.items():
-            if end is None or start < end:
-                opening.setdefault(start, []).append(value)
-                if end is not None:
-                    closing.setdefault(end, []).append(value)
-        self._points = sorted(opening.keys() | closing.keys())
-        max_size = max(MIN_SEGMENT_TABLE_SIZE, SEGMENTS_PER_INTERVAL * len(self._items))
-        open_values: dict[V, None] = {}
-        segments: list[tuple[V, ...]] = []
-        total = 0
-        for point in self._points:
-            for value in closing.get(point, ()):
-                del open_values[value]
-            open_values.update(dict.fromkeys(opening.get(point, ())))
-            total += len(open_values)
-            if total > max_size:
-                return None
-            segments.append(tuple(open_values))
-        return segments
-
-    def _compute_max_ends(self, low: int, high: int) -> _End:
-        """Computes the greatest end of each subtree in [low, high). The recursion depth is the height of the tree."""
-        if low >= high:
-            return (False, b"")
-        middle = (low + high) // 2
-        greatest = max(
-            self._ends[middle], self._compute_max_ends(low, middle), self._compute_max_ends(middle + 1, high)
-        )
-        self._max_ends[middle] = greatest
-        return greatest
+    def _collect(self, node: _Node | None, key: bytes, found: list[V]) -> None:
+        while node is not None and _ends_before(key, node.max_end):
+            if key < node.start:
+                node = node.left
+                continue
+            self._collect(node.left, key, found)
+            if _ends_before(key, node.end):
+                found.append(self._values[node.bounds])
+            node = node.right

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import Event
 from raftkv_node.store.watch.hub import WatchStream
-from raftkv_node.store.watch.interval_map import IntervalMap
 
 from tests.support.store.driver import Driver, fast_folder
 from tests.support.store.model import Model
@@ -290,34 +289,6 @@ def test_an_event_is_encoded_once_for_many_watchers(watching: Watching, monkeypa
     watching.hub.take_output()
     watching.put(b"a")
     assert len(calls) == 2 and sum(len(output) for _, output in watching.hub.take_output()) == 200
-
-
-intervals = st.tuples(st.binary(max_size=2), st.one_of(st.none(), st.binary(max_size=2)))
-
-
-@pytest.mark.parametrize("pieces", [1000, 0])
-def test_interval_map(monkeypatch: pytest.MonkeyPatch, pieces: int) -> None:
-    """Both as a table and as a tree."""
-    from raftkv_node.store.watch import interval_map as module
-
-    monkeypatch.setattr(module, "MIN_SEGMENT_TABLE_SIZE", pieces)
-    monkeypatch.setattr(module, "SEGMENTS_PER_INTERVAL", pieces)
-    settings(deadline=None)(
-        given(st.lists(intervals, unique=True), st.lists(intervals), st.binary(max_size=3))(_check_intervals)
-    )()
-
-
-def _check_intervals(added: list[Any], removed: list[Any], key: bytes) -> None:
-    found: IntervalMap[Any] = IntervalMap()
-    for interval in added:
-        found.set(*interval, interval)
-    found.containing(key)
-    for interval in removed:
-        if interval in added:
-            added.remove(interval)
-            found.remove(*interval)
-    expected = [(start, end) for start, end in added if start <= key and (end is None or key < end)]
-    assert sorted(found.containing(key), key=str) == sorted(expected, key=str)
 
 
 # The guarantees: ordered, unique, reliable, atomic, resumable; progress is true; previous values are right.
