@@ -32,6 +32,7 @@ from typing import BinaryIO
 
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_scan
 from raftkv_node.adr.decision_table import Owner
+from raftkv_node.adr.device_reads import DeviceFile
 from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, Unusable, check_record_format
 from raftkv_node.adr.files import Files, is_directory, may_retry
 from raftkv_node.adr.held_files import HeldSegments, name_taken
@@ -596,12 +597,10 @@ class Segments:
             return None
         end_lsn = segment.end_lsn
         try:
-            with _reading(segment.path) as file:
+            with _reading(segment.path), DeviceFile(segment.path) as file:
                 self._header(segment.path, file.read(SEGMENT_HEADER_BYTES), segment.start_lsn)
                 for _, data in _record_chunks(file, segment, segment.start_lsn, end_lsn):
                     on_read(len(data))
-                if segment.offset(end_lsn) > CACHED_BYTES:
-                    self._files.uncache(file.fileno(), segment.offset(end_lsn) - CACHED_BYTES)
         except (Refused, FileNotFoundError) as error:
             if self.held.is_enabled and isinstance(error.__cause__ or error, FileNotFoundError):
                 return end_lsn  # A deleted file is saved again, which verifies it.

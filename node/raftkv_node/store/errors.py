@@ -71,7 +71,9 @@ class StoreDamaged(StoreCorrupt):
     def __init__(self, message: str, needs_snapshot: bool = False) -> None:
         super().__init__(message)
         self.needs_snapshot = needs_snapshot
-        """Whether fetching single records cannot repair the damage."""
+        """Whether fetching single records or items cannot repair the damage."""
+        self.record_id = b""
+        """The damaged record, if the error concerns a single one."""
 
 
 class StoreNewer(Newer, StoreUnusable):

@@ -23,6 +23,7 @@ from raftkv_node.backup.etcd_file import open_snapshot
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.backend import defragment
 from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.environment import Access
 from raftkv_node.store.backend.scrub import find_damage
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.errors import StoreDamaged
@@ -73,11 +74,13 @@ class Reference:
         self.results: dict[int, list[object]] = {}
         self.backups: dict[int, bytes] = {}
         self.records: dict[bytes, bytes] = {}
+        self.items: list[dict[bytes, dict[bytes, bytes]]] = []
         for _ in range(LAST_ROUND):
             with closing(Driver(path)) as driver:
                 driver.store.backend.store_checksums()
                 advance(driver)
                 self.results[driver.index] = [route(driver) for route in ROUTES]
+                self.items.append(driver.store.backend.checksums.items)
                 self.records.update(driver.store.backend.scan(b"", b"\xff", 10_000))
             self.files.append((path / "data.mdb").read_bytes())
             self.backups[driver.index] = backup(path, 0)
@@ -110,9 +113,14 @@ class Reference:
             self.use(driver)
             return "harmless"
         try:
-            with closing(Backend(path)) as backend:
+            with closing(Backend(path, readonly=True, access=Access.CACHE)) as backend:
                 find_damage(backend)
                 backend.supply({rid: self.records[rid] for rid in backend.damaged_ids()})
+                for tables in self.items:
+                    for table in list(backend.damaged_tables):
+                        backend.supply_items(table, tables[table])
+                if backend.damaged_tables:  # Their checksums are damaged.
+                    return "needs a snapshot"
                 defragment.rewrite(backend, path, Files())
         except StoreDamaged as error:
             assert error.needs_snapshot

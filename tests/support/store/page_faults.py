@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import mmap
+import os
 import random
 import re
 import struct
@@ -91,3 +92,14 @@ def replace_bytes(path: Path, old: bytes, new: bytes) -> int:
         for start, end in spans:
             data[start:end] = new
     return len(spans)
+
+
+def page_of(path: Path, content: bytes) -> int:
+    """Returns the page in use in which `content` starts."""
+    data = path.read_bytes()
+    return min({match.start() // PAGE_BYTES for match in re.finditer(re.escape(content), data)} & set(used_pages(data)))
+
+
+def zero_page(path: Path, page: int) -> None:
+    with path.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes(PAGE_BYTES), page * PAGE_BYTES)

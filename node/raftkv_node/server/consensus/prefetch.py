@@ -8,7 +8,8 @@ Otherwise apply pauses at that entry until the worker wakes the event loop. The 
 appends and reads. An entry gets at most two fetches, and the wait is limited. After that the entry is applied anyway,
 and the missing records are read on the event loop thread and counted. An error on the worker also ends the wait. The
 synchronous read then hits the same error, and the store fails closed. A damaged record is first awaited for the same
-limited time, because a peer usually supplies it.
+limited time, because a peer usually supplies it. If only responses or watches need the record, that wait ends as soon
+as no peer has it (D19).
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
 from raftkv_node.store.apply.prefetch import ReadSet, is_plain
+from raftkv_node.store.apply.value_dependencies import requires_damaged_value
 from raftkv_node.store.errors import CommandError, StoreDamaged
 from raftkv_node.store.store import Store
 
@@ -51,6 +53,7 @@ class _Plan:
     """The prefetch state of one entry: the records that it needs and those fetched so far."""
 
     __slots__ = (
+        "damaged_id",
         "examined",
         "fetching",
         "held_bytes",
@@ -76,6 +79,7 @@ class _Plan:
         self.fetching = False
         self.is_damaged = False
         """Whether the last fetch has found a damaged record."""
+        self.damaged_id = b""
         self.started = False
         """Whether a worker has started to read. The worker thread sets it."""
         self.waiting_since = 0.0
@@ -134,11 +138,19 @@ class Prefetcher:
             plan = self._plan(entry)
         if plan.needs is None:
             return True
-        if plan.fetching or (plan.is_damaged and self._store.backend.damaged_ids()):
+        if plan.fetching:
             return self._wait_expired(plan)
+        if plan.is_damaged and self._store.backend.database.damage.lacks(plan.damaged_id):
+            return self._is_dispensable(plan.damaged_id, plan.needs) or self._wait_expired(plan)
         if plan.rounds < (_MAX_DAMAGED_ROUNDS if plan.is_damaged else _MAX_ROUNDS):
             self._fetch(plan)
         return not plan.fetching
+
+    def _is_dispensable(self, damaged_id: bytes, needs: ReadSet) -> bool:
+        """Returns whether no peer has a damaged record, and the effect of the entry does not depend on it."""
+        if damaged_id not in self._store.backend.database.damage.unavailable:
+            return False
+        return not any(requires_damaged_value(self._store.mvcc, request) for request in needs.decoded or [])
 
     def take(self, entry: Entry) -> tuple[ReadSet | None, dict[bytes, bytes] | None]:
         """Removes the plan of an entry that is being applied, and returns its needs and prefetched records.
@@ -211,7 +223,8 @@ class Prefetcher:
             try:
                 found = store.read_records(ids)
             except Exception as error:
-                plan.is_damaged = isinstance(error, StoreDamaged)
+                if isinstance(error, StoreDamaged):
+                    plan.is_damaged, plan.damaged_id = True, error.record_id
                 found = {}  # apply then reads synchronously and hits the error where the store records the failure
             self._workers.done.append(lambda: self._fetched(plan, found))
 

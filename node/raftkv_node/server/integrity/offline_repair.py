@@ -28,13 +28,15 @@ from raftkv_node.server.integrity.records import (
     retry_seconds,
     snapshot_sources,
 )
-from raftkv_node.server.integrity.report import DISPUTED_COPIES, RESTORE, Report, name_revisions, no_copy
+from raftkv_node.server.integrity.report import DISPUTED_COPIES, RESTORE, Report, name_records, no_copy
 from raftkv_node.server.integrity.steps import SNAPSHOT, Runner, Steps
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.snapshots.receiver import FAULTS
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.database import Backend, map_bytes_for
 from raftkv_node.store.backend.defragment import rewrite
+from raftkv_node.store.backend.environment import Access
+from raftkv_node.store.backend.scrub import verify_again
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import StoreCorrupt, StoreError
 from raftkv_node.store.verify import verify_backend
@@ -50,11 +52,21 @@ def confirm_crash(config: NodeConfig, marker: DamageMarker | None) -> DamageMark
     """Verifies the backend after a crash (D24). Records and returns its damage, or None if it is intact."""
     if marker is not None and marker.has_crashed:  # The repair has crashed too.
         marker = marker._replace(needs_snapshot=True)
-    elif (verdict := verify_backend(config.data_dir / install.BACKEND)).problems:
+    elif (verdict := verify_backend(config.data_dir / install.BACKEND, Access.CACHE)).problems:
         marker = DamageMarker(verdict.problems[0], verdict.needs_snapshot)
     if marker is not None:
         marker = marker._replace(has_crashed=True)
         damage.write_marker(config.data_dir, marker)
+    return marker
+
+
+def review_crash(config: NodeConfig, marker: DamageMarker) -> DamageMarker | None:
+    """Verifies a backend that an earlier process could not read. Returns None and clears the marker if it is intact."""
+    with suppress(StoreError):
+        verdict = verify_backend(config.data_dir / install.BACKEND, Access.CACHE)
+        if verdict.has_checksums and not verdict.problems:
+            damage.remove_marker(config.data_dir)
+            return None
     return marker
 
 
@@ -93,21 +105,14 @@ class OfflineRepair:
         self._exchange = exchange
         self._report = report
         self._may_have_source = may_have_source
-        self.backend: Backend | None = None
-        """The damaged backend, if it can be opened. Peers may need its intact records."""
-        self._missing: list[bytes] = []
+        self._missing = "the database"
 
     def run(self, marker: DamageMarker) -> Steps[None]:
         """Returns once the backend is repaired. Raises `StoreCorrupt` if it never can be."""
         runner, history = self._runner, self._report.history
-        if not (marker.has_crashed and marker.needs_snapshot):
-            with suppress(StoreError):
-                quota_bytes = self._config.quota_backend_bytes
-                self.backend = yield from runner.work(partial(Backend, self._directory, quota_bytes=quota_bytes))
+        backend = None if marker.needs_snapshot else (yield from runner.work(self._open))
         if history.is_repeated(time.time()):
             yield from runner.sleep(REPEAT_PAUSE_SECONDS - abs(time.time() - history.latest[-1]))
-        # Without stored checksums, the list was computed from the damaged file.
-        backend = self.backend if self.backend and self.backend.has_checksums and not marker.needs_snapshot else None
         if backend is not None:
             yield from self._exchange.scan(backend)
         began = runner.now
@@ -123,7 +128,7 @@ class OfflineRepair:
                 continue
             if not self._may_have_source():
                 raise StoreCorrupt(
-                    f"{marker.reason}; no other member can supply {name_revisions(self._missing)}: "
+                    f"{marker.reason}; no other member can supply {self._missing}: "
                     f"replace this member or, if it is the only one, {RESTORE}"
                 )
             if runner.now - began >= BLOCKED_SECONDS:
@@ -133,13 +138,33 @@ class OfflineRepair:
             yield from runner.sleep(pause_seconds)
         yield from runner.work(self._report.repaired)
 
+    def _open(self) -> Backend | None:
+        """Returns the backend if it has intact stored checksums, which a fetched record or item must match."""
+        with suppress(StoreError):
+            backend = Backend(
+                self._directory,
+                quota_bytes=self._config.quota_backend_bytes,
+                readonly=True,
+                defer_scan=True,
+                access=Access.CACHE,
+            )
+            if backend.has_checksums:
+                return backend
+            backend.close(commit=False)
+        return None
+
     def _attempt(self, backend: Backend | None, waited_seconds: float) -> Steps[bool]:
         """Returns whether the backend was repaired."""
         states = yield from self._exchange.peer_states()
         if backend is not None and not needs_snapshot(backend):
             yield from self._exchange.fetch(backend)
-            self._missing = backend.damaged_ids()
-            if not self._missing:
+            yield from self._exchange.fetch_items(backend)
+            yield from self._runner.work(partial(verify_again, backend))
+            missing = [f"the table {table.decode()}" for table in backend.damaged_tables]
+            if ids := backend.damaged_ids():
+                missing.append(name_records(ids, backend.database.damage.names))
+            self._missing = " and ".join(missing) or self._missing
+            if not missing:
                 with suppress(StoreCorrupt):  # More damage was found.
                     yield from self._runner.work(partial(rewrite, backend, self._directory, Files()))
                     return True

@@ -1,7 +1,7 @@
 """Repairs damaged records while the member keeps voting and serving.
 
-The member fetches the records from its peers, which makes them readable again, and then defragments its backend to make
-them durable. If that cannot repair the damage, the member restarts in repair mode (`repair_mode.py`).
+The member takes the records from its memory or its peers, which makes them readable again. It then defragments its
+backend to make them durable. If only a peer's snapshot can help, the member restarts in repair mode (`repair_mode.py`).
 """
 
 from __future__ import annotations
@@ -23,16 +23,22 @@ from raftkv_node.server.integrity.records import (
     retry_seconds,
     snapshot_sources,
 )
-from raftkv_node.server.integrity.report import DISPUTED_COPIES, Report, no_copy
+from raftkv_node.server.integrity.report import DISPUTED_COPIES, Report, name_records, no_copy
 from raftkv_node.server.integrity.steps import Runner, Steps
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call
+from raftkv_node.store.backend.scrub import verify_again
 from raftkv_node.store.errors import EtcdError, StoreDamaged
+from raftkv_node.store.mvcc.damaged_keys import supply_from_memory
 
 PURGE_WAIT_SECONDS: Final = 5.0
 """Time for which a record that intact peers lack is awaited. They may lag, or this member may be about to purge it."""
 QUORUM_WAIT_SECONDS: Final = 300.0
 """Maximum time for which a restart is postponed because the other members would have no quorum."""
+DISCARD_RECORDS: Final = (
+    "overwrite or delete each key that cannot be read, and then compact the history. Do not restart this member "
+    "(docs/troubleshoot.md#a-member-is-damaged)"
+)
 
 Defragment = Callable[[Call, float], None]
 
@@ -75,6 +81,7 @@ class OnlineRepair:
             with suppress(OSError):  # A full disk must not keep the member from fetching the records.
                 yield from self._runner.work(partial(write_marker, self._member.config.data_dir, marker))
             while self._is_damaged():
+                yield from self._fetch()
                 yield from self._exchange.scan(self._store.backend)
                 yield from self._collect()
                 yield from self._rewrite()
@@ -85,14 +92,23 @@ class OnlineRepair:
         return self._store.backend.damage is not None
 
     def _lacks_data(self) -> bool:
-        return needs_snapshot(self._store.backend) or bool(self._store.backend.damaged_ids())
+        return bool(self._store.backend.damaged_ids())
+
+    def _fetch(self) -> Steps[None]:
+        """Tries every source (D29). The peers come first, because a search of the index takes longer."""
+        if self._lacks_data():
+            yield from self._exchange.fetch(self._store.backend)
+        if self._lacks_data():
+            yield from self._runner.work(partial(supply_from_memory, self._store.mvcc))
+            yield from self._runner.work(partial(verify_again, self._store.backend))
 
     def _collect(self) -> Steps[None]:
         """Returns once every damaged record is supplied or purged, or the leader's snapshot has replaced the file."""
         began = self._runner.now
         for pause_seconds in retry_seconds():
-            states = yield from self._exchange.peer_states()
-            yield from self._exchange.fetch(self._store.backend)
+            yield from self._fetch()
+            # Asked afterwards, because the fetch may have shown a peer that it has the same damage.
+            states = (yield from self._exchange.peer_states()) if self._lacks_data() else {}
             if not self._lacks_data():
                 return
             backend, waited_seconds = self._store.backend, self._runner.now - began
@@ -101,7 +117,8 @@ class OnlineRepair:
                 if self._exchange.is_blocked_by_dispute:
                     self._report.blocked(DISPUTED_COPIES)
                 elif waited_seconds >= BLOCKED_SECONDS or len(states) + 1 == len(self._member.configuration.ids):
-                    self._report.blocked(no_copy([] if needs_snapshot(backend) else backend.damaged_ids()))
+                    missing = name_records(backend.damaged_ids(), backend.database.damage.names)
+                    self._report.blocked(no_copy(missing, DISCARD_RECORDS))
             elif waited_seconds >= self._restart_after_seconds(states):
                 raise StoreDamaged(str(backend.damage))
             yield from self._runner.sleep(pause_seconds)
@@ -120,7 +137,7 @@ class OnlineRepair:
             call = _DefragmentCall()
             self._defragment(call, self._runner.now)
             while call.failure is None:
-                yield from self._exchange.fetch(self._store.backend)
+                yield from self._fetch()
                 yield from self._runner.sleep(self._member.config.heartbeat_interval / 1000)
             if call.failure and not self._lacks_data():
                 self._report.blocked(call.failure)

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import lmdb
@@ -16,6 +17,8 @@ from raftkv_node.server.integrity.steps import RECORDS, Runner, Steps
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.workers import ShuttingDown
 from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.page_reader import DataFile, PageReader
+from raftkv_node.store.backend.schema import ITEM_TABLES, REVISIONS_TABLE
 from raftkv_node.store.backend.scrub import scrub_step
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
@@ -23,6 +26,10 @@ from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, UNAVA
 MAX_REQUEST_IDS: Final = 1024
 RESPONSE_BYTES: Final = 1 << 20
 """A response ends with the record that reaches this size."""
+ITEM_OVERHEAD_BYTES: Final = 200
+"""The memory that an item needs beyond its key and value."""
+MAX_TABLE_BYTES: Final = 32 << 20
+"""A repair fetches at most this much of a table of items. Damage beyond it requires a snapshot."""
 MAX_SERVED_REQUESTS: Final = 16
 SCAN_STEPS_PER_JOB: Final = 8
 FIRST_RETRY_SECONDS: Final = 0.1
@@ -55,29 +62,29 @@ class RecordExchange:
         self._is_offline = is_offline
         self._serving = 0
 
-    def serve(
-        self, call: Call, request: RecordsRequest, backend: Backend | None, is_disputed: bool = False
-    ) -> Steps[None]:
-        """Responds with the intact records of `backend`, which is None if the file cannot be opened."""
-        ids = list(request.ids)
-        if len(ids) > MAX_REQUEST_IDS or any(len(rid) != len(record_id(0)) for rid in ids):
+    def serve(self, call: Call, request: RecordsRequest, source: Backend | Path, state: RecordsResponse) -> Steps[None]:
+        """Responds with `state` and the requested data. `source` is the data file if the backend is not loaded."""
+        has_valid_ids = len(request.ids) <= MAX_REQUEST_IDS and all(
+            len(rid) == len(record_id(0)) for rid in request.ids
+        )
+        if not has_valid_ids or request.table not in (b"", *ITEM_TABLES):
             return call.error(MALFORMED_REQUEST)
         if self._serving >= MAX_SERVED_REQUESTS:
             return call.error(TOO_MANY_REQUESTS)
-        response = RecordsResponse(offline=self._is_offline, disputed=is_disputed)
-        if backend is not None:
-            response.has_checksums, response.snapshot_index = backend.has_checksums, backend.committed_index
-        if backend is not None and ids:
+        if request.ids or request.table:
             self._serving += 1
             try:
-                found = yield from self._runner.work(partial(backend.read_intact, ids, RESPONSE_BYTES))
-            except lmdb.Error as error:
+                state.MergeFrom((yield from self._runner.work(partial(_read_requested, request, source))))
+            except (lmdb.Error, OSError) as error:
                 return call.error(EtcdError(UNAVAILABLE, f"raftkv: cannot read the records: {error}"))
             finally:
                 self._serving -= 1
-            response.records.extend(record or b"" for record in found)
-        response.damaged = self._is_offline or backend is None or backend.damage is not None
-        return call.ok(response.SerializeToString())
+        if isinstance(source, Backend):
+            state.has_checksums, state.snapshot_index = source.has_checksums, source.committed_index
+            state.damaged = source.damage is not None
+        else:
+            state.offline = state.damaged = True
+        return call.ok(state.SerializeToString())
 
     def peer_states(self) -> Steps[dict[int, RecordsResponse]]:
         """Returns whether each responding peer is damaged, offline or on another side of a dispute."""
@@ -89,6 +96,7 @@ class RecordExchange:
 
     def fetch(self, backend: Backend) -> Steps[None]:
         """Supplies the records that are known to be damaged, as far as any peer has them."""
+        damage, wanted = backend.database.damage, frozenset(backend.damaged_ids())
         for peer in self._peers():
             ids = backend.damaged_ids()
             while ids and not needs_snapshot(backend):
@@ -98,6 +106,26 @@ class RecordExchange:
                     break
                 backend.supply({rid: record for rid, record in zip(ids, response.records, strict=False) if record})
                 del ids[: len(response.records)]
+        damage.unavailable = wanted.intersection(backend.damaged_ids())
+
+    def fetch_items(self, backend: Backend) -> Steps[None]:
+        """Corrects the damaged tables of items, as far as any peer's copy allows."""
+        for peer in self._peers():
+            for table in list(backend.damaged_tables):
+                items = yield from self._fetch_table(peer, table)
+                yield from self._runner.work(partial(backend.supply_items, table, items))
+
+    def _fetch_table(self, peer: int, table: bytes) -> Steps[dict[bytes, bytes]]:
+        items: dict[bytes, bytes] = {}
+        request, size_bytes = RecordsRequest(table=table), 0
+        while size_bytes < MAX_TABLE_BYTES:
+            response = (yield from self._runner.ask([peer], RECORDS, request, RecordsResponse)).get(peer)
+            if response is None or not response.item_keys:
+                break
+            items.update(zip(response.item_keys, response.item_values, strict=False))
+            size_bytes += response.ByteSize() + ITEM_OVERHEAD_BYTES * len(response.item_keys)
+            request.start_key = response.item_keys[-1] + b"\0"
+        return items
 
     def scan(self, backend: Backend) -> Steps[None]:
         """Verifies the whole backend. Fetches each new finding at once, because clients may be waiting for it."""
@@ -122,6 +150,31 @@ class RecordExchange:
         return position
 
 
+def _read_requested(request: RecordsRequest, source: Backend | Path) -> RecordsResponse:
+    if isinstance(source, Path):
+        return _read_pages(request, PageReader(DataFile(source)))
+    if request.ids:  # This also shows the member whether it has the same damage.
+        return RecordsResponse(records=[one or b"" for one in source.read_intact(list(request.ids), RESPONSE_BYTES)])
+    database = source.database
+    with database.env.begin():
+        return _read_pages(request, database.page_reader())
+
+
+def _read_pages(request: RecordsRequest, pages: PageReader) -> RecordsResponse:
+    """Returns unverified data, so that a member with damaged checksums is a source too. The receiver verifies it."""
+    response, size_bytes = RecordsResponse(), 0
+    for rid in request.ids:
+        response.records.append(record := pages.get(REVISIONS_TABLE, rid) or b"")
+        if (size_bytes := size_bytes + len(record)) >= RESPONSE_BYTES:
+            return response
+    for key, value in pages.items(request.table, request.start_key):
+        response.item_keys.append(key)
+        response.item_values.append(value)
+        if (size_bytes := size_bytes + len(key) + len(value) + ITEM_OVERHEAD_BYTES) >= RESPONSE_BYTES:
+            break
+    return response
+
+
 def snapshot_sources(states: Mapping[int, RecordsResponse], min_index: int = 0) -> list[int]:
     """Returns the peers whose snapshot may replace this member's data."""
     intact = [peer for peer, state in states.items() if not (state.damaged or state.disputed)]
@@ -130,5 +183,5 @@ def snapshot_sources(states: Mapping[int, RecordsResponse], min_index: int = 0) 
 
 
 def needs_snapshot(backend: Backend) -> bool:
-    damage = backend.damage
-    return damage is not None and damage.needs_snapshot
+    """Returns whether too many records are missing to fetch them. An open backend has all other state in memory."""
+    return backend.database.damage.is_extensive and bool(backend.damaged_ids())

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from itertools import takewhile
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +14,8 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.encoding import main_of
 
 MAX_NAMED_RANGES: Final = 20
-RESTORE: Final = "restore a backup into a new cluster (docs/troubleshoot.md#a-member-is-damaged)"
+MAX_NAMED_KEYS: Final = 10
+RESTORE: Final = "run raftkv salvage or restore a backup into a new cluster (docs/troubleshoot.md#a-member-is-damaged)"
 DISPUTE_GUIDE: Final = "docs/troubleshoot.md#members-hold-different-data"
 DISPUTED_COPIES: Final = (
     f"the members with an intact copy are on another side of a dispute: choose the data to keep ({DISPUTE_GUIDE})"
@@ -38,9 +38,17 @@ def name_revisions(ids: Sequence[bytes]) -> str:
     return f"revision {text}" if text.isdigit() else f"revisions {text}"
 
 
-def no_copy(ids: Sequence[bytes]) -> str:
+def name_records(ids: Sequence[bytes], names: Mapping[bytes, str]) -> str:
+    """Returns the revisions of ordered record ids, followed by the keys that `names` has for them."""
+    keys = list(dict.fromkeys(names[rid] for rid in ids if rid in names))
+    if len(keys) > MAX_NAMED_KEYS:
+        keys[MAX_NAMED_KEYS:] = [f"and {len(keys) - MAX_NAMED_KEYS} more"]
+    return f"{name_revisions(ids)} ({', '.join(keys)})" if keys else name_revisions(ids)
+
+
+def no_copy(missing: str, remedy: str = RESTORE) -> str:
     """Returns the reason for a repair that has found no intact copy."""
-    return f"no reachable member has an intact copy of {name_revisions(ids)}: start all members, or else {RESTORE}"
+    return f"no reachable member has an intact copy of {missing}: start all members, or else {remedy}"
 
 
 class Report:
@@ -59,8 +67,8 @@ class Report:
         self._logger.error("the database is damaged, starting a repair", reason=reason)
 
     def blocked(self, reason: str) -> None:
-        # The text after the first digit may change with every attempt, for example an amount of free space.
-        if _before_numbers(reason) != _before_numbers(self.repair_error):
+        # Numbers may change with every attempt, for example an amount of free space.
+        if _without_numbers(reason) != _without_numbers(self.repair_error):
             self._logger.error("cannot repair the database yet", reason=reason)
         self.repair_error = reason
 
@@ -104,5 +112,5 @@ class Report:
         }
 
 
-def _before_numbers(text: str) -> str:
-    return "".join(takewhile(lambda character: not character.isdigit(), text))
+def _without_numbers(text: str) -> str:
+    return "".join(character for character in text if not character.isdigit())

@@ -19,6 +19,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.store.backend.environment import Access
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.backend.schema import DATA_FILE
 from raftkv_node.store.backend.scrub import CheckCancelled, check_structure, scrub_step
@@ -73,6 +74,8 @@ class Scrubber:
         self._is_working = False
         self._retry_at = 0.0
         self._step_started_at = 0.0
+        self.log_damage = ""
+        """The finding in the log. It is cleared when the segment verifies again or is released."""
         self.bytes_total = 0
         """Bytes verified since the process started."""
         try:
@@ -120,13 +123,17 @@ class Scrubber:
 
     def _advanced(self, progress: Progress) -> None:
         self._progress, self._is_working = progress, False
+        if self.log_damage:
+            self.log_damage = ""
+            self._logger.info("the damaged part of the log was released or verifies again")
         if progress.lsn is None:
             self._logger.info("finished a scrub", seconds=round(progress.completed_at - progress.started_at, 3))
 
     def _failed(self, error: Exception) -> None:
         """Retries the job later. A damaged segment may have been released by then."""
-        self._is_working, self._retry_at = False, time.monotonic() + RETRY_SECONDS
+        self._is_working, self._retry_at = False, time.monotonic() + min(RETRY_SECONDS, self._interval_seconds)
         if isinstance(error, Refused):
+            self.log_damage = error.finding
             self._on_damaged_log(error)
         else:
             self._logger.warn("cannot continue the scrub, retrying", reason=str(error))
@@ -150,7 +157,7 @@ class Scrubber:
 
     def _verify_backend(self, position: bytes) -> str | None:
         for _ in range(JOB_STEPS):
-            following, size_bytes = scrub_step(self._member.store.backend, position)
+            following, size_bytes = scrub_step(self._member.store.backend, position, Access.DEVICE)
             self._pause(size_bytes)
             if following is None or main_of(following) > self._progress.last_revision:
                 self._check_structure()

@@ -45,14 +45,29 @@ class Integrity:
         capable = {peer for peer, release in member.admission.runs.items() if release.level >= CHECKSUMS_LEVEL}
         return sorted(capable.intersection(member.configuration.ids) - {member.identity.member_id})
 
+    def _is_dependable(self) -> bool:
+        member = self._member
+        is_impaired = self._restart_risk() or member.raft.storage_stalled
+        return member.opened and bool(member.leader_id) and not is_impaired
+
+    def _restart_risk(self) -> str:
+        """Returns the reason why this member may be unable to start again, or an empty string."""
+        if self._scrubber.log_damage:
+            return f"its log is damaged: {self._scrubber.log_damage}"
+        return "" if self._member.store.backend.damage is None else "its database is damaged and not repaired yet"
+
     def _leave(self, log_damage: Refused) -> Steps[None]:
-        """Raises `log_damage`, which stops the member for good, if the undamaged members have a quorum without it."""
-        states = yield from self._exchange.peer_states()
-        intact, configuration = (
-            [peer for peer, state in states.items() if not state.damaged],
-            self._member.configuration,
-        )
-        if not configuration.joint and has_majority(configuration.voters, intact):
+        """Raises `log_damage`, which stops the member for good, if the others have a quorum without it (D30)."""
+        member, raft = self._member, self._member.raft
+        # Reading the damaged entry for a lagging member would stop this one, so that member gets a snapshot.
+        raft.entries_released(min(member.store.committed_index, raft.commit_index, raft.durable_index))
+        peers = self._peers()
+        for _ in range(2):  # The first responses are stale if another peer was slow.
+            asked_at = self._runner.now
+            states = yield from self._runner.ask(peers, RECORDS, peer_pb2.RecordsRequest(), peer_pb2.RecordsResponse)
+            peers = [peer for peer, state in states.items() if state.dependable]
+        is_recent = self._runner.now - asked_at <= member.config.election_timeout / 1000
+        if is_recent and not member.configuration.joint and has_majority(member.configuration.voters, peers):
             raise log_damage
         self._logger.error(
             "the log is damaged, but the cluster needs this member for its quorum",
@@ -62,6 +77,7 @@ class Integrity:
 
     def tick(self, now: float) -> None:
         """Raises `StoreDamaged` if the member must restart in repair mode."""
+        self._member.store.backend.has_online_repair = True  # A snapshot may have replaced the backend.
         self._scrubber.tick(now)
         self._runner.tick(now)
         self._disputes.tick()
@@ -76,11 +92,10 @@ class Integrity:
                 call.error(PERMISSION)
             elif call.method == RECORDS:
                 request = peer_pb2.RecordsRequest.FromString(message)
-                self._runner.start(
-                    self._exchange.serve(
-                        call, request, self._member.store.backend, not self._digests.may_supply(sender)
-                    )
+                state = peer_pb2.RecordsResponse(
+                    disputed=not self._digests.may_supply(sender), dependable=self._is_dependable()
                 )
+                self._runner.start(self._exchange.serve(call, request, self._member.store.backend, state))
             elif call.method == DIGEST:
                 self._runner.start(self._digests.serve(call, peer_pb2.DigestRequest.FromString(message)))
             elif call.method == DISPUTE:
@@ -99,6 +114,7 @@ class Integrity:
         state.scrubbed_unix_seconds, state.scrub_overdue = int(self._scrubber.completed_at), self._scrubber.is_overdue
         if (dispute := self._disputes.describe()) is not None:
             state.dispute.CopyFrom(dispute)
+        state.cannot_restart = self._restart_risk()
         return state
 
     def metric_values(self) -> Values:

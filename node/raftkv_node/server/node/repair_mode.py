@@ -25,7 +25,7 @@ from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.dispute import REPLACE_FILE, StoredDispute
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity.dispute_exchange import DISPUTES_LEVEL, DisputeExchange
-from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash
+from raftkv_node.server.integrity.offline_repair import OfflineRepair, confirm_crash, review_crash
 from raftkv_node.server.integrity.records import RecordExchange
 from raftkv_node.server.integrity.report import Report
 from raftkv_node.server.integrity.steps import CHECKSUMS_LEVEL, RECORDS, Runner, Steps
@@ -48,6 +48,8 @@ from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.server.services.auth_gate import AUTHORIZATION
 from raftkv_node.server.services.probes import render_metrics
 from raftkv_node.server.transport.certificates import Certificates
+from raftkv_node.store.backend.install import BACKEND
+from raftkv_node.store.backend.schema import DATA_FILE
 from raftkv_node.store.errors import MALFORMED_REQUEST, UNAVAILABLE, EtcdError
 
 POLL_SECONDS: Final = 0.05
@@ -133,6 +135,8 @@ class RepairMode:
         if damage.has_crashed(data_dir):
             self._logger.warn("verifying the database after a crash", crash=damage.describe_crash(data_dir))
             marker = yield from self._runner.work(partial(confirm_crash, self._config, marker))
+        elif marker is not None and marker.has_crashed and marker.needs_snapshot:
+            marker = yield from self._runner.work(partial(review_crash, self._config, marker))
         damage.record_crashes(data_dir)
         if marker is not None:
             if self._peers.known:  # The only member finishes or fails without waiting, and reports that instead.
@@ -177,7 +181,8 @@ class RepairMode:
                 continue
             try:
                 wanted = peer_pb2.RecordsRequest.FromString(request.message)
-                self._runner.start(self._exchange.serve(call, wanted, self._repair.backend))
+                file = self._config.data_dir / BACKEND / DATA_FILE
+                self._runner.start(self._exchange.serve(call, wanted, file, peer_pb2.RecordsResponse()))
             except DecodeError:
                 call.error(MALFORMED_REQUEST)
 

@@ -8,10 +8,20 @@ from contextlib import contextmanager
 
 from google.protobuf.message import DecodeError
 
-from raftkv_node.store.errors import INTERNAL, UNAVAILABLE, EtcdError, StoreDamaged
+from raftkv_node.store.errors import DATA_LOSS, INTERNAL, UNAVAILABLE, EtcdError, StoreDamaged
 
 INTERNAL_FAULT = EtcdError(INTERNAL, "raftkv: internal error while handling this request; see the member's log")
 DAMAGED = EtcdError(UNAVAILABLE, "raftkv: this member is repairing its damaged database; retry or use another member")
+REQUIRES_DAMAGED_VALUE = EtcdError(
+    UNAVAILABLE,
+    "raftkv: the write was refused because it compares or keeps a value that is damaged on this member; retry after "
+    "the repair, or overwrite the key",
+)
+APPLIED_BUT_DAMAGED = EtcdError(
+    DATA_LOSS,
+    "raftkv: the request was applied, but its response needs a value that is damaged on this member; read the keys "
+    "instead of repeating the request",
+)
 REQUEST_FAULTS = (ArithmeticError, AttributeError, DecodeError, LookupError, TypeError, ValueError, StoreDamaged)
 """Exception types that indicate a bug in the handling of one request. Before a write is proposed, such a bug affects
 only its caller. It must not stop the node, because the client would retry the request on every other member. A broken

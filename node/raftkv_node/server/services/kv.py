@@ -25,6 +25,7 @@ from raftkv_node.server.fairness.scheduler import Scheduler
 from raftkv_node.server.fairness.write_cost import deletion_cost, revocation_cost, txn_cost
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.services.damage_gate import without_damaged_values
 from raftkv_node.server.services.reads import Read, ReadService
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
@@ -101,6 +102,8 @@ class KVService:
     def _write(self, kind: int, admitted: Admitted, calls: Calls, extra_costs: dict[int, int] | None = None) -> None:
         """Passes valid writes to `FairWrites`, unless the member is overloaded or they exceed the database quota."""
         now, user = calls.received_at, calls.user
+        if self._member.store.backend.damage is not None:
+            admitted = without_damaged_values(kind, admitted, self._member.store.mvcc)
         self._answers.errors(admitted.errors)
         if self._member.overloaded:
             self._scheduler.clients.count_rejected(user, FAIR_SHARE, len(admitted.call_ids))

@@ -24,7 +24,7 @@ from raftkv_node.server.fairness.clients import MEMORY, Client
 from raftkv_node.server.fairness.jobs import CLIENT_THREADS, ClientJobs
 from raftkv_node.server.fairness.queues import FairQueue, Waiting
 from raftkv_node.server.fairness.unread import UnreadResponses
-from raftkv_node.server.runtime.faults import read_guard
+from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, read_guard
 from raftkv_node.server.runtime.memory_limit import MemoryBudget, resident_bytes
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
@@ -203,6 +203,8 @@ class WorkerReads:
     def _fail(self, read: _Read, error: EtcdError) -> None:
         if read.request is not None:
             error = TOO_MANY_REQUESTS if error is TIMEOUT else error
+        elif error is DAMAGED:
+            error = APPLIED_BUT_DAMAGED
         elif error is not APPLIED_BUT_EXCEEDS_MEMORY:
             error = TIMEOUT  # The error must not suggest that the write was rejected.
         self._close(read)

@@ -33,7 +33,6 @@ from raftkv_node.store.errors import (
     RESOURCE_EXHAUSTED,
     UNAVAILABLE,
     EtcdError,
-    StoreDamaged,
 )
 from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
@@ -348,11 +347,9 @@ class Watches(ClientStreams[WatchStream]):
             self._finish_catch_up(job)
 
     def _finish_catch_up(self, job: ResyncJob) -> None:
-        """Delivers a job's events. If it has met a damaged record, its clients must resume their watches instead."""
+        """Delivers a job's events. Clients that need a damaged record must resume their watches instead."""
         self.hub.finish_resync(job)
-        if not isinstance(job.failed, StoreDamaged):
-            return
-        for stream in dict.fromkeys(cast(Watcher, spec.watcher).stream for spec in job.specs):
+        for stream in dict.fromkeys(cast(Watcher, spec.watcher).stream for spec in job.blocked_by_damage()):
             if stream in self._listeners:
                 self._listener_responses.append((stream, b""))
             elif stream in self._calls:

@@ -144,7 +144,7 @@ def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Messa
                 needs.keys.append(payload[2:end])
             return None
         put = rpc_pb2.PutRequest.FromString(payload)
-        if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value or put.ignore_lease:
+        if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value:
             needs.keys.append(put.key)
         return put
     if kind == commands.DELETE_RANGE:
@@ -263,6 +263,7 @@ def _add_txn(txn: rpc_pb2.TxnRequest, needs: ReadSet, cold: _UncachedIds, mvcc: 
             index_only = False  # It reads no records, but predicting it would visit every key.
         elif compare.target not in INDEX_TARGETS:
             index_only = False
+        if compare.target == _Compare.VALUE:
             cold.span(compare.key, interval_end(compare.range_end, compare.key))
     succeeds = index_only and all(compare_holds(compare, view) for compare in txn.compare)
     if succeeds or not index_only:
@@ -282,7 +283,7 @@ def _add_op(op: rpc_pb2.RequestOp, needs: ReadSet, cold: _UncachedIds, mvcc: Mvc
     kind = op.WhichOneof("request")
     if kind == "request_put":
         put = op.request_put
-        if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value or put.ignore_lease:
+        if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value:
             cold.key(put.key)
     elif kind == "request_delete_range":
         _add_delete(op.request_delete_range, needs, cold, mvcc)

@@ -61,6 +61,7 @@ from raftkv_node.store.errors import (
     MALFORMED_REQUEST,
     CommandError,
     EtcdError,
+    StoreDamaged,
     StoreError,
 )
 from raftkv_node.store.lease.apply import apply_lease
@@ -429,6 +430,11 @@ class StateMachine:
                 result = error
             except DecodeError:
                 result = MALFORMED_REQUEST
+            except StoreDamaged:
+                if cas is None:
+                    raise
+                self.txns_total -= 1  # Its comparison has failed, and the general path defers its read (D19).
+                result = self._apply_command(kind, payload, request, want_results)
             if result is None:
                 return i + 1
             guarded = self.follows or len(self.alarms.raised) > 0

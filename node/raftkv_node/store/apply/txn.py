@@ -7,7 +7,8 @@ Evaluation follows etcd's order, and every step is identical on all members:
 3. The operations are applied. After step 2 they cannot fail partway.
 
 Range results are computed only on a member with a waiting client, because they never affect what is written.
-Large ones are left to a worker (`deferred`). The generators in this module yield to pause (`budget`).
+Large ones are left to a worker (`deferred`). So are those with a damaged record, which must fail only the response
+(D19). The generators in this module yield to pause (`budget`).
 """
 
 from __future__ import annotations
@@ -27,7 +28,14 @@ from raftkv_node.store.apply.deferred import (
 )
 from raftkv_node.store.budget import Budget
 from raftkv_node.store.encoding import field, inner_header, parse_record, varint
-from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, StoreError
+from raftkv_node.store.errors import (
+    COMPACTED,
+    FUTURE_REVISION,
+    KEY_NOT_FOUND,
+    LEASE_NOT_FOUND,
+    StoreDamaged,
+    StoreError,
+)
 from raftkv_node.store.mvcc.cursor import View, read_range
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.ranges import interval_end
@@ -48,7 +56,7 @@ def choose_path(request: rpc_pb2.TxnRequest, mvcc: Mvcc, view: View, budget: Bud
     """Evaluates the comparisons of a transaction and of the nested transactions on its path, on the apply thread."""
     succeeded = True
     for compare in request.compare:
-        if compare.range_end:
+        if compare.range_end or (compare.target not in INDEX_TARGETS and compare.target != rpc_pb2.Compare.VALUE):
             succeeded = yield from range_compare_holds(compare, mvcc, budget)
         else:
             succeeded = compare_holds(compare, view)
@@ -113,16 +121,14 @@ def check_revisions(revisions: Iterable[int], revision: int, compacted: int) -> 
 def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest, budget: Budget) -> None:
     """Writes one validated put in the open revision."""
     value, lease = put.value, put.lease
-    if put.ignore_value or put.ignore_lease:
+    if put.ignore_lease:
+        lease = mvcc.leases.lease_of.get(put.key, 0)
+    if put.ignore_value:
         current = mvcc.newest(put.key)
         if current is None:
-            raise StoreError("internal error: the key of an ignore_value or ignore_lease put vanished after validation")
+            raise StoreError("internal error: the key of an ignore_value put vanished after validation")
         budget.count_read(len(current))
-        kv = parse_record(current)
-        if put.ignore_value:
-            value = kv.value
-        if put.ignore_lease:
-            lease = kv.lease
+        value = parse_record(current).value
     mvcc.put(put.key, value, lease)
 
 
@@ -130,11 +136,23 @@ def previous_field(put: rpc_pb2.PutRequest, mvcc: Mvcc, budget: Budget) -> Part:
     """Returns the field `prev_kv` of a PutResponse, which is empty for a new key. Call it before the put."""
     if budget.must_pause is not None and budget.response_bytes >= MAX_INLINE_BYTES:
         return DeferredRange(put, b"", mvcc)
-    prev = mvcc.newest(put.key)
+    try:
+        prev = mvcc.newest(put.key)
+    except StoreDamaged:
+        return DeferredRange(put, b"", mvcc)
     if prev is None:
         return b""
     budget.count_response(len(prev))
     return field(b"\x12", prev)
+
+
+def _current_records(mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest) -> list[bytes]:
+    index = mvcc.index
+    if not delete.range_end:
+        entry = index.entries.get(delete.key)
+        return [mvcc.record_of(entry)] if entry is not None and entry.version else []
+    keys = index.live.slice(delete.key, interval_end(delete.range_end, delete.key))
+    return [mvcc.record_of(index.entries[key]) for key in keys]
 
 
 def delete_in_revision(
@@ -144,19 +162,19 @@ def delete_in_revision(
     mvcc.delete_ranges_total += 1
     index, first_sub, start = mvcc.index, mvcc.sub, delete.key
     deferred = DeferredRange(delete, b"", mvcc) if want_prev and must_defer(delete, mvcc, budget) else None
-    reads_prev = want_prev and deferred is None
+    end = interval_end(delete.range_end, start)
     records: list[bytes] = []
+    if want_prev and deferred is None:
+        try:
+            records = _current_records(mvcc, delete)
+        except StoreDamaged:
+            deferred = DeferredRange(delete, b"", mvcc)
     if delete.range_end:
-        end = interval_end(delete.range_end, start)
         while keys := index.live.slice(start, end, budget.slice_keys):
-            if reads_prev:
-                records += [mvcc.record_of(index.entries[key]) for key in keys]
             mvcc.delete_run(keys)
             if budget.spend(len(keys)):
                 yield None
     elif (entry := index.entries.get(start)) is not None and entry.version:
-        if reads_prev:
-            records.append(mvcc.record_of(entry))
         mvcc.delete(start)
     deleted = mvcc.sub - first_sub
     response = b"\x10" + varint(deleted) if deleted else b""
@@ -212,7 +230,10 @@ def apply_path(
 def _read_or_defer(request: rpc_pb2.RangeRequest, mvcc: Mvcc, view: View, budget: Budget) -> Part:
     if must_defer(request, mvcc, budget):
         return DeferredRange(request, inner_header(view.read_revision), mvcc)
-    response = range_in_path(request, view)
+    try:
+        response = range_in_path(request, view)
+    except StoreDamaged:
+        return DeferredRange(request, inner_header(view.read_revision), mvcc)
     budget.count_response(len(response))
     if request.range_end:
         budget.spent_keys += MAX_INLINE_KEYS

@@ -61,26 +61,27 @@ class Checksums:
 
     def __init__(self) -> None:
         self.records = ChecksumList()
-        self.meta: dict[bytes, bytes] = {}
-        """The contents of the `meta` table."""
-        self._items: dict[bytes, dict[bytes, int]] = {name: {} for name in ITEM_TABLES}
-        self._sums = dict.fromkeys(ITEM_TABLES, 0)
+        self.items: dict[bytes, dict[bytes, bytes]] = {name: {} for name in ITEM_TABLES}
+        """The contents of each table of items. A repair writes them to the new file (D29)."""
+        self.meta = self.items[META_TABLE]
+        self.sums = dict.fromkeys(ITEM_TABLES, 0)
 
     def update(self, table: bytes, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Applies changes to a table of items. A value of None deletes the key."""
-        items, total = self._items[table], self._sums[table]
+        items, total = self.items[table], self.sums[table]
         for key, value in changes:
-            total -= items.pop(key, 0)
-            if value is not None:
-                items[key] = added = item_sum(table, key, value)
-                total += added
-                if table == META_TABLE:  # Its keys are never deleted.
-                    self.meta[key] = value
-        self._sums[table] = total & MASK64
+            if (old := items.get(key)) is not None:
+                total -= item_sum(table, key, old)
+            if value is None:
+                items.pop(key, None)
+            else:
+                items[key] = value
+                total += item_sum(table, key, value)
+        self.sums[table] = total & MASK64
 
     def root(self) -> bytes:
         """Returns the encoded root."""
-        return ROOT.pack(self.meta.get(VERSION_KEY, b""), self.records.sum, *self._sums.values())
+        return ROOT.pack(self.meta.get(VERSION_KEY, b""), self.records.sum, *self.sums.values())
 
     def store_blocks(self, txn: lmdb.Transaction[bytes], table: lmdb._Database, start: bytes) -> bytes | None:
         """Makes the stored blocks equal to the list, for one step from `start`. Returns the next start, or None."""
@@ -106,7 +107,7 @@ class Checksums:
         if meta.get(CONFIGURATION_KEY, b"").startswith(bytes(8)):
             local.add(CONFIGURATION_KEY)  # Only a backend from a snapshot stores the initial configuration.
         items = sum(item_sum(META_TABLE, key, value) for key, value in meta.items() if value and key not in local)
-        items += sum(total for table, total in self._sums.items() if table != META_TABLE)
+        items += sum(total for table, total in self.sums.items() if table != META_TABLE)
         _, compact_revision = REVISIONS.unpack(meta[REVISION_KEY])
         history = self.records.sum_from(record_id(compact_revision + 1))
         compacted = (self.records.sum - history) & MASK64 if purged_revision == compact_revision else None

@@ -47,6 +47,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -58,6 +59,8 @@ from raftkv_node.store.backend.checksums import FIRST_ID, Checksums, Digest, wri
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.damage import DAMAGE_ERRORS
 from raftkv_node.store.backend.environment import (
+    MAX_UNCHECKED_BYTES,
+    Access,
     Commit,
     Database,
     Pairs,
@@ -66,6 +69,7 @@ from raftkv_node.store.backend.environment import (
     read_error,
     structure_problems,
 )
+from raftkv_node.store.backend.item_repair import find_corrections
 from raftkv_node.store.backend.pacing import Pacer
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, PrefixUsage
 from raftkv_node.store.backend.schema import (
@@ -138,6 +142,34 @@ def map_bytes_for(directory: Path, quota_bytes: int) -> int:
     return max(2 * quota_bytes, file_bytes(directory / DATA_FILE)) + headroom_bytes
 
 
+def _read_unverified(
+    database: Database, chunks: Chunks, rids: list[bytes], limit_bytes: int, access: Access
+) -> list[bytes | None]:
+    """Returns the queued or stored bytes for `rids`, up to the record that reaches `limit_bytes`."""
+    first_queued = record_id(chunks[0].first) if chunks else AFTER_LAST_ID
+    found: list[bytes | None] = []
+    remaining_bytes, is_mapped = limit_bytes, access is Access.MAPPED and not database.damage.defects
+    try:
+        with database.env.begin(db=database.tables.get(REVISIONS_TABLE), buffers=True) as txn:
+            get = txn.get if is_mapped else partial(database.page_reader(access).get, REVISIONS_TABLE)
+            for rid in rids:
+                record = get(rid) if rid < first_queued else find(chunks, rid) or get(rid)
+                if isinstance(record, memoryview):
+                    is_small = len(record) <= MAX_UNCHECKED_BYTES
+                    record = record.tobytes() if is_small else database.page_reader().get(REVISIONS_TABLE, rid)
+                found.append(record)
+                if record and (remaining_bytes := remaining_bytes - len(record)) <= 0:
+                    break
+    except DAMAGE_ERRORS as error:
+        database.damage.found_defect(error)
+        return _read_unverified(database, chunks, rids, limit_bytes, Access.CACHE) if is_mapped else [None] * len(rids)
+    return found
+
+
+class _CommitBlocked(Exception):
+    """Damage has prevented a commit before it changed anything."""
+
+
 class _DigestRequest(NamedTuple):
     applied_index: int
     purged_revision: int | None
@@ -175,6 +207,7 @@ class Backend:
         listed: MonitoredPrefixes | None = None,
         readonly: bool = False,
         defer_scan: bool = False,
+        access: Access = Access.MAPPED,
     ) -> None:
         """Opens or creates the environment in the directory `path`. Call `start` after recovery has read it.
 
@@ -184,6 +217,8 @@ class Backend:
 
         A file without stored checksums is scanned to compute them. With `defer_scan`, `all_records` does that instead,
         and the caller must call it before it reads or writes records.
+
+        Any other `access` than the default opens the file for a verification or a repair. See `damaged_tables`.
         """
         self.path = path
         self.quota_bytes = UNLIMITED_QUOTA_BYTES if quota_bytes < 0 else quota_bytes or DEFAULT_QUOTA_BYTES
@@ -223,6 +258,11 @@ class Backend:
         self.checksums = Checksums()
         self.has_checksums = False
         """Whether the checksums are stored in the file. Otherwise they cover only damage since it was opened."""
+        self.access = access
+        self.damaged_tables: dict[bytes, int] = {}
+        """The tables of items that were loaded despite their damage, each with the sum that it must have."""
+        self.has_online_repair = False
+        """Whether commits that damage prevents may wait for a new file (D28). Otherwise they fail."""
         self._is_listed = False
         self._wants_checksums = False
         self._migrated_to = FIRST_ID
@@ -277,10 +317,16 @@ class Backend:
 
     def _load_checksums(self) -> None:
         checksums = self.checksums
-        with Commit(self.database) as commit:
+        with Commit(self.database, self.access) as commit:
             self.version, self.has_checksums = commit.version, commit.has_checksums
             for name in ITEM_TABLES:
-                checksums.update(name, commit.read(name))
+                if self.access is Access.MAPPED or not self.has_checksums:
+                    checksums.update(name, commit.read(name))
+                    continue
+                checksums.update(name, commit.unverified(name))
+                if checksums.sums[name] != commit.sums[name]:
+                    self.damaged_tables[name] = commit.sums[name]
+                    self.database.damage.found(f"the table {name.decode()} fails its checksum")
             if self.has_checksums:
                 try:
                     commit.verify_list(into=checksums.records)
@@ -291,7 +337,8 @@ class Backend:
                 self._finish_loading(commit)
 
     def _finish_loading(self, commit: Commit) -> None:
-        self.database.expect(commit.txn_id, self.checksums.root())
+        if not self.damaged_tables:
+            self.database.expect(commit.txn_id, self.checksums.root())
         self.database.last_txn_id, self._is_listed = commit.txn_id, True
 
     def _initialize(self, readonly: bool) -> None:
@@ -408,7 +455,22 @@ class Backend:
 
     def damaged_ids(self) -> list[bytes]:
         """Returns the ids of the records that are known to be damaged, and were neither supplied nor purged since."""
-        return [rid for rid in self.database.damage.ids() if rid in self.checksums.records]
+        ids = self.database.damage.ids(self.checksums.records)
+        if ids and self.awaits_rewrite:  # The purge cannot be committed before the repair.
+            return sorted(set(ids).difference(*(chunk.deletes for chunk in self._chunks)))
+        return ids
+
+    @property
+    def awaits_rewrite(self) -> bool:
+        """Whether nothing is committed until a defragmentation has replaced the file (D28)."""
+        return self.has_online_repair and self.database.damage.blocks_commits
+
+    def supply_items(self, table: bytes, items: Mapping[bytes, bytes]) -> None:
+        """Corrects one of `damaged_tables` with a peer's items, if the result matches this member's checksum."""
+        corrections = find_corrections(table, self.checksums.items[table], items, self.damaged_tables[table])
+        if corrections is not None:
+            self.checksums.update(table, corrections.items())
+            del self.damaged_tables[table]
 
     def supply(self, records: Mapping[bytes, bytes]) -> int:
         """Accepts the copies of damaged records that match this member's checksums (D23), and returns their number.
@@ -428,9 +490,19 @@ class Backend:
         """Reads records like `read_some`, but returns None for a record that does not exist."""
         return self._read(rids, limit_bytes, True)
 
-    def read_intact(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes | None]:
-        """Reads records like `read_many`, but also returns None for a damaged record."""
-        return self._read(rids, limit_bytes, False)
+    def read_intact(
+        self, rids: list[bytes], limit_bytes: int = sys.maxsize, access: Access = Access.CACHE
+    ) -> list[bytes | None]:
+        """Reads records like `read_many`, but also returns None for a damaged record. It cannot crash."""
+        return self._read(rids, limit_bytes, False, access)
+
+    def each_intact(self, rids: Sequence[bytes]) -> Pairs:
+        """Yields the ids and records of those `rids` that verify, with bounded memory."""
+        at = 0
+        while piece := list(rids[at : at + SLICE_RECORDS]):
+            records = self.read_intact(piece, SLICE_BYTES)
+            yield from ((rid, record) for rid, record in zip(piece, records, strict=False) if record)
+            at += len(records)
 
     def read_some(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes]:
         """Reads records in order until their total size reaches `limit_bytes`, but at least one.
@@ -443,39 +515,33 @@ class Backend:
         return found  # type: ignore[return-value]  # checked above to be bytes
 
     def _read(
-        self, rids: list[bytes], limit_bytes: int, must_be_intact: bool, is_retry: bool = False
+        self,
+        rids: list[bytes],
+        limit_bytes: int,
+        must_be_intact: bool,
+        access: Access = Access.MAPPED,
+        is_retry: bool = False,
     ) -> list[bytes | None]:
         chunks = self._chunks
-        first_queued = record_id(chunks[0].first) if chunks else AFTER_LAST_ID
         database, listed = self.database, self.checksums.records
-        found: list[bytes | None] = []
-        remaining = rids
-        while remaining:
-            try:
-                with database.env.begin(db=database.revisions) as txn:
-                    get = txn.get
-                    for rid in remaining:
-                        record = get(rid) if rid < first_queued else find(chunks, rid) or get(rid)
-                        found.append(record)
-                        if record and (limit_bytes := limit_bytes - len(record)) <= 0:
-                            break
-                break
-            except DAMAGE_ERRORS:  # The transaction is unusable after the error.
-                found.append(None)
-                remaining = rids[len(found) :]
-        damage = database.damage
+        found = _read_unverified(
+            database, chunks, rids, limit_bytes, self.access if access is Access.MAPPED else access
+        )
+        damage, omitted = database.damage, database.omitted
         del database  # A traceback that refers to it would keep the repair from releasing the file.
         for i in listed.mismatches(rids, found):
-            rid = rids[i]
+            rid, stored = rids[i], found[i]
             found[i] = find(chunks, rid) or damage.supplied.get(rid)
-            if found[i] is not None or rid not in listed:
+            if found[i] is not None or rid not in listed or rid in omitted:
                 continue
-            if not is_retry:  # The record may have been queued and listed only after this read began.
-                found[i] = self._read([rid], sys.maxsize, must_be_intact, is_retry=True)[0]
-            elif must_be_intact:
-                raise damage.found_record(rid)
-            else:
-                damage.found_record(rid)
+            if is_retry and must_be_intact:
+                raise damage.found_record(rid, stored)
+            if is_retry:
+                damage.found_record(rid, stored)
+            elif must_be_intact or not damage.lacks(rid):
+                # The record may have been queued and listed only after this read began.
+                again = Access.CACHE if access is Access.MAPPED else access
+                found[i] = self._read([rid], sys.maxsize, must_be_intact, again, is_retry=True)[0]
         return found
 
     def scan(self, start: bytes, end: bytes, limit: int, limit_bytes: int = sys.maxsize) -> list[tuple[bytes, bytes]]:
@@ -649,12 +715,15 @@ class Backend:
             size += chunk.record_bytes
         while taken and taken[-1].continued:  # The rest of this entry cannot be committed yet.
             size -= taken.pop().record_bytes
-        if not (taken or self._is_migrating) or self.failure is not None:
+        if not (taken or self._is_migrating) or self.failure is not None or self.awaits_rewrite:
             return False
         started = time.monotonic()
         try:
             paused_seconds = self._write(taken)
             self._measure(self._committed_bytes + size)
+        except _CommitBlocked:
+            self.failure = None if self.has_online_repair else self.damage
+            return False
         except Exception as error:
             self.failure = self._commit_failure(error)
             return False
@@ -717,6 +786,8 @@ class Backend:
     def _write(self, chunks: Chunks) -> float:
         """Writes `chunks` in one synced transaction. Returns the seconds spent pausing between slices."""
         database, checksums = self.database, self.checksums
+        if not database.may_commit():
+            raise _CommitBlocked
         with self.env.begin(write=True) as txn:
             self._check_last_commit(txn)
             cursor = txn.cursor(self.revisions)
@@ -744,10 +815,11 @@ class Backend:
         return paused_seconds
 
     def _check_last_commit(self, txn: lmdb.Transaction) -> None:
-        """Raises `StoreDamaged` if a stale page makes `txn` build on another commit than the last one (D20)."""
+        """Raises `_CommitBlocked` if a stale page makes `txn` build on another commit than the last one (D20)."""
         applied = txn.get(APPLIED_KEY, db=self.meta)
         if txn.id() <= self.database.last_txn_id or applied != self.checksums.meta.get(APPLIED_KEY):
-            raise self.database.damage.found("it no longer holds the last commit")
+            self.database.damage.block_commits("it no longer holds the last commit")
+            raise _CommitBlocked
 
     def _write_items(self, txn: lmdb.Transaction, name: bytes, changes: Changes) -> None:
         self.checksums.update(name, changes.items())
@@ -807,15 +879,19 @@ class Backend:
         return {b"meta": meta, b"members": members, b"leases": leases, b"accounts": accounts}
 
     def _delete(self, txn: lmdb.Transaction[bytes], rids: Sequence[bytes]) -> None:
-        listed, table = self.checksums.records, self.revisions
-        if self.prefix_usage is not None:
+        listed, table, damage = self.checksums.records, self.revisions, self.database.damage
+        if self.prefix_usage is not None and damage.defects:
+            self.prefix_usage.dropped(self.each_intact(rids))
+        elif self.prefix_usage is not None:
             stored = ((rid, txn.get(rid, db=table)) for rid in rids)
             self.prefix_usage.dropped(
                 (rid, data) for rid, data in stored if data and not listed.mismatches([rid], [data])
             )
         for rid in rids:
-            if not txn.delete(rid, db=table) and rid in listed:
-                self.database.damage.found(f"a record of revision {main_of(rid)} cannot be found to delete it")
+            if damage.defects:  # The repair copies only the listed records (D28).
+                break
+            if not txn.delete(rid, db=table) and rid in listed and rid not in self.database.omitted:
+                damage.found_defect(f"a record of revision {main_of(rid)} cannot be found to delete it")
         listed.remove(rids)
 
     def pause(self, worked_seconds: float) -> float:

@@ -13,7 +13,8 @@ Reads never wait for a step. Applying entries waits only if the buffer of uncomm
    is truncated piece by piece. Freeing gigabytes at once would stall the file system's journal, and with it the log.
 
 The copy holds exactly the records of the checksum list, and is verified before the switch (D19). A defragmentation
-therefore repairs a damaged file once peers have supplied its damaged records (`Backend.supply`).
+therefore repairs a damaged file once its damaged records are supplied (`Backend.supply`). The items of a damaged file
+are written from memory.
 
 An error before the switch abandons the copy, and the member continues. An error during the switch fails the backend,
 because it is then unknown which file a restart finds (D15).
@@ -40,14 +41,16 @@ import lmdb
 
 from raftkv_node.adr.files import Files, SyncFailed, sync_file
 from raftkv_node.store.backend.database import SLICE_BYTES, SLICE_RECORDS, Backend, Changes, Chunks, write_table
-from raftkv_node.store.backend.environment import Commit, Database
+from raftkv_node.store.backend.environment import Access, Commit, Database
 from raftkv_node.store.backend.schema import (
     AFTER_LAST_ID,
     CHECKSUMS_TABLE,
     DATA_FILE,
+    ITEM_TABLES,
     META_TABLE,
     REVISIONS_TABLE,
     ROOT_KEY,
+    TABLES,
 )
 from raftkv_node.store.errors import StoreDamaged, StoreError
 
@@ -118,6 +121,8 @@ def _remove_copy(directory: Path) -> None:
 
 def rewrite(backend: Backend, directory: Path, files: Files) -> None:
     """Defragments a backend whose thread is not running. Raises the error for which the copy was abandoned."""
+    if backend.damaged_tables:  # The copy would get valid checksums for the damaged items.
+        raise StoreDamaged(str(backend.damage))
     task, original = Defragmentation(backend, directory, files), weakref.ref(backend.database)
     try:
         while task.error is None and backend.database is original():
@@ -247,7 +252,7 @@ class _Copy:
     def __init__(self, backend: Backend, path: Path) -> None:
         self._backend = backend
         # The revisions come last. Their new records are then copied in order, and need not be repeated.
-        names = sorted(backend.database.tables, key=lambda name: name == REVISIONS_TABLE)
+        names = sorted(TABLES if self._is_repair else backend.database.tables, key=lambda name: name == REVISIONS_TABLE)
         self._remaining = [name for name in names if name not in (META_TABLE, CHECKSUMS_TABLE)]
         """The tables that are not completely copied. The first one is being copied."""
         self._last_key = b""
@@ -292,21 +297,34 @@ class _Copy:
 
     def _copy_slice(self, source: lmdb.Transaction, target: lmdb.Transaction) -> None:
         name, start, damage = self._remaining[0], self._last_key + b"\0", self._backend.database.damage
-        with damage.detecting(needs_snapshot=True):
+        if name in ITEM_TABLES and self._is_repair:
+            self._remaining, self._last_key = self._remaining[1:], b""
+            return
+        with damage.detecting(needs_snapshot=False):
             piece, is_last = self._read_records(start) if name == REVISIONS_TABLE else self._read_items(source, start)
             # Appending fills each page completely.
             _, added = target.cursor(self.database.tables[name]).putmulti(piece, append=True)
         if added != len(piece):
-            raise damage.found(f"the keys of the table {name!r} are out of order", needs_snapshot=True)
+            raise damage.found(f"the keys of the table {name!r} are out of order")
         if is_last:
             self._remaining, self._last_key = self._remaining[1:], b""
-        else:
+        elif piece:
             self._last_key = piece[-1][0]
+
+    @property
+    def _is_repair(self) -> bool:
+        return self._backend.damage is not None or self._backend.access is not Access.MAPPED
 
     def _read_records(self, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
         ids = self._backend.checksums.records.ids(start, AFTER_LAST_ID, SLICE_RECORDS)
-        records = self._backend.read_some(ids, SLICE_BYTES)
-        return list(zip(ids, records, strict=False)), len(records) == len(ids) < SLICE_RECORDS
+        is_last, backend = len(ids) < SLICE_RECORDS, self._backend
+        if backend.awaits_rewrite and (damaged := set(filter(backend.database.damage.lacks, ids))):
+            self.database.omitted |= damaged.difference(backend.damaged_ids())
+        if ids and (omitted := self.database.omitted):
+            self._last_key = ids[-1]  # The copy must advance even if it omits the whole slice.
+            ids = [rid for rid in ids if rid not in omitted]
+        records = backend.read_some(ids, SLICE_BYTES)
+        return list(zip(ids, records, strict=False)), is_last and len(records) == len(ids)
 
     def _read_items(self, source: lmdb.Transaction, start: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
         cursor = source.cursor(self._backend.database.tables[self._remaining[0]])
@@ -323,13 +341,15 @@ class _Copy:
         """Writes the metadata and the checksums from memory. Raises `StoreError` unless the copy matches them."""
         copy, checksums = self.database, self._backend.checksums
         with copy.env.begin(write=True) as target:
-            write_table(target, dict(checksums.meta), copy.tables[META_TABLE])
+            for name in ITEM_TABLES if self._is_repair else (META_TABLE,):
+                target.drop(copy.tables[name], delete=False)
+                write_table(target, dict(checksums.items[name]), copy.tables[name])
             if self._backend.has_checksums:
                 target.put(ROOT_KEY, checksums.root(), db=copy.tables[CHECKSUMS_TABLE])
                 checksums.store_list(target, copy.tables[CHECKSUMS_TABLE])
             copy.expect(target.id(), checksums.root())
             copy.last_txn_id = target.id()
-            expected, found = len(checksums.records), target.stat(copy.revisions)["entries"]
+            expected, found = len(checksums.records) - len(copy.omitted), target.stat(copy.revisions)["entries"]
         if found != expected:
             raise StoreError(f"the copy of the table revisions has {found} keys instead of {expected}")
         try:

@@ -9,6 +9,7 @@ import contextlib
 import os
 from collections import deque
 from collections.abc import Iterator, Sequence
+from enum import Enum, auto
 from pathlib import Path
 from typing import Self
 
@@ -17,6 +18,7 @@ import lmdb
 from raftkv_node._engine import ChecksumList, TableSum
 from raftkv_node.adr import os_errors
 from raftkv_node.store.backend.damage import DAMAGE_ERRORS, Damage
+from raftkv_node.store.backend.page_reader import DataFile, PageReader
 from raftkv_node.store.backend.schema import (
     CHECKSUMS_TABLE,
     CHECKSUMS_VERSION,
@@ -42,8 +44,19 @@ MAX_READERS = 512
 MAX_TABLES = 16
 RECENT_ROOTS = 16
 """Number of recent commits whose root is kept in memory. A reader looks it up right after it begins a transaction."""
+MAX_UNCHECKED_BYTES = 4 << 20
+"""A longer value is copied only if its overflow page confirms the length. One flipped bit can add gigabytes (D28)."""
 
 Pairs = Iterator[tuple[bytes, bytes]]
+
+
+class Access(Enum):
+    """The way in which a file is read. Only `MAPPED` is fast, and only `MAPPED` can crash."""
+
+    MAPPED = auto()
+    """Through LMDB, unless the file is known to have a defect."""
+    CACHE = auto()
+    DEVICE = auto()
 
 
 def open_error(directory: Path, error: Exception) -> StoreError:
@@ -71,10 +84,10 @@ def file_bytes(file: Path) -> int:
     return file.stat().st_size if file.exists() else 0
 
 
-def structure_problems(file: Path) -> list[str]:
+def structure_problems(file: Path, from_device: bool = False) -> list[str]:
     """Checks the trees and the free list of a file that no process writes to. This is slow, but cannot crash."""
     with file.open("rb") as opened:
-        return StructureCheck(opened).problems()
+        return StructureCheck(opened, from_device=from_device).problems()
 
 
 class Database:
@@ -97,6 +110,8 @@ class Database:
         file = path / DATA_FILE if subdir else path
         self.directory = file.parent
         self.damage = Damage(self.directory)
+        self.omitted: set[bytes] = set()
+        """Damaged records that a repair has left out of this file, because their deletion was already queued."""
         self.roots: dict[int, bytes] = {}
         """The roots of this process's recent commits by transaction id, even if the file stores no checksums."""
         self.last_txn_id = 0
@@ -120,6 +135,7 @@ class Database:
                     readahead=True,
                 )
                 on_error.callback(self.env.close)
+                self.file = DataFile(file)
                 self.file_status = file.stat()
                 """Identifies the file, whose path may later lead to its replacement."""
                 # Reading beyond the end of the file would raise SIGBUS. Only free pages may be there.
@@ -149,6 +165,18 @@ class Database:
     def revisions(self) -> lmdb._Database:
         return self.tables[REVISIONS_TABLE]
 
+    def page_reader(self, access: Access = Access.CACHE) -> PageReader:
+        """Returns a reader that records the defects that it meets. The caller must hold a read transaction."""
+        return PageReader(self.file, self.damage.found_defect, access is Access.DEVICE)
+
+    def may_commit(self) -> bool:
+        """Returns whether a commit that deletes no record would touch only well-formed pages (D28)."""
+        damage = self.damage
+        if not damage.blocks_commits and damage.checked_defects < len(damage.defects):
+            damage.checked_defects = len(damage.defects)
+            PageReader(self.file, damage.block_commits).visit_writable_pages(REVISIONS_TABLE)
+        return not damage.blocks_commits
+
     def expect(self, txn_id: int, root: bytes) -> None:
         """Records the root of a transaction before any reader can see that transaction."""
         self.roots[txn_id] = root
@@ -162,14 +190,16 @@ class Commit:
     Without stored checksums, only the process that writes the backend knows the root. Others check just the key order.
     """
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, access: Access = Access.MAPPED) -> None:
         """Raises `StoreNewer` if a newer release wrote the backend."""
         self._database, self._damage = database, database.damage
         last_txn_id = database.last_txn_id
         with self._damage.detecting(needs_snapshot=True), contextlib.ExitStack() as on_error:
-            self._txn = database.env.begin()
+            self._txn = database.env.begin(buffers=True)
             on_error.callback(self.close)
-            self.txn_id = self._txn.id()
+            is_mapped = access is Access.MAPPED and not self._damage.defects
+            self._pages = None if is_mapped else database.page_reader(access)
+            self.txn_id = self._txn.id() if self._pages is None else self._pages.txn_id
             expected = database.roots.get(self.txn_id)
             if self.txn_id < last_txn_id:
                 raise self._damage.found("it has reverted to an earlier commit")
@@ -182,7 +212,7 @@ class Commit:
             self.has_checksums = self.version >= CHECKSUMS_VERSION
             if self.has_checksums if root is None else len(root) != ROOT.size:
                 raise self._damage.found("the root of its checksums is missing", needs_snapshot=True)
-            self._sums = {} if root is None else dict(zip(DATA_TABLES, ROOT.unpack(root)[1:], strict=True))
+            self.sums = {} if root is None else dict(zip(DATA_TABLES, ROOT.unpack(root)[1:], strict=True))
             on_error.pop_all()
 
     def __enter__(self) -> Self:
@@ -196,21 +226,36 @@ class Commit:
         self._txn.abort()
 
     def _get(self, name: bytes, key: bytes) -> bytes | None:
+        if self._pages is not None:
+            return self._pages.get(name, key)
         table = self._database.tables.get(name)
-        return None if table is None else self._txn.get(key, db=table)
+        value = None if table is None else self._txn.get(key, db=table)
+        return None if value is None else bytes(value[:MAX_UNCHECKED_BYTES])
 
-    def _cursor(self, name: bytes) -> Pairs:
-        table = self._database.tables.get(name)  # Earlier releases had fewer tables.
-        return iter(()) if table is None else iter(self._txn.cursor(table))
+    def unverified(self, name: bytes) -> Pairs:
+        """Yields the keys and values of a table as they are stored."""
+        if self._pages is not None:
+            yield from self._pages.items(name)
+        elif (table := self._database.tables.get(name)) is not None:  # Earlier releases had fewer tables.
+            for key, value in self._txn.cursor(table):
+                if len(value) > MAX_UNCHECKED_BYTES:
+                    self._check_length(name, key.tobytes())
+                yield key.tobytes(), value.tobytes()
+
+    def _check_length(self, name: bytes, key: bytes) -> None:
+        defects: list[str] = []
+        PageReader(self._database.file, defects.append).get(name, key)
+        if defects:
+            raise self._damage.found_defect(defects[0])
 
     def read(self, name: bytes) -> Pairs:
         """Yields the keys and values of a table in order. **They are verified only once the iterator has ended.**"""
         is_items = name != REVISIONS_TABLE
         found = TableSum(name if is_items else None)
-        with self._damage.detecting(needs_snapshot=is_items):
-            yield from map(found.add, self._cursor(name))
-        if self._sums.get(name, found.sum) != found.sum:
-            raise self._damage.found(f"the table {name.decode()} fails its checksum", needs_snapshot=is_items)
+        with self._damage.detecting(needs_snapshot=False):
+            yield from map(found.add, self.unverified(name))
+        if self.sums.get(name, found.sum) != found.sum:
+            raise self._damage.found(f"the table {name.decode()} fails its checksum")
 
     def verify_items(self) -> None:
         """Verifies all tables of items."""
@@ -220,9 +265,9 @@ class Commit:
     def list_records(self, records: ChecksumList) -> Pairs:
         """Yields the records like `read`, and adds them to the empty list `records`."""
         with self._damage.detecting(needs_snapshot=True):
-            yield from map(records.add, self._cursor(REVISIONS_TABLE))
+            yield from map(records.add, self.unverified(REVISIONS_TABLE))
         records.forget_changes()
-        if self._sums.get(REVISIONS_TABLE, records.sum) != records.sum:
+        if self.sums.get(REVISIONS_TABLE, records.sum) != records.sum:
             raise self._damage.found("neither its records nor their checksums match the root", needs_snapshot=True)
 
     def verify_list(self, into: ChecksumList | None = None) -> None:
@@ -231,12 +276,12 @@ class Commit:
             return
         total, is_valid = 0, self._stored_root == self._root
         with self._damage.detecting(needs_snapshot=False):
-            for key, block in map(TableSum(CHECKSUMS_TABLE).add, self._cursor(CHECKSUMS_TABLE)):
+            for key, block in map(TableSum(CHECKSUMS_TABLE).add, self.unverified(CHECKSUMS_TABLE)):
                 records = ChecksumList() if into is None else into
                 total -= records.sum
                 is_valid = is_valid and (key == ROOT_KEY or records.load_block(key, block))
                 total += records.sum
-        if not is_valid or total & MASK64 != self._sums[REVISIONS_TABLE]:
+        if not is_valid or total & MASK64 != self.sums[REVISIONS_TABLE]:
             raise self._damage.found("its checksum list does not match the root")
 
 

@@ -17,22 +17,37 @@ from typing import Any, BinaryIO
 
 from lmdb import verify
 
+from raftkv_node.adr import os_errors
+from raftkv_node.store.backend.page_reader import RangeReader
+
 STEP_READS = 16
 PAGE_NUMBER_BYTES = 8
+
+
+def concerns_free_list(problem: str) -> bool:
+    """Returns whether a commit could overwrite a page that is in use. Leaked pages are harmless."""
+    return "free" in problem and "a leak" not in problem
 
 
 class StructureCheck(verify._Verifier):  # type: ignore[misc, unused-ignore]
     """One check. `meta_pages` replaces the start of a file that is being written. `on_step` may pause or raise."""
 
-    def __init__(self, file: BinaryIO, meta_pages: bytes = b"", on_step: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self,
+        file: BinaryIO,
+        meta_pages: bytes = b"",
+        on_step: Callable[[], None] = lambda: None,
+        from_device: bool = False,
+    ) -> None:
         super().__init__(file, os.fstat(file.fileno()).st_size)
         self._meta_pages, self._on_step, self._reads = meta_pages, on_step, 0
+        self._ranges = RangeReader(file.fileno(), from_device)
 
     def problems(self) -> list[str]:
         try:
             return list(self.verify())
         except (verify.VerifyError, struct.error) as error:
-            return [str(error)]
+            return [*self.errors, str(error)]
 
     def _read_at(self, off: int, n: int) -> bytes:
         if off < len(self._meta_pages):
@@ -40,7 +55,13 @@ class StructureCheck(verify._Verifier):  # type: ignore[misc, unused-ignore]
         self._reads += 1
         if not self._reads % STEP_READS:
             self._on_step()
-        return os.pread(self.f.fileno(), n, off)
+        try:
+            return self._ranges.read(off, n)
+        except OSError as error:
+            if os_errors.is_repairable(error):
+                raise
+            self.err(f"the page at offset {off} cannot be read: {error.strerror}")
+            return b""
 
     # The binding's verifier rejects two states that LMDB writes.
 

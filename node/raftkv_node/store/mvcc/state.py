@@ -32,7 +32,7 @@ from raftkv_node.store.encoding import (
     tombstone_records,
     varint,
 )
-from raftkv_node.store.errors import StoreError
+from raftkv_node.store.errors import StoreDamaged, StoreError
 from raftkv_node.store.lease.state import Leases
 from raftkv_node.store.mvcc.cache import ValueCache
 from raftkv_node.store.mvcc.entry import Entry
@@ -139,7 +139,7 @@ class Mvcc:
         self.prev_bytes = 0
         """The size of the previous records in the unpublished events. If it is not 0, call `limit_events`."""
         self._lacks_prev = False
-        """Whether an unpublished event lacks its previous record because of `MAX_EVENT_PREV_BYTES`."""
+        """Whether an unpublished event lacks its previous record because of damage or `MAX_EVENT_PREV_BYTES`."""
         self.puts_total = 0
         self.deletes_total = 0
         self.delete_ranges_total = 0
@@ -228,7 +228,11 @@ class Mvcc:
         if self.prev_bytes > MAX_EVENT_PREV_BYTES:
             self._lacks_prev = True
             return None
-        found = self.read(rid) if cached is None else cached
+        try:
+            found = self.read(rid) if cached is None else cached
+        except StoreDamaged:  # The watchers read the history instead, where only those that need the record fail (D19).
+            self._lacks_prev, self.prev_bytes = True, MAX_EVENT_PREV_BYTES + 1
+            return None
         self.prev_bytes += len(found)
         return found
 

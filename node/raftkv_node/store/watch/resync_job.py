@@ -10,7 +10,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftkv_node.store.encoding import is_tombstone, main_of, record_id, record_key, record_numbers
-from raftkv_node.store.errors import StoreError
+from raftkv_node.store.errors import StoreDamaged, StoreError
 from raftkv_node.store.mvcc.state import Event, Mvcc, RevisionEvents
 from raftkv_node.store.watch.codec import Encoded, Memo, Variant, select
 from raftkv_node.store.watch.interval_map import IntervalMap
@@ -136,6 +136,8 @@ class ResyncJob:
         self.found: dict[Hashable, Encoded] = {}
         self.large: dict[Hashable, LargeRevision] = {}
         self.failed: BaseException | None = None
+        self._damaged_prev: tuple[bytes, int] | None = None
+        """The key and revision of the event whose previous record is damaged."""
         self.stale = False
         """Whether the store's state was replaced while the job ran, which invalidates the results."""
         self._sizes = sizes
@@ -155,6 +157,19 @@ class ResyncJob:
                 self._read_large()
         except Exception as error:
             self.failed = error
+
+    def blocked_by_damage(self) -> list[WatchSpec]:
+        """Returns the watchers that need the damaged record on which the job has failed. The others can continue."""
+        if not isinstance(self.failed, StoreDamaged):
+            return []
+        if self._damaged_prev is not None:
+            return self._needing_prev(*self._damaged_prev)
+        revision = main_of(self.failed.record_id) if self.failed.record_id else self.target
+        return [spec for spec in self.specs if spec.next_revision <= max(revision, self.first)]
+
+    def _needing_prev(self, key: bytes, revision: int) -> list[WatchSpec]:
+        watching = (spec for spec in self.specs if spec.key <= key and (spec.end is None or key < spec.end))
+        return [spec for spec in watching if spec.variant.prev and spec.next_revision <= revision]
 
     def _records(self, first: int, last: int) -> Iterator[tuple[bytes, bytes]]:
         """Yields the (id, record) pairs of revisions `first` to `last`, reading them in small slices."""
@@ -240,7 +255,13 @@ class ResyncJob:
             rid = mvcc.index.before(key, main)
             record = mvcc.cached_record(key, rid) if rid is not None else None
         if rid is not None and record is None:
-            record = mvcc.backend.read(rid)
+            try:
+                record = mvcc.backend.read(rid)
+            except StoreDamaged:
+                if not self._needing_prev(key, main):
+                    return None, None
+                self._damaged_prev = key, main
+                raise
             if record is None:
                 raise StoreError(f"record {rid.hex()} is in the index but is missing from the backend")
         return rid, record

@@ -14,12 +14,13 @@ import pytest
 from raftkv_node.adr import EXIT_CORRUPT
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
+from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.store.backend.defragment import stable_files
 
 from tests.support.machine import memory_bytes
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
 from tests.support.store.divergence import diverge
-from tests.support.store.page_faults import replace_bytes
+from tests.support.store.page_faults import page_of, replace_bytes, zero_page
 
 VALUES = {revision: b"balance=%d000" % revision for revision in (2, 3, 4, 5)}
 """The values of the key `account`, by revision. Only the last one is cached."""
@@ -108,6 +109,101 @@ def test_a_different_damaged_record_on_each_member_is_repaired(running: Cluster)
     assert integrity(leader).repeated_damage
 
 
+def kv(member: NodeProcess, rpc: str, request: Any) -> Any:
+    return call(member, rpc_pb2_grpc.KVStub, rpc, request)
+
+
+def await_commit(running: Cluster) -> None:
+    """Returns once all earlier writes have left the commit queue of every member."""
+    for name in (os.urandom(8).hex(), os.urandom(8).hex()):
+        call(running.members[0], rpc_pb2_grpc.AuthStub, "RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name))
+        wait_until("commit", lambda n=name: all(n.encode() in file_of(one).read_bytes() for one in running.members))
+
+
+def overwrite_and_compact(member: NodeProcess) -> None:
+    revision = kv(member, "Put", rpc_pb2.PutRequest(key=b"account", value=b"new")).header.revision
+    kv(member, "Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
+
+
+def test_d19_a_value_that_every_member_has_lost_fails_only_the_requests_that_need_it(running: Cluster) -> None:
+    member = running.leader()
+    put(member, b"second", VALUES[5])
+    for number in range(9):  # These evict both values from the cache.
+        put(member, b"large/%d" % number, bytes(1 << 20))
+    await_commit(running)
+    for one in running.members:
+        damage(one, 5)
+    with channel(member.endpoint) as connection:
+        needing, plain, unrelated = (
+            rpc_pb2_grpc.WatchStub(connection).Watch(iter([rpc_pb2.WatchRequest(create_request=request)]), timeout=60)
+            for request in ({"key": b"account", "prev_kv": True}, {"key": b"account"}, {"key": b"z", "prev_kv": True})
+        )
+        assert all(next(watch).created for watch in (needing, plain, unrelated))
+        put(member, b"account", b"overwritten")
+        put(member, b"z", b"overwritten")
+        assert [next(watch).events[0].kv.value for watch in (plain, unrelated)] == [b"overwritten"] * 2
+        with pytest.raises(grpc.RpcError, match=DAMAGED.message):
+            next(needing)
+    for one in running.members:
+        wait_until("report", lambda one=one: '(key "account", key "second")' in integrity(one).repair_error)
+        assert integrity(one).cannot_restart
+        compare = rpc_pb2.Compare(key=b"s", range_end=b"t", target="VALUE")
+        with pytest.raises(grpc.RpcError, match=REQUIRES_DAMAGED_VALUE.message):
+            kv(one, "Txn", rpc_pb2.TxnRequest(compare=[compare], failure=[{"request_put": {"key": b"refused"}}]))
+    with pytest.raises(grpc.RpcError, match=APPLIED_BUT_DAMAGED.message):
+        kv(member, "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"second", prev_kv=True))
+    assert kv(member, "Range", rpc_pb2.RangeRequest(key=b"refused", range_end=b"t")).count == 0
+    overwrite_and_compact(member)
+    wait_until("repairs", lambda: all(integrity(one).repairs for one in running.members))
+    assert not any("repair mode" in one.log_text() or integrity(one).cannot_restart for one in running.members)
+
+
+@pytest.mark.parametrize("running", [1], indirect=True)
+def test_d28_the_only_member_heals_a_zeroed_page_of_history_with_a_compaction(running: Cluster) -> None:
+    (member,) = running.members
+    for _ in range(30):
+        put(member, b"account", bytes(500))
+    await_commit(running)
+    zero_page(file_of(member), page_of(file_of(member), VALUES[3]))
+    assert not can_read(member, 3)
+    overwrite_and_compact(member)
+    wait_until("repair", lambda: integrity(member).repairs == 1)
+    member.kill()
+    running.start()
+    assert kv(member, "Range", rpc_pb2.RangeRequest(key=b"account")).kvs[0].value == b"new"
+
+
+@pytest.mark.parametrize("running", [1], indirect=True)
+def test_d29_the_only_member_repairs_a_value_and_a_role_from_memory(running: Cluster) -> None:
+    (member,) = running.members
+    await_commit(running)
+    damage(member, 5)
+    assert replace_bytes(file_of(member), b"next-commit", b"next-commix")
+    with channel(member.endpoint) as connection:
+        backup = rpc_pb2_grpc.MaintenanceStub(connection).Snapshot
+        with pytest.raises(grpc.RpcError, match="damaged"):
+            list(backup(rpc_pb2.SnapshotRequest()))
+        await_repair(member, 1)
+        saved = b"".join(response.blob for response in backup(rpc_pb2.SnapshotRequest()))
+    assert VALUES[5] in saved and b"next-commit" in saved
+
+
+def test_d29_stopped_members_with_a_damaged_role_value_and_lease_repair_each_other(running: Cluster) -> None:
+    first, second, third = running.members
+    for name in (b"lease-01", b"lease-02"):
+        call(first, rpc_pb2_grpc.LeaseStub, "LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=int.from_bytes(name), TTL=900))
+    await_commit(running)
+    running.kill_all()
+    damage(second, 3)
+    # Every member has a damaged item, so none can heal from records alone and then supply a snapshot.
+    for member, name in ((first, b"next-commit"), (second, b"lease-01"), (third, b"lease-02")):
+        assert replace_bytes(file_of(member), name, name.upper())
+    running.start()
+    for member in running.members:
+        await_repair(member, 1)
+        assert all(name in file_of(member).read_bytes() for name in (b"next-commit", b"lease-01", b"lease-02"))
+
+
 def test_a_snapshot_from_a_lagging_member_keeps_the_acknowledged_entries(running: Cluster) -> None:
     leader = running.leader()
     victim, lagging = (member for member in running.members if member is not leader)
@@ -169,14 +265,17 @@ def test_the_only_member_names_the_lost_revision_and_keeps_its_file(running: Clu
 
     damage(member, 3)
     assert not can_read(member, 3)
-    wait_until("report", lambda: "intact copy of revision 3:" in integrity(member).repair_error)
+    wait_until("report", lambda: 'intact copy of revision 3 (key "account"):' in integrity(member).repair_error)
     assert can_read(member, 2)
     put(member, b"other", b"accepted")
     assert member.stop() == 0
     before = file_of(member).read_bytes()
     member.start()
     assert member.wait() == EXIT_CORRUPT
-    assert all(text in member.log_text().splitlines()[-1] for text in ("supply revision 3:", "into a new cluster"))
+    assert all(
+        text in member.log_text().splitlines()[-1]
+        for text in ('supply revision 3 (probably key "account"):', "into a new cluster")
+    )
     member.arguments.append("--force-new-cluster")
     member.start()
     assert member.wait() != 0 and "use another member, or restore a backup" in member.log_text()

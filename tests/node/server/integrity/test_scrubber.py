@@ -5,6 +5,8 @@ from __future__ import annotations
 import io
 import json
 import shutil
+import signal
+import time
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -21,7 +23,8 @@ from raftkv_node.store.backend import scrub
 from raftkv_node.store.encoding import record_id
 
 from tests.support.server.processes import channel, cluster, wait_until
-from tests.support.store.page_faults import PAGE_BYTES, replace_bytes, used_pages
+from tests.support.store.page_faults import PAGE_BYTES, page_of, replace_bytes, used_pages
+from tests.support.store.read_errors import ReadErrors
 
 DAY = 86_400
 
@@ -116,6 +119,18 @@ def test_a_pass_finds_damaged_history(harness, data_dir):
     assert harness.member.store.backend.damaged_ids() == [record_id(7)]
 
 
+def test_d24_a_pass_reads_the_device_and_clears_a_finding_in_the_log(harness, data_dir):
+    file = data_dir / "backend" / "data.mdb"
+    with ReadErrors().installed() as errors:
+        errors.add(file, page_of(file, b"revision 7"), is_cached=True)
+        errors.add(min(data_dir.rglob("*.seg")), 0, is_cached=True)
+        harness.run(DAY)
+    assert record_id(7) in harness.member.store.backend.damaged_ids()
+    assert "Input/output error" in harness.scrubber.log_damage
+    harness.run(scrubber.RETRY_SECONDS)
+    assert not harness.scrubber.log_damage
+
+
 def test_a_damaged_free_list_is_repaired_by_an_idle_member(tmp_path):
     with cluster(tmp_path, 1, "disk", ("--scrub-interval=1s",)) as running:
         member = running.leader()
@@ -151,13 +166,37 @@ def test_a_damaged_log_stops_a_member_only_if_the_others_have_a_quorum(tmp_path)
         wait_until("health", second.healthy)
 
 
+def test_d30_two_members_with_damaged_logs_do_not_rely_on_each_other(tmp_path):
+    with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
+        leader = running.leader()
+        follower, paused = (member for member in running.members if member is not leader)
+        put(leader, b"revision 7")
+        paused.signal(signal.SIGSTOP)
+        for member in (leader, follower):
+            wait_until("damage", lambda member=member: spoil(member.data_dir, "*.seg"))
+        time.sleep(3)  # Both scrubs find the damage, and wait for the response of the paused member.
+        paused.signal(signal.SIGCONT)
+        for member in (leader, follower):
+            wait_until("decision", lambda member=member: not member.running or "log is damaged" in member.log_text())
+        assert leader.running or follower.running
+        wait_until("health", paused.healthy)
+
+
+def test_d24_verify_reads_the_log_from_the_device(data_dir, capsys):
+    with ReadErrors().installed() as errors:
+        errors.add(next(data_dir.rglob("*.seg")), 0, is_cached=True)
+        assert cli.main(["verify", str(data_dir)]) == 67
+    assert "cannot be read from the device" in capsys.readouterr().out
+
+
 def test_verify_names_damaged_revisions_and_changes_nothing(data_dir, capsys):
     assert cli.main(["verify", str(data_dir)]) == 0
     assert capsys.readouterr().out == "log: intact\ndatabase: intact\n"
     spoil(data_dir, "data.mdb")
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
     assert cli.main(["verify", "--json", str(data_dir)]) == 67
-    assert json.loads(capsys.readouterr().out)["database"]["damaged_revisions"] == [7]
+    database = json.loads(capsys.readouterr().out)["database"]
+    assert (database["damaged_revisions"], database["damaged_keys"]) == ([7], ['revision 7: probably key "k"'])
     assert {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()} == before
 
 

@@ -13,6 +13,7 @@ from raftkv_node.backup.etcd_file import write_snapshot
 from raftkv_node.store.backend import damage
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.backend.defragment import rewrite
+from raftkv_node.store.backend.environment import Access
 from raftkv_node.store.backend.scrub import find_damage
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.encoding import record_id
@@ -83,23 +84,26 @@ def test_d19_no_route_returns_a_changed_record_or_skips_a_lost_one(make_filled, 
         (b"checksums", b"\0"),
     ],
 )
-def test_d19_damage_outside_the_records_needs_a_snapshot(make_filled, table, key, lose):
+def test_d19_damage_outside_the_records_is_found_and_never_adopted(make_filled, table, key, lose):
     driver = make_filled()
     spoil(driver, key, table, lose)
     find_damage(driver.store.backend)
     assert driver.store.backend.damage is not None
-    with pytest.raises(StoreDamaged) as raised:
+    with pytest.raises(StoreDamaged):
         driver.reopen()
-    assert raised.value.needs_snapshot
+    with pytest.raises(StoreDamaged), closing(Backend(driver.path, access=Access.CACHE)) as backend:
+        rewrite(backend, driver.path, Files())
     assert table != b"meta" or read_last_commit(driver.path) is None
 
 
-def test_d19_a_defragmentation_does_not_adopt_a_damaged_lease(make_filled):
+def test_d29_a_defragmentation_finds_a_damaged_lease_and_the_next_writes_it_from_memory(make_filled):
     driver = make_filled()
-    spoil(driver, (1).to_bytes(8), b"leases")
+    original = spoil(driver, (1).to_bytes(8), b"leases")
     with pytest.raises(StoreDamaged, match="leases"):
         rewrite(driver.store.backend, driver.path, Files())
-    assert driver.store.backend.damage.needs_snapshot
+    rewrite(driver.store.backend, driver.path, Files())
+    with closing(driver.reopen()) as reopened:
+        assert reopened.store.backend.load_leases() == [((1).to_bytes(8), original)]
 
 
 def test_d20_nothing_builds_on_a_stale_meta_page(make_filled):

@@ -1,0 +1,152 @@
+"""Malformed and unreadable pages are read without LMDB, and are never changed in place (D24, D28, D29)."""
+
+from __future__ import annotations
+
+import random
+import struct
+import tracemalloc
+from contextlib import closing
+
+import lmdb
+import pytest
+from raftkv_node.adr import Files
+from raftkv_node.store.backend.checksums import Checksums
+from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.defragment import rewrite
+from raftkv_node.store.backend.environment import Access, structure_problems
+from raftkv_node.store.backend.item_repair import find_corrections
+from raftkv_node.store.backend.page_reader import DataFile, PageReader
+from raftkv_node.store.backend.scrub import find_damage, verify_again
+from raftkv_node.store.encoding import record_id
+from raftkv_node.store.errors import StoreDamaged
+from raftkv_node.store.mvcc.damaged_keys import supply_from_memory
+
+from tests.support.store.page_faults import page_of, replace_bytes, zero_page
+from tests.support.store.read_errors import ReadErrors
+
+
+@pytest.fixture
+def history(make_driver):
+    """A store with 200 versions of one key, of which the last is cached."""
+    driver = make_driver()
+    driver.store.backend.store_checksums()
+    driver.store.backend.has_online_repair = True
+    for version in range(200):
+        driver.put(b"key", (b"version %d." % version).ljust(200))
+    driver.commit()
+    return driver
+
+
+@pytest.mark.parametrize("lib_version", [0, 1])
+def test_the_page_reader_agrees_with_lmdb_and_finds_no_defect_in_an_intact_file(tmp_path, lib_version):
+    rng, expected = random.Random(1), {}
+    with lmdb.open(str(tmp_path), max_dbs=2, map_size=1 << 28, sync=False, lib_version=lib_version) as env:
+        table = env.open_db(b"table")
+        for commit in range(40):
+            with env.begin(write=True, db=table) as txn:
+                for key in (b"%d" % rng.randrange(2000) for _ in range(300)):
+                    expected[key] = rng.randbytes(rng.randrange(rng.choice((2, 300, 9000))))
+                    txn.put(key, expected[key])
+                    if rng.random() < commit / 40:
+                        assert txn.pop(key) == expected.pop(key)
+            pages = PageReader(DataFile(tmp_path / "data.mdb"), pytest.fail, from_device=commit == 39)
+            pages.visit_writable_pages(b"")
+    assert list(pages.items(b"table", b"3")) == sorted(item for item in expected.items() if item[0] >= b"3")
+    assert all(pages.get(b"table", b"%d" % number) == expected.get(b"%d" % number) for number in range(2000))
+
+
+@pytest.mark.parametrize(("version", "is_last_page"), [(0, False), (100, False), (199, True)])
+def test_d28_a_compaction_heals_a_zeroed_page_without_changing_its_tree(history, version, is_last_page):
+    backend, file = history.store.backend, history.path / "data.mdb"
+    zero_page(file, page_of(file, b"version %d." % version))
+    find_damage(backend)
+    before = file.read_bytes()
+    history.compact(history.put(b"key", b"new").header.revision)
+    history.sweep()
+    history.store.set_durable_index(history.index)
+    backend.commit_now()
+    assert (backend.failure, backend.damaged_ids()) == (None, [])
+    assert (file.read_bytes() == before) == is_last_page
+    assert PageReader(DataFile(file)).get(b"revisions", record_id(50))
+    rewrite(backend, history.path, Files())
+    history.commit()
+    find_damage(backend)
+    assert (backend.damage, len(backend.checksums.records), structure_problems(file)) == (None, 1, [])
+    with closing(history.reopen()) as reopened:
+        assert reopened.range(b"key").kvs[0].value == b"new"
+
+
+def test_d28_a_damaged_value_in_an_intact_tree_does_not_keep_compactions_from_freeing_space(history):
+    backend = history.store.backend
+    replace_bytes(history.path / "data.mdb", b"version 199.", b"version 999.")
+    find_damage(backend)
+    assert 'revision 201 (probably key "key")' in str(backend.damage)
+    before = backend.size_in_use_bytes
+    history.compact(201)
+    history.sweep()
+    history.commit()
+    assert backend.size_in_use_bytes < before / 2
+
+
+def test_d28_a_flipped_length_is_not_copied(make_driver):
+    driver, flipped = make_driver(value_cache_bytes=0), 16 << 20
+    driver.store.backend.store_checksums()
+    for _ in range(20):
+        driver.put(b"key", bytes(1 << 20))
+    driver.commit()
+    rid = record_id(2)
+    record = driver.store.backend.read(rid)
+    nodes = [struct.pack("=IHH", len(record) | bit, 1, len(rid)) + rid for bit in (0, flipped)]
+    assert replace_bytes(driver.path / "data.mdb", *nodes)
+    tracemalloc.start()
+    try:
+        for route in (lambda: driver.store.backend.read(rid), driver.reopen):
+            with pytest.raises(StoreDamaged):
+                route()
+        with closing(Backend(driver.path, readonly=True, access=Access.CACHE)) as backend:
+            find_damage(backend)
+            assert backend.supply({rid: record}) == 1
+            rewrite(backend, driver.path, Files())
+        assert tracemalloc.get_traced_memory()[1] < flipped / 2
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_d24_a_read_error_is_damage_until_the_page_verifies_again(history, is_cached):
+    backend, file, expected = history.store.backend, history.path / "data.mdb", history.hash()
+    with ReadErrors().installed() as errors:
+        errors.add(file, page_of(file, b"version 100."), is_cached)
+        assert "Input/output error" in structure_problems(file, from_device=True)[0]
+        find_damage(backend, Access.DEVICE)
+        assert record_id(102) in backend.damaged_ids() and len(backend.damaged_ids()) < 20
+        verify_again(backend)
+        assert bool(backend.damaged_ids()) != is_cached
+    verify_again(backend)
+    rewrite(backend, history.path, Files())
+    assert (backend.damage, history.hash()) == (None, expected)
+
+
+def test_d29_memory_supplies_current_values_and_tombstones_and_names_the_other_keys(history):
+    backend, file = history.store.backend, history.path / "data.mdb"
+    history.put(b"deleted\n", b"value")
+    history.delete(b"deleted\n")
+    history.commit()
+    assert replace_bytes(file, b"version 199.", b"version 999.") and replace_bytes(file, b"deleted", b"dented!")
+    find_damage(backend)
+    assert len(backend.damaged_ids()) == 3
+    supply_from_memory(history.store.mvcc)
+    assert [backend.database.damage.names[rid] for rid in backend.damaged_ids()] == ['key "deleted\\n"']
+
+
+@pytest.mark.parametrize("damage", [{b"3": b"flipped"}, {b"3": None, b"4": None}, {b"3": None, b"x": b"v"}])
+def test_d29_items_are_corrected_from_a_peer_at_another_index(damage):
+    table, checksums = b"leases", Checksums()
+    original = {b"%d" % number: b"v" for number in range(10)}
+    checksums.update(table, original.items())
+    expected_sum, own = checksums.sums[table], checksums.items[table]
+    checksums.update(table, damage.items())
+    peer = {**original, b"1": b"newer", b"77": b"added"}
+    assert find_corrections(table, own, {**peer, b"3": b"newer"}, expected_sum) is None
+    checksums.update(table, find_corrections(table, own, peer, expected_sum).items())
+    assert own == original
