@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from raftkv_node import adr, compiled
+from raftkv_node.adr.volume import Volume
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Config, InitialState, Raft, Ready
 from raftkv_node.server.consensus.replica import Replica
@@ -49,9 +50,13 @@ class SimEnvironment(MemberEnvironment):
         self.unix_milliseconds = lambda: 0
         self.random = node.rng
         self.files = node.files
+        self.simulated_volumes: list[Volume] = []
 
     def open_log(self, options: adr.LogOptions) -> tuple[adr.Log, adr.Recovered]:
         return self._node.open_log(options)
+
+    def volumes(self, config: NodeConfig) -> list[Volume]:
+        return self.simulated_volumes
 
     def open_store(self, directory: Path, **options: Any) -> Store:
         return self._node.open_store(directory, **options)

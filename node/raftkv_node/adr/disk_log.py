@@ -60,7 +60,7 @@ class DiskLog(Log):
             self._counts["ring_full"] += 1
             raise RingFull(f"{held} bytes are waiting to be written to disk")
         before = self._lsn
-        boundary = before - self._segment_start >= self._options.segment_size_bytes
+        boundary = before - self._segment_start >= self._segment_bytes
         self._enqueue([*self._preamble(), *batch] if boundary else batch, boundary)
         self._appended(len(batch), self._lsn - before, self._lsn - self._durable, self._options.adr_size_bytes)
         self._wake.set()

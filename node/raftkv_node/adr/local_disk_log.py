@@ -52,7 +52,7 @@ class LocalDiskLog(DrainedLog[LocalDiskRing]):
         # The lock keeps a sync from padding between a boundary and its preamble, which must be drained together (D5).
         with ring.lock:
             start = ring.end_lsn
-            boundary = start - self._segment_start >= self._options.segment_size_bytes
+            boundary = start - self._segment_start >= self._segment_bytes
             try:
                 end = ring.enqueue([*self._preamble(), *batch] if boundary else batch, self._index)
             except RingFull:

@@ -82,6 +82,7 @@ class Log(ABC):
         self._generation: Generation = opened.generation
         self._locks: list[int] = opened.locks
         self._segment_start = 0
+        self._segment_bytes = options.segment_size_bytes
         self._release_below = 0
         self._closing = False
         #: Set by the appending thread while files are missing. Appends then raise `RingFull`, and nothing is drained.
@@ -331,6 +332,10 @@ class Log(ABC):
             self._release_below = below_index
             self._wake.set()
 
+    def limit_segment_size(self, size_bytes: int) -> None:
+        """Starts new segments at `size_bytes` if that is less than the configured size."""
+        self._segment_bytes = min(size_bytes, self._options.segment_size_bytes)
+
     def drain_eagerly(self, eager: bool) -> None:  # noqa: B027  # disk mode has nothing to drain
         """Sets whether each batch is drained immediately, instead of after the drain interval or size."""
 
@@ -476,6 +481,22 @@ class Log(ABC):
             os.close(fd)
 
     # --- statistics ---
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of the synced records in the segments."""
+        return self._segments.total_bytes()
+
+    @property
+    def unwritten_bytes(self) -> int:
+        """The approximate size of the records that have yet to reach a segment."""
+        return int(self.pressure() * self._options.adr_size_bytes)
+
+    @property
+    def lacks_space(self) -> bool:
+        """Whether the last write to the segments or the manifest ran out of space."""
+        failure = self._drain_failure
+        return failure is not None and may_retry(failure) and self._behind
 
     def lag_seconds(self) -> float:
         """Returns the age of the oldest record that is not yet on disk, or 0 if all records are on disk."""

@@ -280,7 +280,7 @@ class RingLog(DrainedLog[Ring]):
         self._check_usable()
         ring = self._ring
         before = ring.durable_lsn
-        boundary = before - self._segment_start >= self._options.segment_size_bytes
+        boundary = before - self._segment_start >= self._segment_bytes
         if boundary:
             # Queue the boundary first. The drain may see the batch before this thread continues, and must not copy past
             # the start of the next segment.

@@ -113,6 +113,8 @@ class Core(ABC):
         self._broadcast_commit = False
         self.storage_stalled = False
         """Whether this member reports to the leader that its storage is stalled. The caller may set it at any time."""
+        self.volume_full = False
+        """Whether this member reports to the leader that it has no room for more data. The caller may set it."""
         self.eager = False
         """Whether a client or watcher on this member is waiting for commits. The caller may set it at any time."""
         for entry in initial.entries:

@@ -119,8 +119,8 @@ class Message(Value):
     - `match`: in appends and heartbeats, the leader's match index for the receiver (M15). In a rejected append, the
       hint.
     - `sequence`: the number of a read round, a forwarded read, a forwarded proposal or a snapshot transfer.
-    - `reason`: a `ProposalReason`. In a heartbeat response, 1 if the sender's storage is stalled. Earlier releases
-      ignore this field there, whereas they would reject a new flag.
+    - `reason`: a `ProposalReason`. In a heartbeat response, the sum of 1 if the sender's storage is stalled and 2 if
+      its volume is full. Earlier releases ignore it or read any value as a stall, but would reject a new flag.
     - `data`: a forwarded proposal, or a chunk of a snapshot.
     - `context`: defined by the caller. It identifies a rejected proposal, or the position of a snapshot chunk.
     """

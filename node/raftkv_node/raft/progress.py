@@ -56,6 +56,7 @@ class Progress:
         "sent_term",
         "state",
         "storage_stalled",
+        "volume_full",
     )
 
     def __init__(self, next_index: int) -> None:
@@ -75,6 +76,8 @@ class Progress:
         """Whether a client or watcher on the member is waiting for commits."""
         self.storage_stalled = True
         """Whether the member's storage is stalled. That is assumed until its first heartbeat response."""
+        self.volume_full = False
+        """Whether the member has reported that it has no room for more data."""
         self.sent_index = self.sent_term = 0
         """The last entry sent. Its term is kept here because the entry may be dropped from the leader's memory."""
         self.answered_tick = NEVER

@@ -51,6 +51,7 @@ class MemberStatus(NamedTuple):
     entries_behind: int
     ticks_behind: int | None
     storage_stalled: bool = False
+    volume_full: bool = False
 
 
 class Status(NamedTuple):
@@ -446,6 +447,10 @@ class Raft(Elections):
             for member, progress in self._progress.items()
         )
 
+    def has_full_volume(self) -> bool:
+        """Returns whether this leader or any other member has reported a full volume."""
+        return self.volume_full or any(progress.volume_full for progress in self._progress.values())
+
     def _member_status(self, member: int) -> MemberStatus:
         progress, last, own = self._progress[member], self._log.last_index, member == self.id
         answered = 0 if own else self._tick - progress.answered_tick
@@ -460,4 +465,5 @@ class Raft(Elections):
             last - progress.match,
             None if progress.caught_up_tick == NEVER and not own else behind,
             self.storage_stalled if own else progress.storage_stalled,
+            self.volume_full if own else progress.volume_full,
         )

@@ -7,6 +7,7 @@ Sending is deferred. Input during a turn only marks the leader as having somethi
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from typing import Final
 
 from .core import Core
 from .errors import LostLogError
@@ -17,6 +18,9 @@ from .progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from .quorum import NO_LIMIT, joint_agreed_value, majority
 from .ready import FetchRequest
 from .types import LEADER, Entry, EntryType, ProposalRef
+
+_STALLED: Final = 1
+_VOLUME_FULL: Final = 2
 
 
 class Replication(Core):
@@ -281,7 +285,8 @@ class Replication(Core):
             return
         is_first_in_tick = progress.answered_tick != self._tick
         self._record_response(message)
-        progress.storage_stalled = message.reason != 0
+        progress.storage_stalled = bool(message.reason & _STALLED)
+        progress.volume_full = bool(message.reason & _VOLUME_FULL)
         progress.acked_sequence = max(progress.acked_sequence, message.sequence)
         progress.note_caught_up(self._log.last_index, self._tick)
         if progress.storage_stalled and not is_first_in_tick:
@@ -428,7 +433,8 @@ class Replication(Core):
         self._check_own_log(message)
         if message.commit > self._log.committed:
             self._advance_commit(message.commit)
-        kind, stalled = MessageType.HEARTBEAT_RESPONSE, int(self.storage_stalled)
+        kind, stalled = MessageType.HEARTBEAT_RESPONSE, self.storage_stalled
+        reason = (_STALLED if stalled else 0) | (_VOLUME_FULL if self.volume_full else 0)
         if stalled and self._messages and self._messages[-1].type == kind:
             self._messages.pop()  # The caller may take no output during a stall, and this response replaces that one.
-        self._send(Message(kind, self.id, message.sender, self.term, sequence=message.sequence, reason=stalled))
+        self._send(Message(kind, self.id, message.sender, self.term, sequence=message.sequence, reason=reason))

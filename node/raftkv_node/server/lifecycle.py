@@ -51,6 +51,7 @@ from raftkv_node.adr.disk_durability import is_network
 from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.options import SEGMENT_DIRECTORY, is_unrelated
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
+from raftkv_node.adr.volume import BALLAST_FILE
 from raftkv_node.api import gateway
 from raftkv_node.api.methods import registrations
 from raftkv_node.config import (
@@ -99,6 +100,7 @@ from raftkv_node.server.runtime.output import Output, drain, non_blocking_descri
 from raftkv_node.server.services.admin import log_buffer_risk
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.server.services.startup_probes import listening_during_start
+from raftkv_node.server.space.meter import release_ballast_for_start
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
@@ -272,6 +274,7 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
             return None
     _create_data_dir(config.data_dir)
     read_feature_level(config.data_dir)  # before reading anything that a newer release may have written
+    release_ballast_for_start(config)
     unfinished_restore.abandon(config.data_dir)
     identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
     if identity.retired:
@@ -687,6 +690,7 @@ def wipe(config: NodeConfig, identity: Identity) -> None:
     directory = config.data_dir
     if identity.issued:
         segments = config.adr_drain_dir if config.adr_drain_dir is not None else directory / SEGMENT_DIRECTORY
+        (segments / BALLAST_FILE).unlink(missing_ok=True)
         wipe_log(Files(), directory, segments, config.adr_path, (identity.cluster_id, identity.number), Environment())
     for entry in directory.iterdir():
         if entry.name == FILE_NAME or is_unrelated(entry.name) or etcd_guard.is_etcd_data(entry):

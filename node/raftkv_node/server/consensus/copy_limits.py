@@ -48,7 +48,7 @@ class CopyLimits:
     def take(self, now: float, small: bool, feature_level: int, fail: Callable[[Errors], None]) -> Proposal | None:
         """Like `Writes.take`, but first rejects the writes that copy too much. Returns None if it accepts no write."""
         writes = self._writes
-        room_bytes = max(self._store.room_bytes - writes.copied_bytes_in_flight(), 0)
+        room_bytes = max(self._quota.copy_room_bytes - writes.copied_bytes_in_flight(), 0)
         requests = copied_bytes = entry_bytes = 0
         has_copies = False
         errors: Errors = []

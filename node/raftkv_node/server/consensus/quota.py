@@ -23,8 +23,22 @@ class Quota:
         self._store = store
         self._logger = logger
         self._refused_bytes = 0
-        self.exceeded = False
+        self._is_over_quota = False
+        self.volumes_full = False
+        """Whether this member, as the leader, has found that no quorum has room on its volumes (D26)."""
+        self.max_copy_bytes: int | None = None
+        """The stored values that proposals may copy without overflowing the volume, or None if that is unknown."""
+
+    @property
+    def exceeded(self) -> bool:
         """Whether this member's NOSPACE alarm is active."""
+        return self._is_over_quota or self.volumes_full
+
+    @property
+    def copy_room_bytes(self) -> int:
+        """The room for copies of stored values, within the quota and on the volume."""
+        room_bytes = self._store.room_bytes
+        return room_bytes if self.max_copy_bytes is None else min(room_bytes, self.max_copy_bytes)
 
     def refused(self, size_bytes: int) -> None:
         """Records that a write of `size_bytes` was rejected for lack of space."""
@@ -40,9 +54,9 @@ class Quota:
         """Checks whether the quota is exceeded, and logs a change."""
         store = self._store
         exceeded = store.exceeds_quota(min(self._refused_bytes, store.quota_bytes // CLEAR_ALARM_QUOTA_DIVISOR))
-        if exceeded == self.exceeded:
+        if exceeded == self._is_over_quota:
             return
-        self.exceeded = exceeded
+        self._is_over_quota = exceeded
         if exceeded:
             self._logger.warn("the backend has reached its quota", alarm=ALARM_NO_SPACE, reason=self.reason())
         else:
@@ -51,6 +65,11 @@ class Quota:
 
     def reason(self) -> str:
         """Returns a human-readable description of the problem and its remedy."""
+        if self.volumes_full and not self._is_over_quota:
+            return (
+                "too many members have full volumes: writes are rejected until keys are deleted and compacted, or the "
+                "volumes have more space"
+            )
         used, quota = self._store.db_size_in_use_bytes, self._store.quota_bytes
         return (
             f"{used} of {quota} bytes are in use: writes are rejected until keys are deleted and compacted, "

@@ -96,6 +96,8 @@ class Replica:
         """Entries to apply, in order, each with the time at which it was known to be committed."""
         self.max_backlog_bytes = DEFAULT_BUDGET.waiting_write_bytes
         """Memory beyond the window for entries that are not applied or not durable yet."""
+        self.admit: Callable[[Message], Message | None] | None = None
+        """Returns the part of an append or proposal that fits on the volume. Unset while space is plentiful."""
         self.latency = WriteLatency(metrics, clock)
         self.receipts: dict[int, tuple[int, int]] = {}
         """The latest (term, index) that each member has acknowledged as durable since its last handshake (M5)."""
@@ -136,8 +138,10 @@ class Replica:
                     completed[message.sender] = completed.get(message.sender, 0) + 1
             elif message.type == PROPOSE or message.entries.items:
                 raft.defers_forwarded = self.full or self._would_fill(self._window_record_bytes - before_bytes)
+                admitted = message if self.admit is None or raft.defers_forwarded else self.admit(message)
+                raft.defers_forwarded = raft.defers_forwarded or admitted is None
                 if message.type == PROPOSE or not raft.defers_forwarded:
-                    raft.step(message)
+                    raft.step(message if admitted is None else admitted)
             else:
                 raft.step(message)
                 if message.type == VOTE_RESPONSE and not message.reject:

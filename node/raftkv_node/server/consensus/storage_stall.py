@@ -34,17 +34,17 @@ class StorageStall:
         self.blocks_writes = False
         """Whether a lasting stall or damage may keep this member from accepting or applying entries."""
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, is_paused: bool = False) -> None:
         """Updates `blocks_writes`, and the stall that the Raft core reports to the leader."""
         replica = self._replica
         self._pending_since = {work: self._pending_since.get(work, now) for work in self._pending()}
         timeouts = (now - min(self._pending_since.values(), default=now)) / self._timeout_seconds
         is_damaged = self._store.backend.damage is not None
-        if timeouts >= 1 or is_damaged:
+        if is_paused or timeouts >= 1 or is_damaged:
             self._reported_until = now + RECOVERY_TIMEOUTS * self._timeout_seconds
         replica.raft.storage_stalled = now < self._reported_until
         is_blocked = timeouts >= TRANSFER_TIMEOUTS and (replica.full or self._store.backpressure)
-        self.blocks_writes = is_blocked or is_damaged
+        self.blocks_writes = is_paused or is_blocked or is_damaged
 
     def _pending(self) -> list[tuple[str, int]]:
         """Returns each writer that has work to do, with the position that it has reached."""

@@ -214,6 +214,16 @@ class Writes:
             if remaining <= 0:
                 return
 
+    def next_commands(self) -> Iterator[tuple[int, int, bytes]]:
+        """Yields (kind, call ID, payload) of the queued writes that the next entry can hold."""
+        requests, size_bytes = self.limits.max_batch_requests, self.limits.max_batch_bytes
+        for kind, call_ids, payloads, _, _ in self._queue:
+            for at in range(len(call_ids)):
+                yield kind, call_ids[at], payloads[at]
+                requests, size_bytes = requests - 1, size_bytes - len(payloads[at])
+                if requests <= 0 or size_bytes < 0:
+                    return
+
     def prepend_copy_limit(self, proposal: Proposal, payload: bytes) -> None:
         """Inserts a COPY_LIMIT command into the proposal that `take` has just returned."""
         proposal.kinds = bytes((commands.COPY_LIMIT,)) + proposal.kinds

@@ -12,6 +12,7 @@ from typing import Any
 
 from raftkv_node.adr import Log, LogOptions, Recovered
 from raftkv_node.adr.files import Files
+from raftkv_node.adr.volume import Volume
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import (
     Config,
@@ -29,6 +30,7 @@ from raftkv_node.server.runtime.descriptors import WAIT_SECONDS, WaitingFiles
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.runtime.workers import Workers
+from raftkv_node.server.space.meter import volumes_of
 from raftkv_node.store.store import Store
 
 
@@ -50,6 +52,10 @@ class MemberEnvironment:
         opened = Log.open(replace(options, files=files, recovered_entries_bytes=0))
         files.wait_seconds = WAIT_SECONDS
         return opened
+
+    def volumes(self, config: NodeConfig) -> list[Volume]:
+        """Returns the volumes whose space the member manages: the backend's first, and the log's last."""
+        return volumes_of(config)
 
     def loading_store(self, log: Log) -> AbstractContextManager[None]:
         """Returns the context in which a restarting member loads its store. `log` is open and unused meanwhile."""

@@ -73,6 +73,8 @@ from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.admin_reads import AdminReads
 from raftkv_node.server.snapshots.receiver import SnapshotReceiver
 from raftkv_node.server.snapshots.sender import SnapshotSender
+from raftkv_node.server.space.meter import Meter
+from raftkv_node.server.space.monitor import SpaceMonitor
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.auth.state import ROOT
@@ -156,6 +158,8 @@ class Member:
         )
         self._build_membership()
         self._build_write_path(environment, workers, answers)
+        meter = Meter(self.storage.volumes, self.log, self.store, workers)
+        self.space = SpaceMonitor(meter, self.replica, self.store, self.writes, self.quota, logger)
         self._retention.release()
         self._tracker.changed(self.raft.configuration, self.identity)
         self._tracker.update_feature_level(self.raft.committed_configuration[1])
@@ -462,13 +466,15 @@ class Member:
         if self.storage.volatile:
             self.storage.adjust_drain(self.raft, self.peers.connected)
         self._tracker.level_file.write()
+        self.space.tick(now)
+        self._proposer.gate = self.space.gate
         self.quota.check()
         if self.leader_id:
             self.alarms.tick(now, self.feature_level, self.raft.is_leader, self.peers.connected)
         self.snapshot_sender.tick(now)
         self.admin_reads.tick(now)
         self.snapshot_receiver.tick(now)
-        self._retention.release()
+        self._retention.release(self.space.budget)
         if self.raft.is_leader:
             self.replica.drop_replicated()
             self.tickets.tick(now)
@@ -479,14 +485,16 @@ class Member:
             self.levels.tick(now)
             if self._proposer.accepting:
                 self._timestamps.tick(now, self.feature_level)
-        self._stall.tick(now)
+        self._stall.tick(now, self.space.is_paused)
         move = self.transfers.tick(
             self.peers.connected,
             lambda: not self.changes.changing and not self.tickets.held(now),
             self._stall.blocks_writes,
+            self.space.should_hand_over,
         )
         if move is not None:
             cause = str(move.cause) if self.store.backend.damage is None else "damage"
+            cause = "space" if self.space.is_full else cause
             self._logger.info("transferring leadership", to=format_id(move.target), cause=cause)
 
     def has_lost_leader(self, now: float) -> bool:

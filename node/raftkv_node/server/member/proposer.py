@@ -17,6 +17,7 @@ from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.membership.configuration_changes import refusal
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.space.gate import SpaceGate
 from raftkv_node.store import commands
 from raftkv_node.store.errors import EtcdError
 
@@ -46,6 +47,8 @@ class Proposer:
         self._metrics = metrics
         self._clock = clock
         self._compressor = Compressor()
+        self.gate: SpaceGate | None = None
+        """Limits the proposals while the volume is low on space."""
         self.leader_rejects = False
         """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
         leader."""
@@ -53,11 +56,15 @@ class Proposer:
     @property
     def accepting(self) -> bool:
         """Whether the leader accepts proposals and this member has space. Proposals wait during a leader transfer."""
+        if self.gate is not None and not self.gate.may_propose:
+            return False
         return not (self._raft.leader_id == 0 or self.leader_rejects or self._raft.transferee or self._replica.full)
 
     def propose(self, now: float, feature_level: int) -> None:
         """Batches queued writes into one entry, and appends it locally or forwards it to the leader."""
         writes = self._writes
+        if self.gate is not None and writes.waiting:
+            self.fail(self.gate.reject_writes(writes.may_propose() and self.accepting))
         if not writes.may_propose() or not self.accepting:
             return
         small = self._log.pressure() >= PRESSURE_SHRINK
@@ -79,6 +86,8 @@ class Proposer:
         try:
             if self._raft.is_leader:
                 self._raft.propose(data)
+                if self.gate is not None:
+                    self.gate.proposed(proposal.payloads, proposal.copied_bytes)
             else:
                 self._raft.forward(data, _CONTEXT.pack(proposal.first_seq))
         except ProposalError as error:

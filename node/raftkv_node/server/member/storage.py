@@ -10,6 +10,7 @@ from typing import Final
 from raftkv_node.adr import Identity as LogIdentity
 from raftkv_node.adr import Level, Log, LogOptions, Medium, Recovered
 from raftkv_node.adr.files import Files
+from raftkv_node.adr.volume import BALLAST_FILE
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.replica import Replica
@@ -26,6 +27,7 @@ from raftkv_node.server.runtime.memory_limit import MemoryBudget
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
 from raftkv_node.server.snapshots.sender import STALL_SECONDS, SnapshotSender
+from raftkv_node.server.space.budget import Budget
 from raftkv_node.server.transport.tls_settings import AUTO_TLS_DIRECTORY
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
@@ -59,6 +61,8 @@ class MemberStorage:
         self._prefix_metrics = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
         log, recovered = environment.open_log(log_options(config, identity))
         self.log: Log = log
+        self.volumes = environment.volumes(config)
+        self._data_volume = self.volumes[0] if self.volumes else None
         self.volatile = log.medium == Medium.MEMORY
         """Whether the log buffer is in volatile memory by choice."""
         self.recovered: Recovered = recovered
@@ -70,7 +74,7 @@ class MemberStorage:
         self.store = store
 
     def _open_store(self, directory: Path, start_thread: bool = True) -> Store:
-        return self._environment.open_store(
+        store = self._environment.open_store(
             directory,
             cluster_id=self._identity.cluster_id,
             member_id=self._identity.member_id,
@@ -80,6 +84,8 @@ class MemberStorage:
             start_thread=start_thread,
             listed=self._prefix_metrics,
         )
+        store.backend.reservation.volume = self._data_volume
+        return store
 
     def log_alarm_changes(self) -> None:
         """Logs each alarm of the Raft log once when it is raised and once when it clears."""
@@ -103,7 +109,7 @@ class MemberStorage:
     def open_sink(self) -> SnapshotSink:
         """Creates the destination for an incoming snapshot. Runs on a worker thread."""
         map_bytes = self.store.backend.map_bytes
-        return SnapshotSink(self._data_dir / install.PARTIAL, self._identity.cluster_id, map_bytes)
+        return SnapshotSink(self._data_dir / install.PARTIAL, self._identity.cluster_id, map_bytes, self._data_volume)
 
     def complete(self, sink: SnapshotSink) -> Prepared:
         """Makes a fully received snapshot durable and opens it as a store. Runs on a worker thread."""
@@ -178,7 +184,19 @@ class LogRetention:
             return minimum
         return scaled if free_bytes >= MIN_FREE_BYTES else minimum
 
-    def release(self) -> None:
+    def _first_affordable_index(self, budget: Budget) -> int:
+        """Returns the first entry that the volume has space to keep (D25)."""
+        log, raft = self._log, self._replica.raft
+        first = log.tail_index(budget.retention_bytes)
+        if first > log.first_index and raft.is_leader:
+            for peer, status in raft.status().members.items():
+                silent_ticks, needed = status.answered_ticks_ago, self._needed.get(peer, status.match + 1)
+                is_responding = silent_ticks is not None and silent_ticks <= self._config.election_ticks
+                if is_responding and needed >= log.first_index:
+                    first = min(first, needed)
+        return max(first, log.tail_index(budget.replication_bytes))
+
+    def release(self, budget: Budget | None = None) -> None:
         """Releases log entries that are covered by a synced backend commit (D14) and not retained for lagging members.
 
         The entries after a snapshot are kept until its receiver has caught up. The receiver would otherwise need the
@@ -192,6 +210,8 @@ class LogRetention:
         self._track_receivers()
         if self._needed:
             below = max(min(below, *self._needed.values()), log.tail_index(self._receiver_limit_bytes()))
+        if budget is not None:
+            below = max(below, self._first_affordable_index(budget))
         below = min(below, committed + 1)
         if below > 1:
             log.release(below)
@@ -224,7 +244,7 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         minimum_durability=Level(config.minimum_durability),
         segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
         identity_files=configured_entries(config)
-        | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY}
+        | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY, BALLAST_FILE}
         | {etcd_guard.FILE_NAME, etcd_guard.SEEN_FILE_NAME},
         begun=identity.begun,
         begins_cluster=bool(identity.founding) and not identity.begun,

@@ -36,13 +36,14 @@ class LeaderTransfers:
         self.failed = 0
 
     def tick(
-        self, connected: Collection[int], is_stable: Callable[[], bool], is_stalled: bool = False
+        self, connected: Collection[int], is_stable: Callable[[], bool], is_stalled: bool = False, is_full: bool = False
     ) -> Transfer | None:
         """Starts and returns a leadership transfer if one is desired, or returns None. Called once per heartbeat
         interval.
 
         ``is_stable`` must return True, which means that no membership change and no restart is in progress. A leader
-        that ``is_stalled`` blocks all clients, so it waits neither for that nor after a failed transfer.
+        that ``is_stalled`` blocks all clients, so it waits neither for that nor after a failed transfer. Only such a
+        leader transfers to a member with a full volume. A leader that ``is_full`` transfers before it has to pause.
         """
         raft = self._raft
         self.origins.tick(WINDOW_TIMEOUTS * raft.config.election_ticks)
@@ -52,12 +53,17 @@ class LeaderTransfers:
             return None
         self._pause_ticks = max(0, self._pause_ticks - 1)
         preference = leader_preference(raft.configuration.settings)
-        if not preference and not is_stalled:
+        if not (preference or is_stalled or is_full):
             return None
         candidates = self._candidates(connected)
+        if raft.has_full_volume():
+            states = raft.status().members
+            with_room = [one for one in candidates if one.member_id == raft.id or not states[one.member_id].volume_full]
+            if not is_stalled or successor(preference, with_room, raft.id) is not None:
+                candidates = with_room
         if raft.transferee != NO_MEMBER or (self._pause_ticks and not is_stalled):
             return None
-        if is_stalled:
+        if is_stalled or is_full:
             transfer = successor(preference, candidates, raft.id)
         else:
             settle_seconds = SETTLE_TIMEOUTS * raft.config.election_ticks * self._tick_seconds

@@ -224,8 +224,17 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _gauge("etcd_server_quota_backend_bytes", "The database size at which writes are rejected."),
         _gauge(
             "raftkv_backend_no_space",
-            "1 while writes are rejected because the database is [at its quota](../planning.md#limits).",
+            "1 while writes are rejected because the database is [at its quota](../planning.md#limits). "
+            "Also 1 on the leader while no quorum has room on its volumes.",
         ),
+        _gauge("raftkv_volume_size_bytes", "Size of the data volume, or of the log's volume if that has less room."),
+        _gauge("raftkv_volume_free_bytes", "Available space on that volume, as `df` reports it."),
+        _gauge("raftkv_volume_ballast_bytes", "Space that the member holds in its ballast file for emergencies."),
+        _gauge(
+            "raftkv_volume_headroom_bytes",
+            "Data that can be added until the volume is full. It includes free pages and log that can be released.",
+        ),
+        _gauge("raftkv_volume_paused", "1 while the member accepts no log entries because its volume is full."),
         _gauge("raftkv_backend_buffered_bytes", "Bytes that are waiting to be committed to the database."),
         _histogram(
             "etcd_disk_backend_commit_duration_seconds",

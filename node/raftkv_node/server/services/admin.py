@@ -137,6 +137,7 @@ class AdminService(UnaryService):
             oldest_release=FIRST_RELEASE[0],
             integrity=host.integrity.describe() if host.integrity is not None else None,
             log_buffer_risk=self._log_buffer_risk,
+            volume=member.space.describe() if member is not None else None,
         )
         if host.identity.retired:
             response.phase = admin_pb2.PHASE_RETIRED

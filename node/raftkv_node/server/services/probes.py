@@ -53,7 +53,8 @@ def _write_alarms(member: Member) -> set[str]:
     alarms = (log_alarms & {ALARM_FULL}) | member.alarms.names
     # A log buffer accepts writes on a full volume until it is full itself. The name is etcd's, so that a liveness probe
     # with `exclude=NOSPACE` does not restart the member, which would not help.
-    if ALARM_NO_SPACE in log_alarms and (member.config.adr_path is None or member.replica.blocked):
+    is_log_blocked = ALARM_NO_SPACE in log_alarms and (member.config.adr_path is None or member.replica.blocked)
+    if is_log_blocked or member.space.is_paused:
         alarms.add(quota.ALARM_NO_SPACE)
     return alarms
 

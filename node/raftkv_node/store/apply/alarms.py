@@ -73,10 +73,7 @@ class Alarms:
         """Returns the error with which an active alarm rejects this command, or None if the command is allowed."""
         if kind in _CHANGING and self.is_active(rpc_pb2.CORRUPT):
             return CORRUPT
-        if not self.is_active(rpc_pb2.NOSPACE):
-            return None
-        grows = kind in _GROWING or (kind == commands.TXN and _puts(payload))
-        return NO_SPACE if grows or (kind == commands.FOLLOW and _has_records(payload)) else None
+        return NO_SPACE if self.is_active(rpc_pb2.NOSPACE) and adds_data(kind, payload) else None
 
     def apply(self, kind: int, payload: bytes, chunk: Chunk) -> bytes:
         """Applies one alarm command and returns the encoded response without its header.
@@ -112,6 +109,13 @@ class Alarms:
         chunk.alarms = b"".join(
             _RECORD.pack(member, alarm, automatic) for (alarm, member), automatic in sorted(self.raised.items())
         )
+
+
+def adds_data(kind: int, payload: bytes) -> bool:
+    """Returns whether a NOSPACE alarm rejects this command."""
+    if kind == commands.TXN:
+        return _puts(payload)
+    return kind in _GROWING or (kind == commands.FOLLOW and _has_records(payload))
 
 
 def _has_records(payload: bytes) -> bool:

@@ -21,6 +21,7 @@ closing. An urgent commit takes as much as it can and does not pause.
 
 **Failure.** A failed transaction or sync is not retried, because the state of the page cache is unknown after a failed
 sync. The error is recorded permanently, nothing more is committed, and the member must stop.
+A member's commit therefore waits until its disk space is allocated (`reservation`).
 
 **Verification.** The checksum list decides which records exist, and every record from LMDB is checked against it (D19).
 A commit updates the list before LMDB. A listed record is therefore in the queue or in LMDB, or else it is damaged.
@@ -72,6 +73,7 @@ from raftkv_node.store.backend.environment import (
 from raftkv_node.store.backend.item_repair import find_corrections
 from raftkv_node.store.backend.pacing import Pacer
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, PrefixUsage
+from raftkv_node.store.backend.reservation import RECORD_OVERHEAD_BYTES, Reservation
 from raftkv_node.store.backend.schema import (
     AFTER_LAST_ID,
     ALARMS_KEY,
@@ -116,6 +118,8 @@ MAX_PAUSE_SECONDS = 0.01
 """Maximum pause between slices. At this limit, about 40 MiB or 90,000 records per second are still committed."""
 TRANSACTION_BYTES = 16 << 20
 """No further chunk is added to a transaction once it has reached this size."""
+MIGRATION_BYTES = 2 << 20
+"""Disk space for the part of the checksum list that one commit stores for the first time."""
 LOW_DISK_BYTES = 2 * TRANSACTION_BYTES
 """If a commit fails with less free disk space than this, the error message reports the free space."""
 
@@ -255,6 +259,7 @@ class Backend:
         self._stopping = False
         self._thread: threading.Thread | None = None
         self._task: Task | None = None
+        self.reservation = Reservation()
         self.checksums = Checksums()
         self.has_checksums = False
         """Whether the checksums are stored in the file. Otherwise they cover only damage since it was opened."""
@@ -678,12 +683,13 @@ class Backend:
     def use(self, database: Database) -> None:
         """Switches to a file that durably holds exactly the committed state. Only a task may call this."""
         self.database = database
+        self.reservation.end_bytes = 0
         if not self.has_checksums:
             self._migrated_to = FIRST_ID
         self._measure(self._committed_bytes)
 
     def _is_urgent(self) -> bool:
-        return self.backlog_bytes >= self._urgent_bytes
+        return self.backlog_bytes >= self._urgent_bytes or self.reservation.is_limiting
 
     def _wait(self, seconds: float, even_if_urgent: bool = False) -> None:
         """Waits for `seconds`, or until a commit becomes urgent or the thread is stopped.
@@ -714,9 +720,14 @@ class Backend:
             taken.append(chunk)
             size += chunk.record_bytes
         while taken and taken[-1].continued:  # The rest of this entry cannot be committed yet.
-            size -= taken.pop().record_bytes
+            taken.pop()
         if not (taken or self._is_migrating) or self.failure is not None or self.awaits_rewrite:
             return False
+        list_bytes = min(RECORD_OVERHEAD_BYTES * len(self.checksums.records), MIGRATION_BYTES) * self._is_migrating
+        taken = self.reservation.fitting(self.database, self.size_bytes, taken, list_bytes)
+        if self.reservation.is_waiting:
+            return False
+        size = sum(chunk.record_bytes for chunk in taken)
         started = time.monotonic()
         try:
             paused_seconds = self._write(taken)
@@ -910,6 +921,8 @@ class Backend:
         self.size_bytes = (info["last_pgno"] + 1) * page
         pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
         self.size_in_use_bytes = min((pages + 2) * page, self.size_bytes)
+        self.reservation.page_bytes = page
+        self.reservation.tree_pages = pages - sum(stat["overflow_pages"] for stat in stats)
         self._measured = (self.size_in_use_bytes, committed_bytes)
 
     # Recovery.

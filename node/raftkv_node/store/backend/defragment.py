@@ -40,6 +40,7 @@ from typing import cast
 import lmdb
 
 from raftkv_node.adr.files import Files, SyncFailed, sync_file
+from raftkv_node.adr.volume import Volume
 from raftkv_node.store.backend.database import SLICE_BYTES, SLICE_RECORDS, Backend, Changes, Chunks, write_table
 from raftkv_node.store.backend.environment import Access, Commit, Database
 from raftkv_node.store.backend.schema import (
@@ -69,9 +70,15 @@ class NotEnoughSpace(StoreError):
     """The disk cannot hold the copy."""
 
 
-def require_space(files: Files, directory: Path, copy_bytes: int) -> None:
-    """Raises `NotEnoughSpace` unless the disk of `directory` has room for a copy of this size."""
+def require_space(files: Files, directory: Path, copy_bytes: int, volume: Volume | None = None) -> None:
+    """Raises `NotEnoughSpace` unless the disk of `directory` has room for a copy of this size.
+
+    A member's `volume` requires a smaller reserve, because the member releases its ballast and its log as necessary.
+    """
     free, needed = files.free_bytes(directory), copy_bytes + RESERVE_BYTES
+    if free < needed and volume is not None:
+        needed = copy_bytes + volume.copy_margin_bytes()
+        free = needed if volume.make_room(needed) else free + volume.ballast_bytes()
     if free < needed:
         raise NotEnoughSpace(
             f"defragmentation needs {needed} bytes on the member's disk, but only {free} are free; "
@@ -163,13 +170,14 @@ class Defragmentation:
         """
         if self._obsolete is not None:
             return self._release(self._obsolete)
+        volume = self._backend.reservation.volume
         try:
             if self._copy is None:
-                require_space(self._files, self._directory, self._backend.size_in_use_bytes)
+                require_space(self._files, self._directory, self._backend.size_in_use_bytes, volume)
                 _remove_copy(self._directory)
                 self._copy = _Copy(self._backend, self._directory / COPY_FILE)
                 return True
-            require_space(self._files, self._directory, 0)
+            require_space(self._files, self._directory, 0, volume)
             return not self._copy.advance() or self._switch(self._copy)
         except _SwitchFailed:
             raise

@@ -27,6 +27,7 @@ from typing import NamedTuple
 import lmdb
 
 from raftkv_node._engine import KeyOrderError, crc32c
+from raftkv_node.adr.volume import Volume
 from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew, Snapshot
 from raftkv_node.store.backend.checksums import Checksums
 from raftkv_node.store.backend.database import Backend
@@ -205,7 +206,7 @@ def _pieces(head: bytes, commit: Commit) -> Iterator[bytes]:
 class SnapshotSink:
     """Verifies a snapshot stream and writes it to a new LMDB environment. Use it from one thread at a time."""
 
-    def __init__(self, directory: Path, cluster_id: int, map_bytes: int) -> None:
+    def __init__(self, directory: Path, cluster_id: int, map_bytes: int, volume: Volume | None = None) -> None:
         """Creates `directory`, replacing any existing directory. `map_bytes` is the environment's map size."""
         self.directory = directory
         self.head: SnapshotHeader | None = None
@@ -213,6 +214,7 @@ class SnapshotSink:
         """Whether the whole stream was received and its digest verified. It is durable only after `finish`."""
         self.bytes = 0
         self._cluster_id = cluster_id
+        self._volume = volume
         self._backend_version = FIRST_VERSION
         self._digest = hashlib.sha256()
         self._buffer = bytearray()
@@ -343,6 +345,12 @@ class SnapshotSink:
         The syncs limit the dirty pages. One large sync at the end would delay every log on the same disk.
         """
         self._wait_for_write()
+        volume = self._volume
+        if volume is not None and not volume.make_room(self._buffered_bytes + volume.copy_margin_bytes()):
+            raise OSError(
+                f"the volume of {volume.directory} has no space for a second copy of the database: enlarge it, "
+                "or replace this member"
+            )
         batch, self._buffered = self._buffered, {number: [] for number in self._buffered}
         self._buffered_bytes = 0
         try:

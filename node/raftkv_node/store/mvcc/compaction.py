@@ -19,6 +19,8 @@ SWEEP_KEYS: Final = 100
 """Keys visited per compaction step, which takes a few tenths of a millisecond."""
 SWEEP_RECORDS: Final = 2000
 """Records unindexed or deleted per compaction step. This bounds the step's duration for keys with many versions."""
+CHUNK_DELETES: Final = 128
+"""Deletions in the smallest commit. Even on a full volume, a commit must copy each page that it changes."""
 MAX_QUEUED_DELETES: Final = 50_000
 """Maximum record deletions in the commit queue. Client writes queue behind them, which in turn holds up the log."""
 DELETES_PER_RECORD: Final = 3
@@ -129,11 +131,13 @@ class Compactor:
                         break
             self.removed_total += self._purge.waiting - before
         elif backend.queued_deletes < MAX_QUEUED_DELETES + DELETES_PER_RECORD * backend.queued_records:
-            chunk = Chunk(applied_index, applied_term, mvcc.revision + 1)
-            chunk.deletes = self._purge.take(SWEEP_RECORDS)
-            with mvcc.lock:
-                backend.add(chunk)
-            self.chunks_added += 1
+            ids = self._purge.take(SWEEP_RECORDS)
+            for start in range(0, len(ids), CHUNK_DELETES):
+                chunk = Chunk(applied_index, applied_term, mvcc.revision + 1)
+                chunk.deletes = ids[start : start + CHUNK_DELETES]
+                with mvcc.lock:
+                    backend.add(chunk)
+                self.chunks_added += 1
         else:
             return False
         self._next_sweep()

@@ -1,110 +1,175 @@
-"""A volume that a member's own data has filled: it starts again, and whoever has written too much can delete."""
+"""Real members on volumes that their own data or another process fills (D25 to D27)."""
 
 from __future__ import annotations
 
 import os
-import subprocess
-import time
-from collections.abc import Iterator
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.space.gate import DELETION_TOO_LARGE
+from raftkv_node.store.errors import NO_SPACE
 
-from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+from tests.support.server.processes import Cluster, NodeProcess, channel, wait_until
 from tests.support.server.startup_errors import _read_only_mounts
-from tests.support.values import incompressible
+from tests.support.server.volumes import VolumeMember, on_volumes
 
+pytestmark = pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount in a namespace of its own")
 VOLUME_BYTES = 96 << 20
 VALUE_BYTES = 400_000
-PAUSE_SECONDS = 0.04
-"""Between puts. What the backend has not committed yet needs its room twice, in the log and there: so it keeps up."""
-MOUNTS_VOLUME = 'mount -t tmpfs -o size="$1" tmpfs "$0" && mkdir "$0/ring" && echo ready && exec cat'
+ALL_KEYS = {"key": b"k", "range_end": b"l"}
 
 
-class Boxed(NodeProcess):
-    """A member whose data folder is a small volume, which only its own name space has."""
+def call(member: NodeProcess, method: str, request: Any, stub: Any = rpc_pb2_grpc.KVStub) -> Any:
+    """Sends a request, and repeats it after an election or a timeout, as etcd's clients do."""
+    responses = []
 
-    keeper: int = 0
+    def attempt() -> bool:
+        assert member.running, member.log_text()[-3000:]
+        try:
+            with channel(member.endpoint) as connection:
+                responses.append(getattr(stub(connection), method)(request, timeout=30))
+        except grpc.RpcError as error:
+            if error.code() != grpc.StatusCode.UNAVAILABLE:
+                raise
+        return bool(responses)
 
-    def command(self) -> list[str]:
-        inside = ["nsenter", f"--target={self.keeper}", "--user", "--mount", "--preserve-credentials"]
-        return [*inside, *super().command()]
-
-
-@pytest.fixture
-def node(tmp_path: Path) -> Iterator[Boxed]:
-    made = Boxed("n1", tmp_path / "n1", *free_ports(2))
-    volume = made.data_dir
-    volume.mkdir(parents=True)
-    outside = ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c", MOUNTS_VOLUME, str(volume)]
-    with subprocess.Popen(
-        [*outside, str(VOLUME_BYTES)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as keeper:
-        assert keeper.stdout is not None and keeper.stdin is not None
-        assert keeper.stdout.readline() == "ready\n"
-        made.keeper = keeper.pid
-        made.arguments = [
-            *("--initial-cluster", f"n1={made.peer_url}", "--minimum-durability", "process"),
-            *("--log-retention-bytes", "32Mi", "--data-dir", str(volume / "data")),
-        ]
-        yield made
-        if made.running:
-            made.kill()
-        keeper.stdin.close()
+    wait_until(f"response to {method}", attempt)
+    return responses[0]
 
 
-@pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")
-@pytest.mark.parametrize("mode", ["disk", "ring beside it"])
-def test_d14_a_member_that_filled_its_volume_starts_again(node: Boxed, mode: str) -> None:
-    """It refused for want of room, beside segments that nobody needed any more."""
-    if mode != "disk":
-        node.arguments += ["--adr-path", str(node.data_dir / "ring"), "--adr-size", "8Mi"]
-    node.start()
-    wait_until("healthy member", node.healthy)
-    written = 0
-    with channel(node.endpoint) as connection:
-        stub = rpc_pb2_grpc.KVStub(connection)
-        with pytest.raises(grpc.RpcError):
+def put(member: NodeProcess, value: bytes) -> bool:
+    """Writes a new key. Returns False if the cluster has no space."""
+    try:
+        call(member, "Put", rpc_pb2.PutRequest(key=b"k" + os.urandom(8), value=value))
+    except grpc.RpcError as error:
+        assert error.details() == NO_SPACE.message
+        return False
+    return True
+
+
+def fill(members: list[VolumeMember], make_value: Callable[[int], bytes] = os.urandom) -> int:
+    """Writes through all members concurrently until NOSPACE. Returns the number of acknowledged keys."""
+
+    def write(member: VolumeMember) -> int:
+        return sum(iter(lambda: put(member, make_value(VALUE_BYTES)), False))
+
+    with ThreadPoolExecutor(4 * len(members)) as pool:
+        return sum(pool.map(write, 4 * members))
+
+
+def count(member: NodeProcess) -> int:
+    return int(call(member, "Range", rpc_pb2.RangeRequest(**ALL_KEYS, count_only=True)).count)
+
+
+def delete_and_compact(member: NodeProcess, **keys: bytes) -> None:
+    revision = call(member, "DeleteRange", rpc_pb2.DeleteRangeRequest(**keys)).header.revision
+    try:
+        call(member, "Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
+    except grpc.RpcError as error:
+        assert "has been compacted" in error.details()  # The request was repeated.
+
+
+def restart_without_free_space(cluster: Cluster, members: list[VolumeMember]) -> None:
+    cluster.kill_all()
+    for member in members:
+        member.take_free_space()
+        member.start()
+
+
+def starve(*members: VolumeMember) -> None:
+    """Takes the free space, and each part of the ballast that is released, until the members pause."""
+
+    def is_paused() -> bool:
+        for member in members:
+            member.take_free_space()
+        return all(member.metric("raftkv_volume_paused") for member in members)
+
+    wait_until("pause", is_paused)
+
+
+@pytest.mark.parametrize(
+    ("size", "mode", "make_value"),
+    [
+        (1, "disk", os.urandom),
+        (1, "buffer on the volume", bytes),
+        (3, "buffer", os.urandom),
+        pytest.param(3, "disk", bytes, marks=pytest.mark.long),
+        pytest.param(3, "local disk", os.urandom, marks=pytest.mark.long),
+    ],
+)
+def test_d26_volumes_that_fill_together_refuse_growth_until_keys_are_deleted(
+    tmp_path: Path, size: int, mode: str, make_value: Callable[[int], bytes]
+) -> None:
+    with on_volumes(tmp_path, [VOLUME_BYTES] * size, mode) as (cluster, members):
+        written = fill(members, make_value)
+        assert written * VALUE_BYTES > VOLUME_BYTES * 0.55, "the log must give way to the data"
+        assert [count(member) for member in members] == [written] * size
+        restart_without_free_space(cluster, members)
+        assert [count(member) for member in members] == [written] * size
+        delete_and_compact(members[0], **ALL_KEYS)
+        wait_until("successful write", lambda: put(members[-1], b""))
+        cluster.wait_healthy()
+        assert fill(members, make_value) > written / 2
+        assert [member.stop() for member in members] == [0] * size
+
+
+def test_d26_a_leader_with_room_raises_the_alarm_for_a_full_majority(tmp_path: Path) -> None:
+    with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, VOLUME_BYTES], "disk") as (cluster, members):
+        written = fill(members[:1], bytes)
+        assert [count(member) for member in members] == [written] * 3
+        delete_and_compact(members[1], **ALL_KEYS)
+        cluster.wait_healthy()
+        assert put(members[2], b"")
+
+
+@pytest.mark.parametrize("mode", ["disk", pytest.param("buffer", marks=pytest.mark.long)])
+def test_d26_a_full_minority_hands_over_pauses_and_catches_up(tmp_path: Path, mode: str) -> None:
+    with on_volumes(tmp_path, [VOLUME_BYTES] * 3, mode) as (cluster, members):
+        full = members.pop(cluster.members.index(cluster.leader()))
+        starve(full)
+        wait_until("another leader", lambda: any(member.leads() for member in members))
+        wait_until("healthy majority", lambda: all(member.healthy() for member in members))
+        assert all(put(member, os.urandom(VALUE_BYTES)) for member in 10 * members)
+        volume = call(full, "Describe", admin_pb2.DescribeRequest(), admin_pb2_grpc.AdminStub).volume
+        assert volume.full and volume.paused and volume.free_bytes < volume.total_bytes // 32
+        assert call(full, "Range", rpc_pb2.RangeRequest(**ALL_KEYS, serializable=True, count_only=True)).count < 20
+        full.filler.unlink()
+        cluster.wait_healthy()
+        assert count(full) == 20
+
+
+@pytest.mark.parametrize("mode", ["disk", "only the log"])
+def test_d27_a_member_outlasts_a_process_that_takes_all_space(tmp_path: Path, mode: str) -> None:
+    with on_volumes(tmp_path, [VOLUME_BYTES], mode) as (_, (member,)):
+        assert member.metric("raftkv_volume_ballast_bytes") > 0
+        member.take_free_space()
+        assert put(member, os.urandom(VALUE_BYTES)), "the ballast provides the space"
+        starve(member)
+        assert not put(member, b"") and count(member) == 1
+        assert "ALARM NOSPACE" in member.get("/health")[1]
+        assert member.get("/health?exclude=NOSPACE&serializable=true")[0] == 200
+        assert member.metric("raftkv_volume_headroom_bytes") == 0
+        member.filler.unlink()
+        wait_until("successful write", lambda: put(member, b""))
+
+
+@pytest.mark.long
+def test_d26_a_deletion_whose_tombstones_do_not_fit_succeeds_in_parts(tmp_path: Path) -> None:
+    with on_volumes(tmp_path, [VOLUME_BYTES], "disk") as (_, (member,)):
+        with pytest.raises(grpc.RpcError, match=NO_SPACE.message):
             while True:
-                put = rpc_pb2.PutRequest(key=b"k%06d" % written, value=os.urandom(VALUE_BYTES))
-                stub.Put(put, timeout=20)
-                written += 1
-                time.sleep(PAUSE_SECONDS)
-    # A backend without space stops the member. If the log runs out of space first, the member waits instead.
-    wait_until("exit or alarm", lambda: not node.running or "ALARM NOSPACE" in node.get("/health")[1])
-    if node.running:
-        node.kill()
-    else:
-        assert node.wait() == EXIT_FAILED, node.log_text()[-2000:]
-    node.start()
-    wait_until("healthy member", node.healthy)
-    everything = {"key": b"k", "range_end": b"l"}
-    with channel(node.endpoint) as connection:
-        stub = rpc_pb2_grpc.KVStub(connection)
-        count = stub.Range(rpc_pb2.RangeRequest(**everything, count_only=True), timeout=20).count
-        assert count in (written, written + 1), "all that was acknowledged, and perhaps what was under way"
-        assert stub.DeleteRange(rpc_pb2.DeleteRangeRequest(**everything), timeout=20).deleted == count
-    assert node.stop() == 0, node.log_text()[-2000:]
-
-
-@pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")
-def test_health_fails_while_a_full_volume_blocks_the_log(node: Boxed) -> None:
-    """Only the log is on the volume, because a backend that cannot commit stops the member."""
-    node.arguments += ["--data-dir", str(node.folder / "elsewhere"), "--wal-dir", str(node.data_dir / "wal")]
-    node.start()
-    wait_until("healthy member", node.healthy)
-    filler = Path(f"/proc/{node.keeper}/root{node.data_dir}/filler")
-    with channel(node.endpoint) as connection:
-        stub = rpc_pb2_grpc.KVStub(connection)
-        stub.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20)
-        with pytest.raises(OSError, match="No space"):
-            filler.write_bytes(bytes(VOLUME_BYTES))
-        blocked = stub.Put.future(rpc_pb2.PutRequest(key=b"k", value=incompressible(1 << 20)), timeout=60)
-        wait_until("failed health check", lambda: "ALARM NOSPACE" in node.get("/health")[1])
-        assert node.get("/health?exclude=NOSPACE&serializable=true")[0] == 200
-        filler.unlink()
-        wait_until("healthy member", node.healthy)
-        blocked.cancel()
+                puts = [{"request_put": {"key": b"k" + os.urandom(1800)}} for _ in range(128)]
+                call(member, "Txn", rpc_pb2.TxnRequest(success=puts))
+        with pytest.raises(grpc.RpcError, match=DELETION_TOO_LARGE.message):
+            delete_and_compact(member, **ALL_KEYS)
+        for end in range(8, 256, 8):
+            delete_and_compact(member, key=b"k", range_end=b"k%c" % end)
+        wait_until("successful write", lambda: put(member, b""))
+        delete_and_compact(member, **ALL_KEYS)
+        call(member, "Defragment", rpc_pb2.DefragmentRequest(), rpc_pb2_grpc.MaintenanceStub)
+        wait_until("free space", lambda: member.metric("raftkv_volume_free_bytes") > VOLUME_BYTES / 4)

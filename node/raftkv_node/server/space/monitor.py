@@ -1,0 +1,141 @@
+"""Decides whether this member's volume is full, whether the member pauses, and whether a quorum lacks space (D26).
+
+Followers report a full volume in their heartbeat responses. Only the leader therefore knows whether a quorum has room,
+and it raises the NOSPACE alarm under its own ID.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv_node.pb import admin_pb2
+from raftkv_node.raft.quorum import has_majority
+from raftkv_node.server.consensus.quota import Quota
+from raftkv_node.server.consensus.replica import Replica
+from raftkv_node.server.consensus.writes import Writes
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.space.budget import Budget, budget_of
+from raftkv_node.server.space.gate import SpaceGate
+from raftkv_node.server.space.meter import Meter, Reading
+from raftkv_node.store.store import Store
+
+LOW_BYTES: Final = 512 << 20
+"""With more spare space than this, writes bypass the gate."""
+SETTLE_TICKS: Final = 3
+"""Heartbeat intervals in which the ballast is released, and in which the other members report their volumes."""
+FULL_REMEDY: Final = "delete keys and compact, delete other files on the volume, or enlarge it"
+
+
+class SpaceMonitor:
+    """The state of this member's volumes. Runs on the event loop thread, but any thread may read its attributes."""
+
+    def __init__(
+        self, meter: Meter, replica: Replica, store: Store, writes: Writes, quota: Quota, logger: Logger
+    ) -> None:
+        self._meter = meter
+        self._replica = replica
+        self._raft = replica.raft
+        self._store = store
+        self._quota = quota
+        self._logger = logger
+        self._gate = SpaceGate(replica.raft, store, writes)
+        self._full_ticks = self._blocked_ticks = self._quorum_ticks = self._follower_ticks = 0
+        self.gate: SpaceGate | None = None
+        """The gate that writes must pass, or None while space is plentiful."""
+        self.budget: Budget | None = None
+        """The current limits, or None if no volume reports its size."""
+        self.reading: Reading | None = None
+        """The measurement of the volume with the least room."""
+        self.is_full = False
+        self.is_paused = False
+
+    @property
+    def should_hand_over(self) -> bool:
+        """Whether a leader should transfer leadership to a member that has room."""
+        return self._full_ticks >= SETTLE_TICKS and not self._quota.volumes_full
+
+    def tick(self, now: float) -> None:
+        """Updates the budget and all decisions that depend on it."""
+        log, reservation = self._replica.log, self._store.backend.reservation
+        is_waiting = reservation.is_waiting or log.lacks_space
+        self._meter.tick(now, is_waiting or self.gate is not None)
+        self._update_budget()
+        budget, reading, gate = self.budget, self.reading, self._gate
+        if budget is None or reading is None:
+            self.gate = self._replica.admit = self._quota.max_copy_bytes = None
+            self.is_full = self.is_paused = self._raft.volume_full = self._quota.volumes_full = False
+            self._full_ticks = 0
+            return
+        gate.renew(budget)
+        is_blocked = is_waiting or budget.spare_bytes <= 0 or gate.refused_bytes > 0
+        self._blocked_ticks = self._blocked_ticks + 1 if is_blocked else 0
+        unit = reading.volume.unit_bytes(reading.usage)
+        is_paused = self._blocked_ticks > 2 * SETTLE_TICKS
+        self._set_state(reading, is_paused or budget.growth_bytes <= (unit // 4 if self.is_full else 0), is_paused)
+        gate.refuses_growth = self._quota.volumes_full = self._quorum_lacks_space()
+        is_low = self.is_full or gate.refuses_growth or budget.spare_bytes < LOW_BYTES
+        self.gate, self._replica.admit = (gate, gate.admit) if is_low else (None, None)
+        self._quota.max_copy_bytes = max(budget.growth_bytes // 2, unit // 2)
+        log.limit_segment_size(budget.segment_bytes)
+
+    def _update_budget(self) -> None:
+        readings, unapplied_bytes = self._meter.readings, self._gate.unapplied_bytes()
+        budgets = [budget_of(self._meter.space(reading, unapplied_bytes)) for reading in readings]
+        self.reading = readings[budgets.index(min(budgets))] if budgets else None
+        self.budget = Budget(*map(min, zip(*budgets, strict=True))) if budgets else None
+
+    def _set_state(self, reading: Reading, is_full: bool, is_paused: bool) -> None:
+        logger, path, free_bytes = self._logger, reading.volume.directory, reading.usage.free_bytes
+        if is_full and not self.is_full:
+            logger.warn("the volume is full", path=str(path), free_bytes=free_bytes, remedy=FULL_REMEDY)
+        if is_paused and not self.is_paused:
+            logger.warn("this member is paused until its volume has space", path=str(path), free_bytes=free_bytes)
+        if self.is_paused and not is_paused:
+            logger.info("this member is no longer paused", free_bytes=free_bytes)
+        if self.is_full and not is_full:
+            logger.info("the volume has room again", path=str(path), free_bytes=free_bytes)
+        self.is_full = self._raft.volume_full = is_full
+        self.is_paused = is_paused
+        self._full_ticks = self._full_ticks + 1 if is_full else 0
+
+    def _quorum_lacks_space(self) -> bool:
+        raft = self._raft
+        timeout_ticks = raft.config.election_ticks
+        self._follower_ticks = 0 if raft.is_leader else self._follower_ticks + 1
+        if not raft.is_leader:  # A former leader keeps its alarm until its successor has had time to raise one.
+            self._quorum_ticks = 0
+            return self._quota.volumes_full and self._follower_ticks <= timeout_ticks
+        if not raft.has_full_volume():
+            self._quorum_ticks = 0
+            return False
+        members, voters = raft.status().members, raft.configuration.voters
+        responding = {
+            peer
+            for peer, status in members.items()
+            if status.answered_ticks_ago is not None and status.answered_ticks_ago <= timeout_ticks
+        }
+        full = {peer for peer in responding & voters if members[peer].volume_full}
+        self._quorum_ticks = self._quorum_ticks + 1 if full and not has_majority(voters, responding - full) else 0
+        return self._quorum_ticks > SETTLE_TICKS or not has_majority(voters, voters - full)
+
+    def describe(self) -> admin_pb2.Volume | None:
+        """Returns the state for the admin API."""
+        if self.reading is None:
+            return None
+        usage = self.reading.usage
+        return admin_pb2.Volume(
+            free_bytes=usage.free_bytes, total_bytes=usage.total_bytes, full=self.is_full, paused=self.is_paused
+        )
+
+    def metrics(self) -> dict[str, float]:
+        """Returns the gauges by name. Safe on any thread."""
+        reading, budget = self.reading, self.budget
+        if reading is None or budget is None:
+            return {}
+        return {
+            "raftkv_volume_size_bytes": float(reading.usage.total_bytes),
+            "raftkv_volume_free_bytes": float(reading.usage.free_bytes),
+            "raftkv_volume_ballast_bytes": float(reading.ballast_bytes),
+            "raftkv_volume_headroom_bytes": 0.0 if self.is_full else float(max(budget.growth_bytes, 0)),
+            "raftkv_volume_paused": float(self.is_paused),
+        }
