@@ -305,6 +305,7 @@ def _start(config: NodeConfig, logger: Logger, environment: _DeferredSigterm) ->
         max_queued_bytes_per_connection=max(memory.connection_bytes, max_message_bytes),
         max_queued_bytes_of_streams=memory.stream_bytes,
         max_inbox_bytes=memory.inbox_bytes,
+        max_partial_request_bytes=max(memory.partial_request_bytes, 8 * max_message_bytes),
         stream_queue_high_bytes=STREAM_QUEUE_HIGH_BYTES,
         capture_metadata=CAPTURED_METADATA,
         deferrable_frames=DEFERRABLE_FRAMES,
