@@ -35,6 +35,7 @@ class Trouble:
     """Number of flushes that fail with EIO."""
     room_bytes: int | None = None
     """Bytes that can still be written before writes fail with ENOSPC."""
+    excuses_exit: bool = True
 
 
 def usable() -> str:
@@ -95,7 +96,8 @@ class Disk:
     def troubled_lately(self) -> bool:
         """Whether an active or recent disk fault can explain an exit of the member's process."""
         with self._lock:
-            return bool(self._standing) or time.monotonic() - self._healed_at < LATELY_SECONDS
+            is_troubled = any(trouble.excuses_exit for trouble in self._standing)
+            return is_troubled or time.monotonic() - self._healed_at < LATELY_SECONDS
 
     @contextmanager
     def trouble(self, trouble: Trouble) -> Iterator[None]:
@@ -108,7 +110,8 @@ class Disk:
         finally:
             with self._lock:
                 self._standing.remove(trouble)
-                self._healed_at = time.monotonic()
+                if trouble.excuses_exit:
+                    self._healed_at = time.monotonic()
                 self._tell()
 
     def _tell(self) -> None:

@@ -12,11 +12,12 @@ from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
 from raftkv_node.server.runtime.faults import DAMAGED
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
+from raftkv_node.server.space.gate import DELETION_TOO_LARGE
 from raftkv_node.store import errors
 
 from tests.chaos.configuration import Epoch
 from tests.chaos.members import ChaosMember
-from tests.chaos.schedule import DISK_KINDS, LARGE_VALUE_KINDS, Kind, Struck
+from tests.chaos.schedule import DISK_KINDS, LARGE_VALUE_KINDS, SPACE_KINDS, Kind, Struck
 from tests.support.combined.requests import STATE_ERRORS
 
 NEVER_SENT = "failed to connect to all addresses"
@@ -32,6 +33,7 @@ REFUSALS = (
     PARTIAL_REQUEST_CANCELLED,
     WRITE_NOT_ACCEPTED.message,
     COPIES_EXCEED_MEMORY.message,
+    DELETION_TOO_LARGE.message,
 )
 """Beginnings of the errors after which a write must never take effect."""
 MIN_WAIT_SECONDS = 1.0
@@ -41,7 +43,7 @@ _NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Watch")
 _LOCAL_CAUSES = {
     DAMAGED.message: {Kind.DAMAGE},
     WRITE_NOT_ACCEPTED.message: {Kind.DAMAGE},
-    "raftkv: defragmentation needs": {Kind.DISK_FULL},
+    "raftkv: defragmentation needs": SPACE_KINDS,
     "raftkv: cannot write the defragmented database": DISK_KINDS | {Kind.DAMAGE},
 }
 """Beginnings of the errors that require one of these faults on the member that returns them."""
@@ -87,6 +89,7 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[Struck] | None)
         if message.startswith(beginning):
             return "fault of the member's storage" if kinds & local else None
     has_large_values = any(one.kind in LARGE_VALUE_KINDS for one in earlier)
+    has_full_volume = any(one.kind in SPACE_KINDS for one in earlier)
     overloaded, no_space = message == errors.TOO_MANY_REQUESTS.message, message == errors.NO_SPACE.message
     too_large = message in (EXCEEDS_MEMORY.message, COPIES_EXCEED_MEMORY.message, APPLIED_BUT_EXCEEDS_MEMORY.message)
     timed_out = failure.code is StatusCode.DEADLINE_EXCEEDED
@@ -102,6 +105,7 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[Struck] | None)
         "permissions": failure.user != "root" and message == errors.PERMISSION.message,
         "prefix quota": epoch.prefix_quota_keys and message.startswith(QUOTA_EXCEEDED),
         "database quota": epoch.database_quota_mib and no_space,
+        "full volumes": has_full_volume and (no_space or message == DELETION_TOO_LARGE.message),
         "memory limit": setup.memory_limit_mib and has_large_values and too_large,
         "full queue": has_large_values and overloaded,
         "stalled senders": message.startswith(PARTIAL_REQUEST_CANCELLED)

@@ -46,6 +46,8 @@ LEADER_WAIT_SECONDS = 3.0
 CLOCK_SHIFTS_SECONDS = (-10 * 365 * 86400, -86400, -3600, -30, 30, 3600, 86400, 10 * 365 * 86400)
 RING_SETTLE_SECONDS = 0.2
 KEEP_SECONDS = 0.3
+FILLING_ROOM_BYTES = 100 << 20
+"""Free space that is below the reserve of a large volume."""
 STRANGER = 65534
 """A user ID that differs from the members' user."""
 NEEDED_FILES = ("", "identity", "manifest.json", "wal", "backend")
@@ -139,6 +141,7 @@ class Injector:
             Kind.STOP_LEADER: self._stop_leader,
             Kind.STOP_FOLLOWERS: self._stop_followers,
             Kind.DISK_FULL: self._disk,
+            Kind.DISKS_FILL: self._disk,
             Kind.DISK_SLOW: self._disk,
             Kind.DISK_FAILING: self._disk,
             Kind.DISK_STALLED: self._disk,
@@ -361,8 +364,10 @@ class Injector:
         members = self._shuffled(rng)
         # Failing flushes are fatal to members whose log is on the disk, so a quorum is spared.
         most = (len(members) - 1) // 2 if planned.kind is Kind.DISK_FAILING else len(members)
-        members = members[: rng.randint(1, most)]
+        if planned.kind is not Kind.DISKS_FILL:
+            members = members[: rng.randint(1, most)]
         trouble = {
+            Kind.DISKS_FILL: Trouble(room_bytes=FILLING_ROOM_BYTES, excuses_exit=False),
             Kind.DISK_FULL: Trouble(room_bytes=rng.choice((0, 4096, 100_000))),
             Kind.DISK_SLOW: Trouble(flush_ms=rng.choice((5, 50, 500))),
             Kind.DISK_FAILING: Trouble(fail_flushes=rng.choice((1, 2, 1000))),

@@ -28,6 +28,7 @@ class Kind(StrEnum):
     STOP_LEADER = "stop the leader for longer than an election"
     STOP_FOLLOWERS = "stop followers"
     DISK_FULL = "full disk"
+    DISKS_FILL = "disks fill together"
     DISK_SLOW = "slow flushes"
     DISK_FAILING = "failing flushes"
     DISK_STALLED = "stalled flushes"
@@ -48,7 +49,8 @@ class Kind(StrEnum):
     KILL_COPIERS = "kill the archiver and raftkv follow"
 
 
-DISK_KINDS = frozenset({Kind.DISK_FULL, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DISK_STALLED})
+SPACE_KINDS = frozenset({Kind.DISK_FULL, Kind.DISKS_FILL})
+DISK_KINDS = frozenset({*SPACE_KINDS, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DISK_STALLED})
 LARGE_VALUE_KINDS = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
 """The faults that write up to 75 MB. The other load is too small to fill a queue or a memory limit."""
 SECONDS: dict[Kind, tuple[float, float]] = {
@@ -58,6 +60,7 @@ SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.STOP_LEADER: (2.5, 5.0),
     Kind.STOP_FOLLOWERS: (0.3, 4.0),
     Kind.DISK_FULL: (2.0, 6.0),
+    Kind.DISKS_FILL: (2.0, 6.0),
     Kind.DISK_SLOW: (2.0, 8.0),
     Kind.DISK_FAILING: (0.5, 3.0),
     Kind.DISK_STALLED: (1.0, 5.0),

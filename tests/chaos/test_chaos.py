@@ -34,7 +34,7 @@ from tests.chaos.members import LIMITED, ChaosMember, build_clock, free_peer_por
 from tests.chaos.report import table
 from tests.chaos.response_counters import compare
 from tests.chaos.run import Settings, run
-from tests.chaos.schedule import LARGE_VALUE_KINDS, SECONDS, Deck, Kind, Struck, plan_round, usable_kinds
+from tests.chaos.schedule import LARGE_VALUE_KINDS, SECONDS, SPACE_KINDS, Deck, Kind, Struck, plan_round, usable_kinds
 from tests.support.combined import thresholds
 from tests.support.combined.coverage import never_ran
 from tests.support.histories.checker import Contradiction
@@ -189,7 +189,8 @@ def test_a_member_of_a_release_gets_only_the_flags_that_it_knows() -> None:
         (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(prefix_quota_keys=4), None, "prefix quota"),
         (StatusCode.RESOURCE_EXHAUSTED, "raftkv: quota exceeded", Epoch(), set(Kind), None),
         (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(database_quota_mib=8), None, "database quota"),
-        (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(), set(Kind), None),
+        (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(), set(Kind) - SPACE_KINDS, None),
+        (StatusCode.RESOURCE_EXHAUSTED, NO_SPACE.message, Epoch(), {Kind.DISKS_FILL}, "full volumes"),
         (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.LARGE_VALUES}, "full queue"),
         (StatusCode.RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS.message, Epoch(), {Kind.KILL_ONE}, None),
         (StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", Epoch(), None, None),

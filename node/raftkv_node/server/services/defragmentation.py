@@ -110,7 +110,10 @@ class Defragmenter:
         """Answers a call at its deadline. A copy that has not started and would not fit now is no success."""
         try:
             if self._running is None:
-                require_space(self._files, self._directory.parent, self._member.store.db_size_in_use_bytes)
+                backend = self._member.store.backend
+                require_space(
+                    self._files, self._directory.parent, backend.size_in_use_bytes, backend.reservation.volume
+                )
         except (NotEnoughSpace, OSError) as error:
             call.error(
                 EtcdError(RESOURCE_EXHAUSTED, f"raftkv: {error}, or wait until the running compaction has ended")

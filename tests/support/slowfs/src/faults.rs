@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
@@ -64,7 +65,9 @@ impl Faults {
         let Some(room) = state.room else {
             return Ok(());
         };
-        let growth = end.saturating_sub(file.metadata()?.len());
+        let metadata = file.metadata()?;
+        // Blocks that were allocated after the end of the file are already accounted for.
+        let growth = end.saturating_sub(metadata.len().max(metadata.blocks() * 512));
         if growth > room {
             return Err(no_space());
         }
