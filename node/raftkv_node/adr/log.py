@@ -484,13 +484,13 @@ class Log(ABC):
 
     @property
     def stored_bytes(self) -> int:
-        """The size of the synced records in the segments."""
-        return self._segments.total_bytes()
+        """The size of the records in the segments, whether synced or not."""
+        return self._segments.total_bytes() + self._segments.unsynced_bytes()
 
     @property
     def unwritten_bytes(self) -> int:
         """The approximate size of the records that have yet to reach a segment."""
-        return int(self.pressure() * self._options.adr_size_bytes)
+        return max(int(self.pressure() * self._options.adr_size_bytes) - self._segments.unsynced_bytes(), 0)
 
     @property
     def lacks_space(self) -> bool:

@@ -231,6 +231,7 @@ class Segments:
         #: Offset in the open file up to which writing zeros was attempted. The attempt may have run out of space.
         self._zeros_to = 0
         self.held = HeldSegments()
+        self._written_lsn = 0
         self.rebuilds = 0
         self.sync_seconds: deque[float] = deque(maxlen=DURATIONS_KEPT)
 
@@ -425,6 +426,7 @@ class Segments:
         end = segment.offset(lsn) + len(data)
         try:
             self._files.pwrite(self._fd, data, segment.offset(lsn))
+            self._written_lsn = lsn + len(data)
             if self.zero_ahead_bytes and end > self._zeros_to and len(data) < LARGE_WRITE_BYTES:
                 self._zero_ahead(end)
         except OSError as error:
@@ -647,6 +649,10 @@ class Segments:
     def total_bytes(self) -> int:
         with self._lock:
             return sum(segment.end_lsn - segment.start_lsn for segment in self._chain)
+
+    def unsynced_bytes(self) -> int:
+        """Returns the size of the records that occupy space, but are not part of `total_bytes` yet."""
+        return max(self._written_lsn - self.end_lsn, 0)
 
     def count(self) -> int:
         with self._lock:

@@ -98,8 +98,8 @@ class Volume:
             self._regrow_at = time.monotonic() + REGROW_SECONDS
             self._resize(max(self.ballast_bytes() - size_bytes, 0))
 
-    def adjust_ballast(self, pending_bytes: int, may_grow: bool) -> tuple[Usage, int]:
-        """Resizes the ballast so that `pending_bytes` and one unit are free. Returns the usage and its new size.
+    def adjust_ballast(self, pending_bytes: int, may_grow: bool) -> None:
+        """Resizes the ballast so that `pending_bytes` and one unit are free. Raises OSError.
 
         Half of a smaller remainder stays in the ballast, because another process may take the free space again.
         """
@@ -109,9 +109,12 @@ class Volume:
             spare_bytes = usage.free_bytes + held_bytes - pending_bytes
             wanted_bytes = min(max(spare_bytes - unit, spare_bytes // 2, 0), BALLAST_UNITS * unit)
             grows = may_grow and wanted_bytes > held_bytes + unit // 8 and time.monotonic() >= self._regrow_at
-            if not grows and wanted_bytes >= held_bytes - held_bytes // 16:
-                return usage, held_bytes
-            self._resize(wanted_bytes)
+            if grows or wanted_bytes < held_bytes - held_bytes // 16:
+                self._resize(wanted_bytes)
+
+    def measure(self) -> tuple[Usage, int]:
+        """Returns the usage and the ballast's size at the same moment. Raises OSError."""
+        with self._lock:
             return self.usage(), self.ballast_bytes()
 
     def _resize(self, size_bytes: int) -> None:

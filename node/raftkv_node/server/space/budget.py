@@ -28,7 +28,7 @@ class Space(NamedTuple):
     available_bytes: int
     """The free space and the ballast."""
     root_bytes: int = 0
-    """Space that only root may use. It is no room for new data."""
+    """Space that only root may use. It serves the log and deletions, but the database does not grow into it."""
     log_bytes: int = 0
     unwritten_log_bytes: int = 0
     free_page_bytes: int = 0
@@ -43,6 +43,8 @@ class Budget(NamedTuple):
     """The data that clients may still add. The volume is full if this is not positive."""
     spare_bytes: int
     """The space above the level at which the member pauses."""
+    eventual_spare_bytes: int
+    """The spare space once the backend has committed and the log is released."""
     tick_bytes: int
     """The data that is accepted per heartbeat interval. It limits the growth until the NOSPACE alarm takes effect."""
     deletion_bytes: int
@@ -59,7 +61,7 @@ def budget_of(space: Space) -> Budget:
     unit, uncommitted = space.unit_bytes, space.uncommitted_bytes
     capacity = space.available_bytes + space.log_bytes - max(uncommitted - space.free_page_bytes, 0)
     free_pages = max(space.free_page_bytes - uncommitted, 0)
-    extension = capacity - unit
+    extension = capacity + space.root_bytes - unit
     growth = capacity + free_pages - RESERVE_UNITS * unit if extension > 0 else extension
     capacity += space.root_bytes
     unused = capacity - space.log_bytes - space.unwritten_log_bytes
@@ -69,6 +71,7 @@ def budget_of(space: Space) -> Budget:
     return Budget(
         growth_bytes=growth,
         spare_bytes=unused - unit // 4,
+        eventual_spare_bytes=capacity - unit // 4,
         tick_bytes=max(tick // 2, 1),
         deletion_bytes=capacity - unit // 2,
         retention_bytes=retention,

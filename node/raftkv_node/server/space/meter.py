@@ -97,8 +97,9 @@ class Meter:
             or self._store.db_size_bytes >= BALLAST_UNITS * unit
             or self._measured_at - self._started_at >= BALLAST_DELAY_SECONDS
         )
+        volume.adjust_ballast(self._log.unwritten_bytes if has_log else 0, may_grow)
         own_bytes = self._own_bytes(volume)
-        usage, ballast_bytes = volume.adjust_ballast(self._log.unwritten_bytes if has_log else 0, may_grow)
+        usage, ballast_bytes = volume.measure()
         return Reading(volume, usage, ballast_bytes, min(own_bytes, self._own_bytes(volume)))
 
     def _own_bytes(self, volume: Volume) -> int:

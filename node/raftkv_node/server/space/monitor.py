@@ -23,6 +23,8 @@ LOW_BYTES: Final = 512 << 20
 """With more spare space than this, writes bypass the gate."""
 SETTLE_TICKS: Final = 3
 """Heartbeat intervals in which the ballast is released, and in which the other members report their volumes."""
+RELEASE_TICKS: Final = 50
+"""Heartbeat intervals after which a member also pauses if releasing its log should have provided the space."""
 FULL_REMEDY: Final = "delete keys and compact, delete other files on the volume, or enlarge it"
 
 
@@ -70,7 +72,8 @@ class SpaceMonitor:
         is_blocked = is_waiting or budget.spare_bytes <= 0 or gate.refused_bytes > 0
         self._blocked_ticks = self._blocked_ticks + 1 if is_blocked else 0
         unit = reading.volume.unit_bytes(reading.usage)
-        is_paused = self._blocked_ticks > 2 * SETTLE_TICKS
+        is_lasting = self.is_paused or budget.eventual_spare_bytes <= gate.refused_bytes
+        is_paused = self._blocked_ticks > (SETTLE_TICKS if is_lasting else RELEASE_TICKS)
         self._set_state(reading, is_paused or budget.growth_bytes <= (unit // 4 if self.is_full else 0), is_paused)
         gate.refuses_growth = self._quota.volumes_full = self._quorum_lacks_space()
         is_low = self.is_full or gate.refuses_growth or budget.spare_bytes < LOW_BYTES
