@@ -59,6 +59,8 @@ _NEWEST_STORAGE = (3, 8)
 """The newest supported etcd storage version. Later versions are rejected, because their additions are unknown."""
 _PACKED = (
     (0, b"\x1f\x8b", "gzip", "gunzip"),
+    (0, b"age-encryption.org/", "age", "age --decrypt"),
+    (0, b"-----BEGIN AGE ENCRYPTED", "armored age", "age --decrypt"),
     (0, b"BZh", "bzip2", "bunzip2"),
     (0, b"\xfd7zXZ", "xz", "unxz"),
     (0, b"\x28\xb5\x2f\xfd", "zstd", "unzstd"),

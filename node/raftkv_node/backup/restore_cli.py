@@ -14,9 +14,12 @@ from google.protobuf import json_format
 
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import is_archive
+from raftkv_node.backup.archive.packed_storage import PackedStorage
 from raftkv_node.backup.archive.replay import PastState, Point, parse_time, restored
 from raftkv_node.backup.command import run_command
 from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.backup.keys import add_key_file
+from raftkv_node.backup.packing import unpacked
 from raftkv_node.backup.restore import IssuedMember, NewMember, is_restored, restore, restore_issued
 from raftkv_node.backup.save import warn_if_disputed, warn_if_incomplete
 from raftkv_node.backup.storage import NotStored, downloaded, is_remote, local_path, open_storage
@@ -131,6 +134,7 @@ def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "file", metavar="PLACE", help="a snapshot file or an archive, as a local path or s3://BUCKET/PATH"
     )
+    add_key_file(parser)
     point = parser.add_argument_group("point in an archive").add_mutually_exclusive_group()
     point.add_argument(
         "--to-revision", type=int, default=0, metavar="N", help="restore this revision (default: the newest)"
@@ -168,7 +172,7 @@ def _source(args: argparse.Namespace) -> Iterator[SnapshotFile | PastState]:
     """Yields the snapshot or the archived state that the arguments select. Temporary files are deleted on exit."""
     place, point = args.file, Point(args.to_revision, args.to_time)
     if _is_archive(place):
-        storage = open_storage(place)
+        storage = PackedStorage(open_storage(place), args.keys)
         found = catalogue.read(storage)
         with restored(storage, point, found=found) as state:
             last = found.last()
@@ -179,7 +183,7 @@ def _source(args: argparse.Namespace) -> Iterator[SnapshotFile | PastState]:
         return
     if point != Point():
         raise ConfigError(f"{place} is not an archive, which --to-revision and --to-time require")
-    with downloaded(place) as path:
+    with downloaded(place) as stored, unpacked(stored, args.keys) as path:
         opened = _open_snapshot(path, args.skip_hash_check)
         warn_if_incomplete(place)
         warn_if_disputed(opened.is_disputed)

@@ -7,7 +7,7 @@ import json
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,9 +23,12 @@ from raftkv_node.remote.failures import explain
 from raftkv_node.remote.fence import FENCE_MEMBER_ID, fences, lift_fence, raise_fence
 from raftkv_node.remote.streams import SNAPSHOT_STALL_SECONDS, responses
 from raftkv_node.util.scans import scan_timeout_seconds
+from raftkv_node.util.scratch import scratch_directory
 from raftkv_node.util.usage import add_json, print_error
 
 from .etcd_file import SnapshotFile
+from .keys import add_key_file
+from .packing import BLOCK_BYTES, pack, read_blocks, unpacked
 from .storage import (
     Storage,
     StorageError,
@@ -88,6 +91,7 @@ def save_parser() -> argparse.ArgumentParser:
         help="save nothing and exit 1 if a file in PLACE's directory matches this pattern",
     )
     parser.add_argument("--result-file", type=Path, metavar="FILE", help="also write the result here, as JSON")
+    add_key_file(parser, writes=True)
     flags.add_credentials(parser)
     flags.add_admin_token(parser, "--token-file")
     add_json(parser)
@@ -107,6 +111,7 @@ def status_parser() -> argparse.ArgumentParser:
         "docs/reference/exit-codes.md.",
     )
     parser.add_argument("file", metavar="PLACE", help="a file, or s3://BUCKET/PATH")
+    add_key_file(parser)
     add_json(parser)
     return parser
 
@@ -115,6 +120,8 @@ def _save(args: argparse.Namespace) -> None:
     directory, name = split_file(args.file)
     storage = open_storage(directory)
     access = access_from(args)
+    if args.keys is not None:
+        args.keys.recipient()  # An unusable key must fail before writes are stopped.
     if args.unless_exists:
         _fail_if_existing(args)
     with _writes_fenced(access) if args.stop_writes else nullcontext(0) as last:
@@ -161,15 +168,22 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
 
     Raises `RemoteError` if the snapshot's revision is lower than `last`.
     """
-    with storage.staged(name) as part:
-        origin = _fetch_first(access, part)
-        found = SnapshotFile(part, has_digest=True)
+    with storage.staged(name) as part, ExitStack() as cleanup:
+        # Plaintext never reaches the destination, not even as a temporary file.
+        is_packed = args.keys is not None or args.compress
+        plain = cleanup.enter_context(scratch_directory("save")) / "snapshot.db" if is_packed else part
+        origin = _fetch_first(access, plain)
+        found = SnapshotFile(plain, has_digest=True)
         if found.revision < last:  # the snapshot came from a member that is cut off from the others
             raise RemoteError(
                 f"the cluster is at revision {last}, but {origin.endpoint} is only at {found.revision}; list another "
                 "member first in --endpoints"
             )
         contents = asdict(verify(found)) if args.verify else {"revision": found.revision}
+        if is_packed:
+            part.touch(0o600)
+            with plain.open("rb") as source, part.open("wb", BLOCK_BYTES) as target:
+                pack(read_blocks(source), target.write, args.keys, args.compress)
         saved = {"bytes": part.stat().st_size, "quorum": origin.quorum, **contents}
         if found.is_disputed:
             _spare_existing(storage, name, part, args.file)
@@ -279,8 +293,8 @@ def _lost_quorum(remote: Remote) -> bool:
 
 
 def _status(args: argparse.Namespace) -> None:
-    with downloaded(args.file) as path:
-        summary = _contents(path)
+    with downloaded(args.file) as stored, unpacked(stored, args.keys) as path:
+        summary = {"bytes": stored.stat().st_size, **_contents(path)}
     warn_if_incomplete(args.file)
     if args.json:
         print(json.dumps(summary))
@@ -306,7 +320,6 @@ def _contents(path: Path) -> dict[str, int | str]:
     warn_if_disputed(found.is_disputed)
     accounts = found.accounts()
     return {
-        "bytes": path.stat().st_size,
         "digest": "right" if found.has_digest else "none",
         "revision": found.revision,
         "compact_revision": found.compact_revision,

@@ -95,6 +95,6 @@ def base_position(storage: Storage, base: Base) -> Position:
     """Returns the position of a snapshot. A missing or damaged anchor file leaves the anchor unknown."""
     try:
         packed = bytes.fromhex(decode_document(storage.get_bytes(base.anchor_name)).get("anchor") or "")
-    except (NotStored, ValueError):
+    except (NotStored, Damaged, ValueError):
         packed = b""
     return Position(base.index, base.term, Anchor(*_ANCHOR.unpack(packed)) if len(packed) == _ANCHOR.size else None)

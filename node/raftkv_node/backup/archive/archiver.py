@@ -26,12 +26,13 @@ from time import monotonic, time
 from typing import Final
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient, ClusterError, Snapshot
-from raftkv_node.backup.storage import NotStored, Storage, StorageError
+from raftkv_node.backup.storage import Deleted, Denied, NotStored, Storage, StorageError
 from raftkv_node.backup.stored import DISPUTED_WARNING
 from raftkv_node.pb import admin_pb2
 
 from . import catalogue
-from .anchors import Position, store_base_anchor
+from .anchors import Position, base_position, store_base_anchor
+from .bucket_lock import BucketLock
 from .catalogue import Base, Segment
 from .continuity import LiveLog, OtherHistory, archived_position
 from .drill import Mismatch, compare
@@ -73,6 +74,7 @@ class Archiver:
     def __init__(self, members: ClusterClient, storage: Storage, plan: Plan, log: Callable[[str], None]) -> None:
         self._members, self._storage, self._plan, self._log = members, storage, plan, log
         self.progress = Progress()
+        self._bucket_lock = BucketLock(storage, log)
         self._live = LiveLog(members, 0, storage.place)
         self._writer = SegmentWriter(storage, 0)
         self._last: Base | Segment | None = None
@@ -142,10 +144,16 @@ class Archiver:
             raise
         finally:
             self._publish()
-        self._writer.delete_replaced()
+        with self._bucket_lock.tolerated():  # Retention deletes these segments later.
+            self._writer.delete_replaced()
         if self._base is not None and monotonic() >= self._prune_at:
             self._prune_at = monotonic() + PRUNE_SECONDS
-            prune(self._storage, self._plan)
+            try:
+                prune(self._storage, self._plan)
+            except Denied as error:
+                raise StorageError(
+                    f"expired files cannot be deleted. If the bucket has a retention lock, set --keep above it: {error}"
+                ) from error
             self._storage.clear(ABANDONED_SECONDS)
         self.progress.error = self._snapshot_error
 
@@ -189,6 +197,8 @@ class Archiver:
         last, chain = found.last(), found.newest()
         if chain is not None and chain.base == self._damaged:
             chain = None
+        if chain is not None:
+            base_position(self._storage, chain.base)  # Raises `WrongKey` if the chain's snapshot needs a removed key.
         end = self._end
         if not (end and last and last.index == end.index and self._last in (*found.segments, *found.bases)):
             self._end = archived_position(self._storage, cluster_id, last) if last else None
@@ -257,7 +267,8 @@ class Archiver:
         if self._base is None:
             return
         if monotonic() >= self._complete_at:
-            catalogue.record_complete(self._storage, position.index, position.term, response.unix_milliseconds)
+            with self._bucket_lock.tolerated():
+                catalogue.record_complete(self._storage, position.index, position.term, response.unix_milliseconds)
             self._complete_at = monotonic() + COMPLETE_SECONDS
         self._restorable = Restorable(response.revision, response.unix_milliseconds, self._base.time)
 
@@ -387,9 +398,11 @@ def prune(storage: Storage, plan: Plan) -> None:
 
 
 def is_archive(storage: Storage) -> bool:
-    """Returns whether the storage holds an archive of any cluster."""
+    """Returns whether the storage holds an archive of any cluster. Raises `Deleted` if it held one."""
     try:
         storage.get_bytes(catalogue.ARCHIVE)
+    except Deleted:
+        raise
     except NotStored:
         return False
     return True

@@ -9,11 +9,15 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_node.adr.files import decode_document, encode_document
-from raftkv_node.backup.storage import NotStored, Storage, StorageError
+from raftkv_node.backup.packing import missing_key
+from raftkv_node.backup.storage import Denied, NotStored, Storage, StorageError
 
+from .packed_storage import PackedStorage
 from .segments import Damaged, Newer
 
 FORMAT: Final = 1
+PACKED_FORMAT: Final = 2
+"""The format in `ARCHIVE` once files may be encrypted or compressed. Releases up to 0.4.0 refuse it."""
 ARCHIVE: Final = "archive.json"
 COMPLETE: Final = "complete.json"
 BASES: Final = "base/"
@@ -211,7 +215,7 @@ def _document(storage: Storage, name: str) -> dict[str, str]:
     data = storage.get_bytes(name)
     try:
         document = decode_document(data)
-        if int(document["format"]) > FORMAT:
+        if int(document["format"]) > PACKED_FORMAT:
             raise Newer(f"{storage.place}/{name} was written by a newer release: use that release")
     except (ValueError, KeyError) as error:
         raise Damaged(f"{storage.place}/{name} is damaged") from error
@@ -219,17 +223,32 @@ def _document(storage: Storage, name: str) -> dict[str, str]:
 
 
 def claim(storage: Storage, cluster_id: int) -> None:
-    """Marks the location as this cluster's archive. Raises `StorageError` if it belongs to another cluster."""
+    """Marks the location as this cluster's archive, with the format in which `storage` writes.
+
+    Raises `StorageError` if it belongs to another cluster, or if it is encrypted and `storage` has no key.
+    """
+    desired: dict[str, object] = {"format": FORMAT, "cluster_id": f"{cluster_id:x}"}
+    if isinstance(storage, PackedStorage) and (storage.keys or storage.compress):
+        desired |= {"format": PACKED_FORMAT, **({"encryption": "age"} if storage.keys else {})}
     try:
-        owner = int(_document(storage, ARCHIVE)["cluster_id"], 16)
+        found = _document(storage, ARCHIVE)
     except NotStored:
-        storage.put_bytes(ARCHIVE, encode_document({"format": FORMAT, "cluster_id": f"{cluster_id:x}"}))
+        storage.put_bytes(ARCHIVE, encode_document(desired))
         return
-    if owner != cluster_id:
+    if (owner := int(found["cluster_id"], 16)) != cluster_id:
         raise StorageError(
             f"{storage.place} is the archive of cluster {owner:x}, but the endpoints belong to cluster "
             f"{cluster_id:x}: use a separate location for each cluster"
         )
+    if "encryption" in found and "encryption" not in desired:
+        raise missing_key(storage.place)
+    if desired["format"] == PACKED_FORMAT and any(found.get(key) != str(value) for key, value in desired.items()):
+        try:
+            storage.put_bytes(ARCHIVE, encode_document(desired))
+        except Denied as error:
+            raise StorageError(
+                f"{error}. If the bucket forbids overwrites, enable encryption or compression in a new location"
+            ) from error
 
 
 def record_complete(storage: Storage, index: int, term: int, time: int) -> None:

@@ -14,7 +14,8 @@ from time import time
 
 from raftkv_node.backup.archive.cluster_client import ClusterClient
 from raftkv_node.backup.command import EXIT_FAILED, run_command
-from raftkv_node.backup.storage import NotStored, open_storage
+from raftkv_node.backup.keys import add_key_file
+from raftkv_node.backup.storage import Deleted, NotStored, open_storage
 from raftkv_node.remote import flags
 from raftkv_node.remote.connection import access_from
 from raftkv_node.util.listen import listen_address
@@ -25,6 +26,7 @@ from . import catalogue
 from .archiver import Archiver, Plan
 from .catalogue import format_time
 from .drill import Drill
+from .packed_storage import PackedStorage
 from .progress import serve
 
 
@@ -56,6 +58,7 @@ def make_parser() -> argparse.ArgumentParser:
     flags.add_endpoints(parser)
     flags.add_credentials(parser)
     flags.add_admin_token(parser, "--token-file")
+    add_key_file(parser, writes=True)
     parser.add_argument("--every", type=_seconds, default=5.0, help="how often new entries are stored (default 5s)")
     parser.add_argument(
         "--snapshot-every", type=_seconds, default=86400.0, help="how often a snapshot is taken (default 1d)"
@@ -92,7 +95,9 @@ def _archive(args: argparse.Namespace) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
-    storage = open_storage(args.place)
+    if args.keys is not None:
+        args.keys.recipient()  # An unusable key must fail before the archive is marked as encrypted.
+    storage = PackedStorage(open_storage(args.place), args.keys, args.compress)
     archiver = Archiver(ClusterClient(access), storage, plan, log)
     archiver.progress.drill_every_seconds = args.drill_every
     drill = Drill(ClusterClient(access), storage, archiver.progress, log, archiver.report_damage)
@@ -118,8 +123,9 @@ def _status(args: argparse.Namespace) -> int:
     """Runs ``raftkv archive status``, which prints the restorable ranges, and returns the exit code."""
     try:
         found = catalogue.read(open_storage(args.place))
-    except NotStored:
-        print(f"raftkv archive status: {args.place} is not an archive", file=sys.stderr)
+    except NotStored as error:
+        problem = error if isinstance(error, Deleted) else f"{args.place} is not an archive"
+        print(f"raftkv archive status: {problem}", file=sys.stderr)
         return EXIT_FAILED
     newest = found.newest()
     if args.json:

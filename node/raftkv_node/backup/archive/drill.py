@@ -115,6 +115,7 @@ class Drill:
         """Runs one drill and records its result."""
         # A drill that exhausts the memory kills the archiver. The stored failure keeps that from becoming a crash loop.
         self._running = True
+        self._store(self._progress.drill)  # A bucket that forbids overwrites keeps the first version.
         self._store(self._failure(_INTERRUPTED))
         try:
             revision = self._compare(stop)

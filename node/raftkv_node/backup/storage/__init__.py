@@ -20,9 +20,11 @@ from raftkv_node.backup.storage.locations import (
     upload,
 )
 
-from .storage import NotStored, Storage, StorageError, Stored
+from .storage import Deleted, Denied, NotStored, Storage, StorageError, Stored
 
 __all__ = [
+    "Deleted",
+    "Denied",
     "NotStored",
     "Storage",
     "StorageError",

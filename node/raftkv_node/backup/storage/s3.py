@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from time import time
 from typing import Any, BinaryIO
 
-from .storage import NotStored, Storage, StorageError, Stored
+from .storage import Deleted, Denied, NotStored, Storage, StorageError, Stored
 
 _MIN_PART_BYTES = 8 << 20
 _PLANNED_PARTS = 8000
@@ -172,6 +172,11 @@ class S3Storage(Storage):
         if code == "NoSuchBucket":
             return StorageError(f"{where}: bucket {self._bucket} does not exist: create it, or use another bucket")
         if code in ("NoSuchKey", "404", "NotFound"):
+            if response.get("ResponseMetadata", {}).get("HTTPHeaders", {}).get("x-amz-delete-marker") == "true":
+                return Deleted(
+                    f"{where} was deleted, but the bucket keeps versions: copy them to another location with "
+                    "`rclone copy --s3-version-at=TIME`, and restore from there (docs/reference/storage.md)"
+                )
             return NotStored(f"{where} does not exist")
         remedy = _REMEDIES.get(code) or _REMEDIES.get(str(status), "")
         if code == "SignatureDoesNotMatch" and self._client.meta.config.request_checksum_calculation != "when_required":
@@ -179,13 +184,16 @@ class S3Storage(Storage):
                 f"{_CHECKSUM_REJECTED}, or else check AWS_SECRET_ACCESS_KEY"  # Google Cloud Storage uses this code.
             )
         message = str(details.get("Message", "")).strip().rstrip(".")
-        return StorageError(
+        return (Denied if status == 403 or code == "AccessDenied" or remedy == _LOCKED else StorageError)(
             f"{where}: {remedy or 'the storage rejected the request'} ({code}{': ' if message else ''}{message})"
         )
 
 
 _CHECKSUM_REJECTED = "the storage may not support AWS's checksums: set AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
+_LOCKED = "the bucket's retention lock forbids replacing or deleting the file: keep backups for longer than the lock"
 _REMEDIES = {
+    "RetentionPolicyNotMet": _LOCKED,  # Google Cloud Storage
+    "ObjectLockedByBucketPolicy": _LOCKED,  # Cloudflare R2
     "InvalidAccessKeyId": "the storage does not know the access key: check AWS_ACCESS_KEY_ID or the profile",
     "SignatureDoesNotMatch": (
         "the storage rejected the request's signature: check AWS_SECRET_ACCESS_KEY and the region, and that no proxy "

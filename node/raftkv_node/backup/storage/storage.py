@@ -23,6 +23,14 @@ class NotStored(StorageError):
     """No file with the requested name exists."""
 
 
+class Deleted(NotStored):
+    """A file was deleted from a versioned bucket, which may still hold it."""
+
+
+class Denied(StorageError):
+    """The storage forbids a request, because of the caller's permissions or a retention lock."""
+
+
 class Stored(NamedTuple):
     """The metadata of a stored file."""
 

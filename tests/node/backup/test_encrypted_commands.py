@@ -1,0 +1,111 @@
+"""The backup commands with encryption and compression, on a real member, a directory and MinIO."""
+
+import json
+import os
+import subprocess
+
+import pytest
+from raftkv_node.backup import save
+from raftkv_node.backup.archive import catalogue
+from raftkv_node.backup.restore_cli import restore_main, verify_main
+from raftkv_node.backup.storage import open_storage
+
+from tests.moves.harness import Client
+from tests.support.backup.keys import key_file, new_key
+from tests.support.server.etcd_process import etcd
+from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tools.debian import unpacked
+from tools.releases import release
+
+MARKER = b"a-marker-that-must-stay-secret"
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory):
+    with cluster(tmp_path_factory.mktemp("cluster"), 1, "disk") as running:
+        client = Client(running.members[0].endpoint)
+        client.put(b"secret", MARKER)
+        for number in range(10):  # enough for a multipart upload
+            client.put(b"large/%d" % number, os.urandom(1_000_000))
+        yield running.members[0]
+
+
+def key_flag(path):
+    return f"--encryption-key-file={key_file(path, new_key()).path}"
+
+
+def archive(member, place, *flags):
+    """Archives a snapshot and a later write, and returns the revision of that write."""
+    storage = open_storage(place)
+    with subprocess.Popen([RAFTKV, "archive", place, f"--endpoints={member.endpoint}", "--every=100ms", *flags]) as run:
+        try:
+            wait_until("snapshot", lambda: any(file.name.endswith(".snapshot") for file in storage.list()))
+            revision = Client(member.endpoint).put(b"later", MARKER)
+            wait_until("segment", lambda: catalogue.read(storage).newest().revision == revision)
+        finally:
+            run.terminate()
+    return revision
+
+
+@pytest.mark.parametrize("kind", ["volume", "s3"])
+def test_no_stored_file_holds_a_value_and_only_the_key_restores_it(member, request, tmp_path, capsys, kind):
+    place = f"{tmp_path}/to/{{}}".format
+    if kind == "s3":
+        s3 = request.getfixturevalue("s3")
+        place = s3.place(f"{s3.bucket('encrypted')}/{{}}").format
+    key, result = key_flag(tmp_path / "key"), tmp_path / "result"
+    revision = archive(member, place("archive"), key)
+    assert save.save_main([place("a.db"), f"--endpoints={member.endpoint}", key, "--verify", "--json"]) == 0
+    saved, storage = json.loads(capsys.readouterr().out), open_storage(place(""))
+    assert save.status_main([place("a.db"), key, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["bytes"] == saved["bytes"] == storage.find("a.db").size_bytes
+    assert not [file.name for file in storage.list() if MARKER in storage.get_bytes(file.name)]
+    for name in ("archive", "a.db"):
+        for wrong in ([], [key_flag(tmp_path / "other")]):
+            assert restore_main([place(name), f"--data-dir={tmp_path}/data", *wrong]) == 77
+            assert "is encrypted" in capsys.readouterr().err
+            assert not (tmp_path / "data").exists()
+        assert verify_main([place(name), key, f"--result-file={result}"]) == 0
+        verified = json.loads(result.read_text())
+        assert (verified["revision"], verified["hash"]) == (revision, saved["hash"])
+    assert verified["bytes"] == saved["bytes"]
+
+
+def test_no_temporary_file_at_the_destination_holds_plaintext(member, tmp_path, monkeypatch):
+    seen, verify = [], save.verify
+
+    def inspect(snapshot):
+        seen.append([file for file in (tmp_path / "to").rglob("*") if file.is_file() and MARKER in file.read_bytes()])
+        return verify(snapshot)
+
+    monkeypatch.setattr(save, "verify", inspect)
+    for flags in ([key_flag(tmp_path / "key")], []):
+        assert save.save_main([f"{tmp_path}/to/a.db", f"--endpoints={member.endpoint}", "--verify", *flags]) == 0
+    assert [len(files) for files in seen] == [0, 1]
+
+
+@pytest.mark.long
+def test_age_zstd_and_etcdutl_alone_restore_a_snapshot(member, tmp_path):
+    age, key, file = unpacked(("age",)), tmp_path / "key", tmp_path / "backup.db"
+    subprocess.run([age / "age-keygen", "-o", key], check=True)
+    flag = f"--encryption-key-file={key}"
+    assert save.save_main([str(file), f"--endpoints={member.endpoint}", flag, "--compress"]) == 0
+    subprocess.run(f"{age}/age --decrypt -i {key} {file} | zstd -d -o {tmp_path}/plain.db", shell=True, check=True)
+    with etcd(tmp_path / "etcd", tmp_path / "plain.db") as restored:
+        assert Client(restored.endpoint).range(key=b"secret", range_end=b"").kvs[0].value == MARKER
+    subprocess.run(f"zstd -c {tmp_path}/plain.db | {age}/age --encrypt -i {key} > {file}", shell=True, check=True)
+    assert verify_main([str(file), flag]) == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0", "0.4.0"])
+def test_earlier_releases_refuse_an_encrypted_archive_as_newer(member, tmp_path, version):
+    place = str(tmp_path / "archive")
+    archive(member, place, key_flag(tmp_path / "key"))
+    before = list(open_storage(place).list())
+    for command in (["snapshot", "verify", place], ["archive", place, f"--endpoints={member.endpoint}"]):
+        done = subprocess.run(
+            [release(version).raftkv, *command], capture_output=True, text=True, timeout=60, check=False
+        )
+        assert done.returncode == 73, done.stderr
+    assert list(open_storage(place).list()) == before
