@@ -126,6 +126,12 @@ spec:
                     If true, the operator keeps observing the cluster but takes no action on it. Defaults to false.
                   type: boolean
                   default: false
+                deletionProtection:
+                  description: >-
+                    If true, the API server rejects the deletion of this object, its claims and its generated Secrets.
+                    Requires the admission policy from the chart's value deletionProtection.enabled. Defaults to false.
+                    A change restarts no member.
+                  type: boolean
                 bootstrap:
                   description: >-
                     Source of a new cluster's initial data, which can be existing volumes, a backup or another running
@@ -140,8 +146,8 @@ spec:
                         Selects the data to use when PersistentVolumeClaims of an earlier cluster with this name exist.
                         'Adopt CLUSTER-ID' continues that cluster. 'New' creates another cluster and keeps the claims.
                         If the claims came from the same request, the cluster stalls, and 'Supersede CLUSTER-ID'
-                        confirms that a new cluster replaces the earlier one. The field is read only while
-                        status.identity is unset.
+                        confirms that a new cluster replaces the earlier one. The field cannot change the cluster ID once
+                        status.identity is set.
                       type: string
                       maxLength: 32
                       pattern: ^(New|(Adopt|Supersede) [0-9a-f]{16})$
@@ -1737,6 +1743,7 @@ spec:
                         storageSize: {type: string}
                         retentionTime: {type: string}
                         retentionRevisions: {type: string}
+                        assumed: {type: string}
                     superseded:
                       type: array
                       x-kubernetes-list-type: atomic

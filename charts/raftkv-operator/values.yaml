@@ -39,6 +39,11 @@ crds:
   # would delete every cluster.
   install: true
 
+deletionProtection:
+  # Install the admission policy that enforces `spec.deletionProtection` and protects the CRDs from deletion. Requires
+  # Kubernetes 1.30 or later.
+  enabled: false
+
 rbac:
   # Create two ClusterRoles that aggregate into the built-in view, edit and admin roles, so that users with those roles
   # get the same access to RaftKV resources.

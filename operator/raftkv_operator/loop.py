@@ -60,12 +60,17 @@ from raftkv_operator.decide.storage.resize import effective_size
 from raftkv_operator.observe.access_modes import AccessModes
 from raftkv_operator.observe.cache import Cache, Key
 from raftkv_operator.observe.certificate_reader import CertificateReader
+from raftkv_operator.observe.deletion_protection import PROBE_INTERVAL, ProtectionReader
 from raftkv_operator.observe.destinations import Destinations, closed_hosts
+from raftkv_operator.observe.disk_reader import DiskReader
 from raftkv_operator.observe.hosts import Hosts
 from raftkv_operator.observe.interfaces import (
+    CERTIFICATES,
     CLAIMS,
     CLUSTERS,
+    DEPLOYMENTS,
     DISRUPTION_BUDGETS,
+    NETWORK_POLICIES,
     PODS,
     SECRETS,
     STATEFUL_SETS,
@@ -75,6 +80,7 @@ from raftkv_operator.observe.interfaces import (
     Members,
 )
 from raftkv_operator.observe.object_views import ClaimView, controller_uid
+from raftkv_operator.observe.orphans import Orphan, is_orphan, read_orphans
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
 from raftkv_operator.observe.replication import FollowPhase
@@ -86,6 +92,7 @@ from raftkv_operator.observe.zones import Zones
 from raftkv_operator.resources.client_settings import accepts_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.member import template
+from raftkv_operator.resources.network_policy import policy_name
 from raftkv_operator.resources.shared import evictions, in_place, read_token, shared_objects
 from raftkv_operator.status.builder import build_report, changes
 from raftkv_operator.status.events import Event
@@ -158,6 +165,8 @@ class ClusterLoop:
         self._policy = NetworkPolicyReconciler(self.kube)
         self._access_modes = AccessModes(self.kube, self.clock)
         self._destinations = Destinations(self.kube, self.clock)
+        self._disks = DiskReader(self.kube)
+        self._protection = ProtectionReader(self.kube, Names(*self.key))
         self._prober = Prober()
 
     async def step(self) -> Pass:
@@ -206,6 +215,10 @@ class ClusterLoop:
         keep = WAITING_REFRESH_SECONDS if _awaits(decision) else REPAIR_SECONDS * random.uniform(0.75, 1.0)
         if observed.following is not None and observed.following.in_progress:
             keep = min(keep, REPLICA_REFRESH_SECONDS)
+        if self._disks.active:
+            keep = min(keep, WAITING_REFRESH_SECONDS)
+        if spec.deletion_protection:
+            keep = min(keep, PROBE_INTERVAL.total_seconds())
         self._read_due = time.monotonic() + keep
         self._known_drift = self._cached_drift(spec, observed)
         return Pass(decision, _pause(decision))
@@ -322,6 +335,9 @@ class ClusterLoop:
         pods = await self.kube.select(PODS, namespace, text)
         claims = await self.kube.select(CLAIMS, namespace, text)
         cluster = await self.kube.get(CLUSTERS, namespace, name)
+        if cluster is not None and "deletionTimestamp" in cluster["metadata"]:
+            # The garbage collector may have orphaned the members and removed its finalizer since they were listed.
+            sets = await self.kube.select(STATEFUL_SETS, namespace, text)
         return Objects(self._reporter.restore(cluster), sets, pods, claims) if cluster is not None else None
 
     async def _observe(self, objects: Objects, *, fresh: bool) -> tuple[ClusterSpec | None, Observed]:
@@ -379,14 +395,28 @@ class ClusterLoop:
             defaults=initial_defaults(objects.cluster["spec"], self.node_image),
         )
         if fresh:
+            await self._disks.read(spec, observed)
+            await self._protection.read(
+                spec.deletion_protection, objects.claims, self._secrets.views.values(), observed.now
+            )
+            observed = replace(observed, orphans=(*observed.orphans, *await self._orphans(spec, objects)))
             await self._observe_follower(spec, observed, objects.cluster)
-        observed = replace(observed, following=self._follower.found)
+        observed = replace(
+            observed, following=self._follower.found, disks=self._disks.found, protection=self._protection.found
+        )
         if fresh:
             await self._observe_users(spec, observed, objects.cluster)
         observed = replace(observed, auth=self._users.found, secrets=self._secrets.views)
         if observed.configuration is not None and observed.leaderless_since is None:
             self._leader_seen_at = observed.now
         return spec, track_missing_since(spec, replace(observed, leader_seen_at=self._leader_seen_at))
+
+    async def _orphans(self, spec: ClusterSpec, objects: Objects) -> list[Orphan]:
+        names = Names(*self.key)
+        optional = [(NETWORK_POLICIES, policy_name(names)), (DEPLOYMENTS, names.follower)]
+        if spec.tls is not None and spec.tls.issuer is not None:
+            optional += [(CERTIFICATES, names.tls_secret), (CERTIFICATES, names.client_tls_secret)]
+        return await read_orphans(self.kube, names, objects.sets, optional)
 
     async def _observe_follower(self, spec: ClusterSpec, observed: Observed, cluster: Object) -> None:
         """Observes how far this cluster lags behind its source, if it is a replica cluster that will replace the
@@ -454,11 +484,14 @@ class ClusterLoop:
         owner = Owner(Names(*self.key), bare.uid, bare.cluster_identity.cluster_id)
         drift: list[str] = []
         ours: list[str] = []
+        orphans: list[Orphan] = []
         conflict = ""
         allowed = None
         for desired in shared_objects(owner, "", ServiceSettings.parse(cluster["spec"])):
             actual = await self.kube.get(desired.resource, self.key[0], desired.name)
-            if actual is not None and controller_uid(actual) != bare.uid:
+            if actual is not None and is_orphan(actual, bare.name):
+                orphans.append(Orphan(desired.resource, desired.name))
+            elif actual is not None and controller_uid(actual) != bare.uid:
                 conflict = conflict or f"{desired.key} exists and belongs to another owner"
                 continue
             if actual is not None:
@@ -473,6 +506,7 @@ class ClusterLoop:
         return ExtraState(
             drift=() if deleting else tuple(drift),
             shared=tuple(ours) if deleting else (),
+            orphans=tuple(orphans),
             taken_numbers=extras.taken_numbers,
             evictions=allowed,
             name_conflict="" if deleting else conflict,

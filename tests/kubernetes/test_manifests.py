@@ -118,7 +118,11 @@ def test_manifests_and_samples_are_taken_without_a_warning(served: ApiServer) ->
 
 
 @pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
-@pytest.mark.parametrize("values", [{}, EVERYTHING, {"namespaces": ["default"]}], ids=["plain", "all", "one"])
+@pytest.mark.parametrize(
+    "values",
+    [{}, {**EVERYTHING, "deletionProtection": {"enabled": True}}, {"namespaces": ["default"]}],
+    ids=["plain", "all", "one"],
+)
 def test_what_the_chart_renders_is_taken(served: ApiServer, values: dict[str, Any], tmp_path: Path) -> None:
     release = render("raftkv", "raftkv-system", values)
     # The test's pod needs its account, which a dry run does not make.

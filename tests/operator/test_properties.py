@@ -89,6 +89,17 @@ def test_only_what_is_lost_is_given_up(
     _live(operations, replicas, created=True, hosts=hosts, local_disks=local_disks)
 
 
+DELETIONS = st.tuples(st.sampled_from(["orphan", "delete_namespace", "protect"]), st.integers(0, 3))
+
+
+@settings(max_examples=20, **SETTINGS)
+@given(st.lists(st.tuples(DELETIONS, st.lists(OPERATIONS, max_size=8)), min_size=1, max_size=3), st.integers(1, 5))
+def test_the_same_cluster_returns_after_accidental_deletions(rounds: list, replicas: int) -> None:
+    history = [step for deletion, others in rounds for step in (*others, deletion, ("pass", 10))]
+    world = _live(history, replicas, created=True)
+    assert world.status["clusterID"] == settled(replicas).status["clusterID"]
+
+
 BUFFER_CHANGES = st.one_of(
     st.tuples(st.just("change_buffer"), st.integers(0, len(LOG_BUFFERS) - 1)),
     st.tuples(st.sampled_from(["pass", "wait"]), st.integers(1, 30)),

@@ -61,6 +61,13 @@ RECOVER = Procedure(
     "kubectl delete node",
     _PATCH,
 )
+RETAIN_VOLUMES = Procedure("accidental-deletion.md", "## Retain the volumes", _PATCH)
+RECOVER_NAMESPACE = Procedure(
+    "accidental-deletion.md",
+    "## Recover a deleted namespace",
+    *("kubectl create", _MANIFEST, _PATCH, _APPLY),
+    *(_APPLY, _WAIT, "kubectl get", _PATCH, _WAIT),
+)
 LEAVE_HOST = Procedure("node-pools.md", "## Host maintenance", "kubectl raftkv leave-hosts")
 REPLACE_HOST = Procedure("scale.md", "## When a member is replaced", "kubectl raftkv replace", "kubectl delete node")
 FIND_SLOW_STAGE = Procedure("troubleshoot.md", "## Requests are slow or fail", "kubectl raftkv top")

@@ -7,7 +7,9 @@ import secrets
 import time
 from dataclasses import dataclass
 
+from raftkv_operator.act import adoption
 from raftkv_operator.act.certificates import CertificateWriter
+from raftkv_operator.act.deletion_protection import delete_protected, set_protection
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object, hex_id
@@ -45,6 +47,7 @@ from raftkv_operator.decide.actions.objects import (
     WriteCertificate,
 )
 from raftkv_operator.decide.decisions import Action, MemberAction
+from raftkv_operator.decide.deletion_protection import SetDeletionProtection
 from raftkv_operator.decide.membership.node_requests import CheckHost, DeleteNodeRequest, RequestNode
 from raftkv_operator.decide.quotas import DeleteQuota, SetQuota
 from raftkv_operator.decide.storage import buffer_claims, claims
@@ -106,6 +109,10 @@ class Executor:
             await self._shared(action)
         elif isinstance(action, (WriteCertificate, AskForCertificate)):
             await self._certificate(action)
+        elif isinstance(action, adoption.AdoptionAction):
+            await adoption.run(self.kube, self.spec, self.observed, action)
+        elif isinstance(action, SetDeletionProtection):
+            await set_protection(self.kube, self.observed.namespace, action)
         elif isinstance(action, SetSecretOwners):
             await self._set_secret_owners(action)
         elif isinstance(action, AllowEvictions):
@@ -154,7 +161,7 @@ class Executor:
         actual = await self.kube.get(desired.resource, namespace, desired.name)
         if isinstance(action, DeleteShared):
             if actual is not None:
-                await self.kube.delete(desired.resource, namespace, desired.name, actual["metadata"]["uid"])
+                await delete_protected(self.kube, desired.resource, namespace, desired.name, actual["metadata"]["uid"])
         elif actual is None:
             await self.kube.create(desired.resource, namespace, desired.body)
         elif not in_place(actual, desired):
@@ -243,7 +250,7 @@ class Executor:
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": annotations}})
             case claims.DeleteUnboundClaim(uid=uid, resource_version=version):
                 name = Names(namespace, self.observed.name).claim(action.number)
-                await self.kube.delete(CLAIMS, namespace, name, uid, version)
+                await delete_protected(self.kube, CLAIMS, namespace, name, uid, version)
             case GrowDisk():
                 await self._grow(action)
             case RestartMember():
@@ -251,7 +258,7 @@ class Executor:
             case DeleteStatefulSet(name=name, uid=uid):
                 await self.kube.delete(STATEFUL_SETS, namespace, name, uid)
             case DeleteClaim(name=name, uid=uid):
-                await self.kube.delete(CLAIMS, namespace, name, uid)
+                await delete_protected(self.kube, CLAIMS, namespace, name, uid)
             case _:
                 return False
         return True
@@ -262,7 +269,7 @@ class Executor:
             patch = {"metadata": {"uid": action.uid, "annotations": action.annotations}}
             await self.kube.merge(CLAIMS, namespace, action.name, patch)
         elif isinstance(action, buffer_claims.DeleteBufferClaim):
-            await self.kube.delete(CLAIMS, namespace, action.name, action.uid, action.resource_version)
+            await delete_protected(self.kube, CLAIMS, namespace, action.name, action.uid, action.resource_version)
         elif (claim_template := self.spec.buffer_claim_template) is not None:
             body = member_objects.buffer_claim(claim_template, self._owner(), action.number, action.suffix)
             await self.kube.create(CLAIMS, namespace, body)

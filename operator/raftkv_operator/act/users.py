@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from raftkv_node.pb import auth_pb2, rpc_pb2
 
+from raftkv_operator.act.deletion_protection import delete_protected
 from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, AuthProgress, Permission, Step, User
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Object
@@ -253,7 +254,7 @@ class UserReconciler:
             return
         if step.kind == "DeleteSecret":
             meta = self._deletions[step.name]
-            await self.kube.delete(SECRETS, meta["namespace"], meta["name"], meta["uid"])
+            await delete_protected(self.kube, SECRETS, meta["namespace"], meta["name"], meta["uid"])
             return
         # Root's password is set with the admin token, because the old password may be unknown.
         token = "" if step == Step("SetPassword", ROOT) else await self._login(members, leader, ROOT)

@@ -24,6 +24,12 @@ IMAGE: Final = "raftkv"
 No registry has this image, and Docker Hub does not let third parties publish under a name that has no owner prefix.
 """
 
+UNREGISTERED_IMAGE: Final = "ghcr.io/raftkv/raftkv"
+"""The default of release 0.1.0. Anyone could register this name, so only clusters that already use it keep it."""
+
+ASSUMED: Final = "assumed"
+"""Key that marks defaults which an adoption chose, because the claims recorded none."""
+
 Defaults = Mapping[str, str]
 """The per-cluster defaults, as stored in ``status.identity.defaults``."""
 

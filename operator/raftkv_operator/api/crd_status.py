@@ -16,6 +16,7 @@ class IdentityDefaultsStatus(TypedDict, total=False):
     storageSize: str
     retentionTime: str
     retentionRevisions: str
+    assumed: str
 
 
 class IdentityMemberStatus(TypedDict, total=False):

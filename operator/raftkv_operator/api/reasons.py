@@ -219,7 +219,8 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "Provide more durable storage, or lower the minimum. The edit starts the members again.",
     ),
     "IdentityConflict": (
-        "Volumes of an earlier cluster with this name exist, and their owner is ambiguous.",
+        "Volumes of an earlier cluster with this name exist, and their owner is ambiguous or "
+        "[not yet confirmed](../accidental-deletion.md#recover-a-deleted-namespace).",
         "Set `bootstrap.identity` to `Adopt CLUSTER-ID` or `New`. If the request was [already carried "
         "out](../scale.md#applying-a-deleted-cluster-again), set `Adopt CLUSTER-ID` or `Supersede "
         "CLUSTER-ID`.",
@@ -286,7 +287,9 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
 
 ACTIONS: Final[Mapping[str, str]] = {
     "AddMember": "MemberAdded",
+    "AdoptClaim": "",
     "AdoptIdentity": "ClusterAdopted",
+    "AdoptObject": "",
     "AllowEvictions": "",
     "AnnotateBufferClaim": "",
     "ApplyShared": "",
@@ -304,6 +307,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "Defragment": "Defragmenting",
     "DeleteBufferClaim": "",
     "DeleteClaim": "",
+    "DeleteInspection": "",
     "DeleteNodeRequest": "",
     "DeleteQuota": "",
     "DeleteShared": "",
@@ -313,6 +317,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "ForgetMember": "",
     "GrowDisk": "DiskGrows",
     "Hibernate": "ClusterHibernates",
+    "InspectDisk": "",
     "IssueIdentity": "ClusterCreated",
     "Join": "",
     "LetWrite": "WritesGoOn",
@@ -338,9 +343,11 @@ ACTIONS: Final[Mapping[str, str]] = {
     "Retire": "",
     "Rewind": "ClusterRewinds",
     "RunFollower": "",
+    "SetDeletionProtection": "",
     "SetQuota": "",
     "SetSecretOwners": "",
     "SetSettings": "",
+    "SkipNumbers": "",
     "StampClaim": "",
     "StayAsIs": "ClusterStays",
     "StopFollower": "",
@@ -361,7 +368,12 @@ WAITS: Final = (
 MEMBER_REASONS: Final = "Absent Corrupt Gone NotStarted OOMKilled OtherDisk ProvenLost Unschedulable"
 """The values of ``status.members[].reason``, besides those of conditions, of Kubernetes, and ``ExitCODE``."""
 
-REMEDIES: Final[Mapping[str, str]] = {}
+REMEDIES: Final[Mapping[str, str]] = {
+    "Adopt": "Confirm the cluster whose data is on the existing claims.",
+    "CreateClaims": "Create the claims for retained volumes, under their former names.",
+    "RenameCluster": "Choose a name that no existing claim uses.",
+    "RepeatInspection": "Make a disk readable, and delete the pod that failed to read it.",
+}
 """Each ``Remedy.action``, with its meaning."""
 
 EVENTS: Final[Mapping[str, tuple[str, str]]] = {

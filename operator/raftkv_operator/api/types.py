@@ -19,7 +19,7 @@ from typing import Any, Final, Literal, Self, cast
 
 from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.auth import Auth
-from raftkv_operator.api.cluster_defaults import Defaults, complete, defaulted_settings
+from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE, Defaults, complete, defaulted_settings
 from raftkv_operator.api.crd_status import (
     IdentityStatus,
 )
@@ -107,9 +107,10 @@ class ClusterSpec:
     replicas: int = 3
     """Desired number of members. 0 hibernates the cluster: no member runs and nothing is removed (M17)."""
     version: str = crd_defaults.VERSION
-    image_repository: str = "ghcr.io/raftkv/raftkv"
+    image_repository: str = UNREGISTERED_IMAGE
     image_pull_policy: str = crd_defaults.IMAGE_PULL_POLICY
     paused: bool = crd_defaults.PAUSED
+    deletion_protection: bool = False
     bootstrap_identity: str = ""
     """``New``, ``Adopt CLUSTER-ID`` or ``Supersede CLUSTER-ID``: the user's decision on what to do about existing data
     under this cluster name (M3). Empty if unset."""
@@ -204,6 +205,7 @@ class ClusterSpec:
             image_repository=image.get("repository", cls.image_repository),
             image_pull_policy=image.get("pullPolicy", cls.image_pull_policy),
             paused=bool(spec.get("paused", cls.paused)),
+            deletion_protection=bool(spec.get("deletionProtection", cls.deletion_protection)),
             bootstrap_identity=spec.get("bootstrap", {}).get("identity", cls.bootstrap_identity),
             restore=Restore.parse(spec.get("bootstrap", {})),
             follow=Follow.parse(spec.get("bootstrap", {})),
@@ -386,7 +388,7 @@ class ClusterIdentity:
     """The cluster's revision in whole multiples of ``REVISION_STEP``. It cannot be derived from a backup, which may
     predate the last time that the cluster was re-created."""
     clients: str = ""
-    """Client TLS mode of the abandoned cluster. It is kept here while no pod or StatefulSet records it."""
+    """Client TLS mode of the abandoned or adopted cluster. It is kept here while no pod or StatefulSet records it."""
     superseded: tuple[int, ...] = ()
     """Other cluster IDs that were on claims with this cluster name when this identity was issued or adopted (M3). They
     were passed over either at the user's request or because this custom resource had issued this identity. The operator

@@ -155,6 +155,10 @@ class KubeClient:
             if error.code != 404 and (error.code != 409 or version):
                 raise
 
+    async def dry_run_delete(self, resource: Resource, namespace: str, name: str) -> None:
+        """Raises ``KubeError`` if the API server would reject the deletion of an object. Deletes nothing."""
+        await self._request("DELETE", resource, f"{_path(resource, namespace, name)}?dryRun=All")
+
     async def evict(self, namespace: str, name: str, uid: str) -> None:
         """Evicts the pod with this UID. Raises ``KubeError`` 429 if a disruption budget forbids it."""
         body = {

@@ -9,6 +9,10 @@ be committed. A cluster without a quorum can therefore be deleted too.
 
 Under either policy, the claim of a corrupt member is kept. A claim without an identity is also kept, unless it is known
 to be empty. Credential Secrets are kept as long as any claim exists (``secret_owners``).
+
+``spec.deletionProtection`` implies ``Retain``, because a deletion can bypass admission. A deletion with
+``--cascade=orphan`` changes nothing. The garbage collector removes its finalizer only after the owner references, so
+either the finalizer or an object without a controller is always observed.
 """
 
 from __future__ import annotations
@@ -21,7 +25,8 @@ from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.decide.actions.admin import Retire
 from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteShared, DeleteStatefulSet
 from raftkv_operator.decide.cluster_view import ClusterView
-from raftkv_operator.decide.decisions import Decision, RuleResult, Wait
+from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Wait
+from raftkv_operator.decide.deletion_protection import label_changes
 from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT, holds_volatile_entries
 from raftkv_operator.decide.security import secret_owners
 from raftkv_operator.decide.selection import select_decision
@@ -44,15 +49,18 @@ def decide_deletion(spec: ClusterSpec, observed: Observed) -> Decision:
 
     Returns ``Rest`` when only the objects that the retention policy keeps are left.
     """
+    if observed.orphaning or observed.orphans:
+        return Rest()
     return select_decision(observed, _steps(spec, observed))
 
 
 def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:
     """Yields the steps of the first unfinished stage. A stage starts only when the previous stage has no steps left."""
     names = Names(observed.namespace, observed.name)
-    destroy = spec.when_deleted == "Delete"
+    destroy = spec.when_deleted == "Delete" and not spec.deletion_protection
     ours = {n: s for n, s in sorted(observed.sets.items()) if s.owner_uid == observed.uid}
     stages = (
+        () if spec.deletion_protection else label_changes(spec, observed),
         _wipe(names, observed, set(ours)) if destroy else (),
         _stop(names, observed, ours, set() if destroy else _awaiting_restart(spec, observed)),
         _delete_claims(names, observed, destroy=destroy),

@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from raftkv_operator.decide import maintenance
+from raftkv_operator.decide import deletion_protection, maintenance
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import UpdateStatefulSet
-from raftkv_operator.decide.bootstrap import replica_cluster
+from raftkv_operator.decide.bootstrap import replica_cluster, surviving_disks
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
@@ -100,6 +100,8 @@ def _is_awake(view: ClusterView, member: MemberView) -> bool:
 HIBERNATED_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
+    surviving_disks.reclaim,
+    deletion_protection.sync,
     claims.protect,
     buffer_claims.protect,
     tls_modes.certificates,
@@ -113,6 +115,8 @@ WAKING_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
     maintenance.token,
+    surviving_disks.reclaim,
+    deletion_protection.sync,
     tls_modes.certificates,
     quorum_loss.record_first_start,
     quorum_loss.record_outcome,

@@ -71,7 +71,7 @@ def restore_annotations(view: ClusterView) -> Action | None:
         claim, pod = member.claim, member.pod
         if claim is None or claim.deleting or claim.lost or pod is None or not member.runs_with_identity:
             continue
-        complete = claim.annotated and member.annotated
+        complete = claim.annotated and member.annotated and (claim.defaults or not view.cluster_identity.defaults)
         older = claim.created is not None and pod.created is not None and claim.created <= pod.created
         if not complete and older and claim.cluster_id in (0, view.cluster_identity.cluster_id):
             return annotate_claim(view, member, claim)

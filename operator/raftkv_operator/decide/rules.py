@@ -24,7 +24,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide import deletion, hibernation, maintenance, quotas
+from raftkv_operator.decide import deletion, deletion_protection, hibernation, maintenance, quotas
 from raftkv_operator.decide.bootstrap import (
     disk_preparation,
     from_backup,
@@ -33,7 +33,9 @@ from raftkv_operator.decide.bootstrap import (
     repeated_requests,
     replica_cluster,
     restore_placement,
+    surviving_disks,
 )
+from raftkv_operator.decide.bootstrap.orphans import AdoptObject
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Stall, Wait
 from raftkv_operator.decide.membership import node_requests, reconfiguration, relocation, replacement
@@ -55,6 +57,8 @@ RULES: Final[tuple[Rule, ...]] = (
     tls_modes.certificates,
     disruption_budget.hold,
     users.revocations,
+    surviving_disks.reclaim,
+    deletion_protection.sync,
     new_cluster.numbers,
     quorum_loss.record_first_start,
     quorum_loss.record_outcome,
@@ -125,7 +129,9 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     if seen.rejected_log_buffer and not seen.sets:
         return Stall(constants.REASON_LOG_BUFFER, seen.rejected_log_buffer)  # there is no earlier buffer to keep
     if seen.cluster_identity is None:
-        return Rest() if spec.hibernates else select_decision(seen, [identity.establish(spec, seen)])
+        return Rest() if spec.hibernates else select_decision(seen, surviving_disks.establish(spec, seen))
+    if seen.orphans:
+        return select_decision(seen, map(AdoptObject, seen.orphans))
     view = ClusterView(spec, seen, seen.cluster_identity)
     if spec.hibernates:
         return select_decision(

@@ -83,7 +83,9 @@ def _recorded_host(member: MemberView) -> str:
 def _needs_buffer(view: ClusterView, member: MemberView, buffers: BufferState) -> bool:
     """Returns whether a member has refused to start without its old log buffer, or must not try to."""
     refused = member.pod is not None and member.pod.exit_code == constants.EXIT_ABSENT
-    return refused or buffers.recovering or recovery_preparation(view, member) is not None
+    # Only an inspection that found an undrained buffer records a host before a configuration.
+    undrained = member.claim is not None and member.claim.configuration is None and bool(_recorded_host(member))
+    return refused or undrained or buffers.recovering or recovery_preparation(view, member) is not None
 
 
 def _change(

@@ -125,6 +125,9 @@ class Kube(Protocol):
         If ``version`` is given, raises ``KubeError`` 409 unless the object still has that resourceVersion.
         """
 
+    async def dry_run_delete(self, resource: Resource, namespace: str, name: str) -> None:
+        """Raises ``KubeError`` if the API server would reject the deletion of an object. Deletes nothing."""
+
     async def evict(self, namespace: str, name: str, uid: str) -> None:
         """Evicts the pod with this UID. It is not an error if the pod is already gone or has been replaced.
 

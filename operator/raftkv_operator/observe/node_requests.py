@@ -34,14 +34,14 @@ class NodeRequestView:
 
 
 async def read_node_requests(kube: Kube, namespace: str, cluster: str, uid: str) -> dict[int, NodeRequestView]:
-    """Returns the node requests that the custom resource ``uid`` owns, by member number."""
+    """Returns the node requests that the custom resource ``uid`` owns or that were orphaned, by member number."""
     selector = f"{constants.LABEL_NAME}={APPLICATION},{constants.LABEL_INSTANCE}={cluster}"
     found = {}
     for pod in await kube.select(PODS, namespace, selector):
         meta = pod["metadata"]
         annotations = meta.get("annotations") or {}
         number, _, generation = annotations.get(ANNOTATION_REQUEST, "").partition(" ")
-        if controller_uid(pod) == uid and number.isdecimal() and generation.isdecimal():
+        if controller_uid(pod) in (uid, "") and number.isdecimal() and generation.isdecimal():
             found[int(number)] = NodeRequestView(
                 name=meta["name"],
                 uid=meta["uid"],

@@ -208,6 +208,7 @@ class StatefulSetView:
     """The template from which the next pod will be created."""
     version: str = ""
     """The version that the next pod will run."""
+    repository: str = ""
     resource_version: str = ""
     host: str = ""
     """The host that holds the member's log buffer."""
@@ -246,6 +247,7 @@ class StatefulSetView:
             cluster_id=int((meta.get("labels") or {}).get(constants.LABEL_CLUSTER_ID, "0"), 16),
             template=Template.read(pod_annotations),
             version=_version(pod.get("spec") or {}),
+            repository=_repository(pod.get("spec") or {}),
             host=annotations.get(constants.ANNOTATION_HOST, ""),
             pinned_to=next(iter(_named_hosts(pod.get("spec") or {}, "In")), ""),
             excluded_hosts=_named_hosts(pod.get("spec") or {}, "NotIn"),
@@ -371,6 +373,10 @@ def controller_uid(raw: Object) -> str:
 def _version(pod: Mapping[str, Any]) -> str:
     """Returns the tag of the member's image in a pod spec."""
     return str(container_spec(pod, MEMBER_CONTAINER).get("image", "")).partition("@")[0].rpartition(":")[2]
+
+
+def _repository(pod: Mapping[str, Any]) -> str:
+    return str(container_spec(pod, MEMBER_CONTAINER).get("image", "")).partition("@")[0].rpartition(":")[0]
 
 
 def _log_buffer(pod: Mapping[str, Any]) -> LogBuffer:

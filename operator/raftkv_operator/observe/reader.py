@@ -21,6 +21,7 @@ from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView, by_number
+from raftkv_operator.observe.orphans import Orphan
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import parse_time
@@ -50,6 +51,7 @@ class ExtraState:
 
     drift: tuple[str, ...] = ()
     shared: tuple[str, ...] = ()
+    orphans: tuple[Orphan, ...] = ()
     taken_numbers: frozenset[int] = frozenset()
     evictions: EvictionBudget | None = None
     name_conflict: str = ""
@@ -90,6 +92,8 @@ async def observe(
         has_status="status" in raw,
         invalid_references=tuple(invalid_references(raw.get("spec"))),
         deleting_since=parse_time(meta.get("deletionTimestamp")),
+        orphaning="orphan" in (meta.get("finalizers") or ()),
+        orphans=extras.orphans,
         claims=claims,
         buffer_claims=tuple(sorted(filter(None, map(BufferClaimView.read, objects.claims)), key=lambda c: c.name)),
         sets=by_number(StatefulSetView.read(o) for o in objects.sets),

@@ -13,6 +13,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.auth import ROOT
+from raftkv_operator.api.deletion_protection import protection_label
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates.plan import LEAVES, DesiredTls
 from raftkv_operator.observe.interfaces import CLAIMS, SECRETS, Kube
@@ -90,7 +91,9 @@ class SecretReader:
             for claim in claims
         )
         inherited = ours and has_disks and not controlled
-        return SecretView(meta["name"], meta["resourceVersion"], controlled, inherited, claim_uids, others)
+        return SecretView(
+            meta["name"], meta["resourceVersion"], controlled, inherited, claim_uids, others, protection_label(raw)
+        )
 
 
 def _written(spec: ClusterSpec, names: Names) -> tuple[str, ...]:

@@ -22,6 +22,8 @@ class SecretView:
     """UIDs of the claims that are among the Secret's owners."""
     other_owners: tuple[Object, ...]
     """Owner references that are neither a claim nor a cluster of this name."""
+    protection: str = ""
+    """The value of the label for deletion protection."""
 
 
 def generated(spec: ClusterSpec, names: Names) -> tuple[str, ...]:

@@ -23,9 +23,12 @@ from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.certificates.plan import Certificates
 from raftkv_operator.observe.admin_types import Configuration, Integrity, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
+from raftkv_operator.observe.deletion_protection import Protection
+from raftkv_operator.observe.disks import SurvivingDisks
 from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.node_requests import NodeRequestView
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
+from raftkv_operator.observe.orphans import Orphan
 from raftkv_operator.observe.replication import Following
 from raftkv_operator.observe.secrets import SecretView
 
@@ -48,6 +51,12 @@ class Observed:
     invalid_references: tuple[str, ...] = ()
     """One message for each name in the spec that no object can have."""
     deleting_since: datetime | None = None
+    orphaning: bool = False
+    """Whether the custom resource has the finalizer of ``kubectl delete --cascade=orphan``."""
+    orphans: tuple[Orphan, ...] = ()
+    """The cluster's objects that have no controller, in the order in which to adopt them."""
+    protection: Protection = field(default_factory=Protection)
+    disks: SurvivingDisks = field(default_factory=SurvivingDisks)
     claims: Mapping[int, ClaimView] = field(default_factory=dict)
     buffer_claims: tuple[BufferClaimView, ...] = ()
     """The claims that hold log buffers, ordered by name. A member has several while its source changes."""

@@ -33,12 +33,25 @@ def ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]
     yield from _recovery(spec, observed)
     yield from _follow(spec, observed)
     yield from _settings(spec, observed)
+    yield from _protection(spec, observed)
     cluster_identity, configuration = observed.cluster_identity, observed.configuration
     if cluster_identity is None:
         return
     yield from _identity(spec, observed, cluster_identity)
     if configuration is not None and configuration.settings.opened:
         yield from _members(spec, cluster_identity, configuration)
+
+
+def _protection(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+    if not spec.deletion_protection:
+        return
+    unlabelled = any(not item.label for item in observed.protection.objects)
+    inactive = spec.paused or observed.cluster_identity is None or observed.name_conflict
+    if observed.protection.problem:
+        yield Ignored("deletionProtection", observed.protection.problem, state="not in force")
+    elif unlabelled and inactive:
+        why = "the operator cannot label the claims and Secrets while the cluster is paused or has a conflict"
+        yield Ignored("deletionProtection", why, state="not in force")
 
 
 def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import timedelta
 
+from raftkv_operator.api.cluster_defaults import ASSUMED
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, hex_id
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
@@ -26,8 +27,9 @@ def remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
     if unknown:
         yield (
             f"these claims belong to no member but are retained because they may hold data: {', '.join(unknown)}. "
-            "Delete them if they are not needed, which destroys that data"
+            "docs/accidental-deletion.md describes how to recover it"
         )
+    yield from _assumed_settings(spec, observed)
     followed = replication.remark(spec, observed)
     if followed:
         yield followed
@@ -47,6 +49,18 @@ def remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
             "the cluster was restored in place, and the previous data of cluster "
             f"{hex_id(cluster_identity.abandoned)} is in RaftKVBackup {cluster_identity.last_backup}"
         )
+
+
+def _assumed_settings(spec: ClusterSpec, observed: Observed) -> Iterable[str]:
+    if observed.cluster_identity is None or ASSUMED not in observed.cluster_identity.defaults:
+        return
+    retention = spec.compaction_retention if spec.compacts else "0 (no compaction)"
+    values = {
+        "image.repository": f"image.repository: {spec.image_repository}",
+        "options.autoCompaction": f"options.autoCompaction.retention: {retention}",
+    }
+    if assumed := [text for name, text in values.items() if name in spec.defaulted_settings]:
+        yield f"the adoption assumed {' and '.join(assumed)}. Set each of these in the spec to confirm or change it"
 
 
 def ignored_restore(spec: ClusterSpec | None, observed: Observed) -> str:

@@ -38,6 +38,7 @@ from raftkv_operator.observe.replication import FollowState
 from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.accounts import READS
+from tests.support.operator.deletions import INSPECTIONS
 from tests.support.operator.hosts import HOST_BUDGETS, NODE_REQUESTS
 from tests.support.operator.recoveries import check_given_up
 from tests.support.operator.world import (
@@ -201,6 +202,7 @@ class FakeKube:
                 return
             if version not in ("", current["metadata"]["resourceVersion"]):
                 raise KubeError(409, "Conflict", name)
+            self.world.deletions.admit(current)
             if resource in (STATEFUL_SETS, CLAIMS, PODS):
                 self.world.check_deletion(resource, current)
             if resource is DEPLOYMENTS:
@@ -215,6 +217,9 @@ class FakeKube:
                 self.world.objects.pop((resource.plural, name))
 
         self.world.side_effect(f"delete {resource.kind} {name}", run)
+
+    async def dry_run_delete(self, resource: Resource, namespace: str, name: str) -> None:
+        self.world.deletions.admit(self._current(resource, name))
 
     async def evict(self, namespace: str, name: str, uid: str) -> None:
         def run() -> None:
@@ -288,6 +293,8 @@ NO_LESS = "spec.resources.requests.storage: Forbidden: field can not be less tha
 
 
 def _stored_as(resource: Resource, name_or_selector: str) -> Resource:
+    if resource is PODS and "-inspection" in name_or_selector:
+        return INSPECTIONS
     separate = {PODS: NODE_REQUESTS, DISRUPTION_BUDGETS: HOST_BUDGETS}
     return separate.get(resource, resource) if "-node-request" in name_or_selector else resource
 

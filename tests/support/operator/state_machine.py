@@ -81,6 +81,38 @@ class Life:
             self.world.cluster.pop("status")
             self.world.touch(self.world.cluster)
 
+    def _orphan(self, collector_first: int) -> None:
+        """Deletes the resource with ``--cascade=orphan``, and applies it again."""
+        world, deletions = self.world, self.world.deletions
+        if world.status.get("identity", {}).get("phase") != "Opened":
+            return
+        deletions.delete_with_orphans()
+        if collector_first:
+            deletions.orphan_dependents()
+        before = len(world.writes)
+        self._pass(2)
+        assert all("status" in write or "Event" in write for write in world.writes[before:])
+        if not collector_first:
+            deletions.orphan_dependents()
+        deletions.reapply()
+        self.loop, self.late = world.operator(), None
+
+    def _delete_namespace(self, drained: int) -> None:
+        """Deletes the namespace, re-creates the claims and the resource, and follows the status."""
+        world, deletions = self.world, self.world.deletions
+        if world.status.get("identity", {}).get("phase") != "Opened":
+            return
+        spec = deletions.delete_namespace(drained)
+        deletions.recreate_claims()
+        world.apply(spec)
+        self.loop, self.late = world.operator(), None
+        self._pass(12)
+        deletions.confirm_adoption()
+
+    def _protect(self, enabled: int) -> None:
+        self.world.deletions.has_policy = True
+        self.world.apply({**self.world.cluster["spec"], "deletionProtection": bool(enabled)})
+
     def _edit(self, patch: int) -> None:
         self.world.apply({**self.world.cluster["spec"], "version": f"0.5.{patch}"})
 

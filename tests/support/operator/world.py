@@ -40,6 +40,7 @@ from raftkv_operator.observe.timestamps import format_time
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.accounts import FakeAccounts
 from tests.support.operator.backups import Backups
+from tests.support.operator.deletions import Deletions
 from tests.support.operator.hosts import DISK_MODE, HOSTS, Disk, Machines, buffer_volume
 from tests.support.operator.move import Move
 from tests.support.operator.rules import NAME, Rules, ViolationError
@@ -113,6 +114,7 @@ class World(Machines):
         self.move = Move()
         self.rules = Rules(self)
         self.backups = Backups(self)
+        self.deletions = Deletions(self)
         from tests.support.operator.fakes import FakeKube
 
         self.kube = FakeKube(self)
@@ -302,6 +304,10 @@ class World(Machines):
     def _mounted(self, pod: Object) -> bool:
         return buffer_volume(pod).get("hostPath", {}).get("path") not in self.missing_paths
 
+    def oldest_release(self, cluster_id: int) -> str:
+        """Returns the oldest release that can start in a cluster."""
+        return FIRST_OF_LEVEL[self.clusters[cluster_id].feature_level]
+
     def too_old(self, pod: Object, disk: Disk) -> bool:
         """Returns whether a pod's release is too old for its cluster's feature level."""
         raft = self.clusters.get(disk.identity.cluster_id) if disk.identity is not None else None
@@ -362,6 +368,7 @@ class World(Machines):
             self._run_raft(raft)
         self.move.tick(self)
         self.backups.run()
+        self.deletions.run_inspections()
         for pod in self.of(PODS):
             before = dict(pod["status"])
             self._run_pod(pod)

@@ -13,6 +13,7 @@ Step = Literal[
     "AdoptIdentity",
     "RecallMember",
     "ReserveNumbers",
+    "SkipNumbers",
     "ReplaceMember",
     "BindMember",
     "ChangeFirstMember",

@@ -9,7 +9,8 @@ The voters were recorded on each claim while the cluster was running. In every o
 in ``spec.bootstrap.identity``:
 
 ``Adopt CLUSTER-ID``
-    Resumes that cluster with the claims that carry its ID, whether or not they form a quorum.
+    Resumes that cluster with the claims that carry its ID, whether or not they form a quorum. It never creates a
+    cluster. ``surviving_disks`` finds the ID of a claim that does not record it.
 ``New``
     Creates a new cluster and leaves the existing claims untouched. It is applied once per custom resource. A claim that
     was issued for this custom resource shows that it has been applied. If the claims came from the same request in an
@@ -30,10 +31,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, hex_id
 from raftkv_operator.api.wording import count
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.bootstrap import repeated_requests
+from raftkv_operator.decide.bootstrap.assumed_defaults import adopted_defaults, predates_defaults
 from raftkv_operator.decide.decisions import Action, Stall
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
@@ -73,19 +76,25 @@ def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
     Returns a stall with the reason if the user must choose.
     """
     holders = dict(_identity_holders(observed))
+    if not holders and spec.adopt is not None:
+        return Stall(
+            IDENTITY_CONFLICT,
+            f"spec.bootstrap.identity requests the adoption of cluster {hex_id(spec.adopt)}, but no claim has its data",
+            Remedy("CreateClaims", "Create the claims for its volumes, as docs/accidental-deletion.md describes"),
+        )
     if not holders:
         return _issue(observed, ())
-    abandoned = frozenset(claim.cluster_id for claim in _annotated_claims(observed) if claim.abandoned).union(
-        *(claim.supersedes for claim in _annotated_claims(observed) if not claim.abandoned)
+    abandoned = frozenset(claim.cluster_id for claim in annotated_claims(observed) if claim.abandoned).union(
+        *(claim.supersedes for claim in annotated_claims(observed) if not claim.abandoned)
     )
     all_ids = {*holders.values()}
     ids = sorted(all_ids - abandoned)
     own = sorted(
-        {claim.cluster_id for claim in _annotated_claims(observed) if claim.issued_for == observed.uid} & {*ids}
+        {claim.cluster_id for claim in annotated_claims(observed) if claim.issued_for == observed.uid} & {*ids}
     )
     request = spec.recovery
     lost = {
-        c.cluster_id for c in _annotated_claims(observed) if request is not None and c.declined != request.origin
+        c.cluster_id for c in annotated_claims(observed) if request is not None and c.declined != request.origin
     } - abandoned
     if request is not None and request.cluster_id in lost:
         return _adopt(observed, request.cluster_id)  # adopted only to be abandoned, so no quorum is required
@@ -93,7 +102,7 @@ def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
     if stale and not own:
         return Stall(IDENTITY_CONFLICT, stale)
     if spec.adopt is not None and not stale:
-        if spec.adopt in {claim.cluster_id for claim in _annotated_claims(observed)}:
+        if spec.adopt in {claim.cluster_id for claim in annotated_claims(observed)}:
             return _adopt(observed, spec.adopt)
         return Stall(
             IDENTITY_CONFLICT,
@@ -137,7 +146,7 @@ def _reason_against_new(spec: ClusterSpec, observed: Observed, current: list[int
 
 def _identity_holders(observed: Observed) -> Iterable[tuple[str, int]]:
     """Yields a description and the cluster ID of each claim, StatefulSet and running member that carries one."""
-    for claim in _annotated_claims(observed):
+    for claim in annotated_claims(observed):
         yield f"claim {claim.name}", claim.cluster_id
     for workload in observed.sets.values():
         if workload.cluster_id:
@@ -147,7 +156,8 @@ def _identity_holders(observed: Observed) -> Iterable[tuple[str, int]]:
             yield f"running member number {number}", node.cluster_id
 
 
-def _annotated_claims(observed: Observed) -> list[ClaimView]:
+def annotated_claims(observed: Observed) -> list[ClaimView]:
+    """Returns the claims that record an identity, of any cluster."""
     return [claim for claim in observed.claims.values() if claim.annotated]
 
 
@@ -169,7 +179,7 @@ def _describe(holders: dict[str, int]) -> str:
 
 def _no_quorum(observed: Observed, cluster_id: int) -> str:
     """Returns the reason why a cluster's claims do not prove that a quorum of its disks exists. Empty if they do."""
-    claims = [claim for claim in _annotated_claims(observed) if claim.cluster_id == cluster_id and not claim.deleting]
+    claims = [claim for claim in annotated_claims(observed) if claim.cluster_id == cluster_id and not claim.deleting]
     recorded = [claim.configuration for claim in claims if claim.configuration is not None]
     if not recorded:
         return "no claim records the voters, so the operator cannot check that a quorum of disks exists"
@@ -204,7 +214,7 @@ def _adopt(observed: Observed, cluster_id: int) -> Action:
     The phase is ``Opened``, because the cluster may have served clients. A claim whose member is missing from the
     newest recorded configuration is skipped. It is the retained claim of a removed member.
     """
-    claims = [claim for claim in _annotated_claims(observed) if claim.cluster_id == cluster_id]
+    claims = [claim for claim in annotated_claims(observed) if claim.cluster_id == cluster_id]
     recorded = [claim.configuration for claim in claims if claim.configuration is not None]
     newest = max(recorded, key=lambda recorded: recorded.index, default=None)
     members = tuple(
@@ -217,10 +227,12 @@ def _adopt(observed: Observed, cluster_id: int) -> Action:
         phase="Opened",
         next_number=_highest_number(observed) + 1,
         members=members,
-        superseded=tuple(sorted({claim.cluster_id for claim in _annotated_claims(observed)} - {cluster_id})),
+        superseded=tuple(sorted({claim.cluster_id for claim in annotated_claims(observed)} - {cluster_id})),
         declined=next((claim.declined for claim in claims if claim.declined), ""),
         awaiting_first_start=True,
-        defaults=next((claim.defaults for claim in claims if claim.defaults), {}),
+        defaults=adopted_defaults(observed, claims),
+        # Release 0.1.0 has no TLS, and does not record the mode.
+        clients="Off" if predates_defaults(claims) and not any(claim.clients for claim in claims) else "",
     )
     return WriteIdentity(
         "AdoptIdentity", cluster_identity, f"adopting cluster {hex_id(cluster_id)} with {count(len(members), 'member')}"
@@ -229,6 +241,6 @@ def _adopt(observed: Observed, cluster_id: int) -> Action:
 
 def _highest_number(observed: Observed) -> int:
     recorded = [
-        claim.configuration.next_number - 1 for claim in _annotated_claims(observed) if claim.configuration is not None
+        claim.configuration.next_number - 1 for claim in annotated_claims(observed) if claim.configuration is not None
     ]
     return max([0, *observed.claims, *observed.sets, *observed.pods, *recorded])

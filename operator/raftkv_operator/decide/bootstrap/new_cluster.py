@@ -48,6 +48,11 @@ def numbers(view: ClusterView) -> Action | Stall | None:
             )
     if cluster_identity.phase == "Opened" and view.configuration is None:
         return None  # the membership is unknown, and a new member could not join
+    highest = max((m.number for m in view.configuration.members), default=0) if view.configuration else 0
+    if highest >= cluster_identity.next_number:
+        # Disks do not record the next number, and an adoption may have lacked the disk of the newest member (M3).
+        raised = replace(cluster_identity, next_number=highest + 1)
+        return WriteIdentity("SkipNumbers", raised, f"skipping the member numbers up to {highest}, which are in use")
     allowed = member_limit(view) - len(view.counted)
     missing = max(allowed, view.spec.replicas - len(view.counted))
     if allowed > 0:

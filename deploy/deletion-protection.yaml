@@ -1,0 +1,1 @@
+../charts/raftkv-operator/files/deletion-protection.yaml

@@ -1,0 +1,85 @@
+"""Observes which objects are labelled for deletion protection, and whether the API server enforces the label.
+
+Enforcement is tested by a dry-run deletion of the admin Secret. That needs no cluster-wide permission, and also detects
+a policy that is unbound or only warns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Final
+
+from raftkv_operator.api.deletion_protection import ENABLED, LABEL, protection_label
+from raftkv_operator.api.types import Names, Object
+from raftkv_operator.observe.interfaces import CLAIMS, SECRETS, Kube, KubeError, Resource
+from raftkv_operator.observe.secrets import SecretView
+
+PROBE_INTERVAL: Final = timedelta(minutes=1)
+_NO_POLICY: Final = (
+    "no admission policy rejects deletions. Set the chart's value deletionProtection.enabled, or apply "
+    "deploy/deletion-protection.yaml"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Protectable:
+    """A claim or Secret of the cluster, with the value of its label."""
+
+    resource: Resource
+    name: str
+    resource_version: str
+    label: str
+
+
+@dataclass(frozen=True, slots=True)
+class Protection:
+    """Observed state of a cluster's deletion protection."""
+
+    objects: tuple[Protectable, ...] = ()
+    """The claims, followed by the Secrets. Empty if protection is not requested and no claim is labelled."""
+    problem: str = ""
+    """Why the label is not known to be enforced. Empty if it is, and before the first test."""
+
+
+def is_denial(error: KubeError) -> bool:
+    """Returns whether the admission policy rejected a deletion. Its message names the label."""
+    return error.code == 403 and LABEL in error.message
+
+
+class ProtectionReader:
+    """Reads one cluster's deletion protection."""
+
+    def __init__(self, kube: Kube, names: Names) -> None:
+        self._kube, self._names = kube, names
+        self._probed_at: datetime | None = None
+        self.found = Protection()
+
+    async def read(
+        self, requested: bool, claims: Iterable[Object], secrets: Iterable[SecretView], now: datetime
+    ) -> None:
+        """Updates ``found``. A cluster that does not use the protection causes no request."""
+        objects = [_view(CLAIMS, claim) for claim in claims]
+        if not requested and all(claim.label != ENABLED for claim in objects):
+            self.found, self._probed_at = Protection(), None
+            return
+        objects += [Protectable(SECRETS, s.name, s.resource_version, s.protection) for s in secrets if s.controlled]
+        problem = self.found.problem
+        if (admin := await self._kube.get(SECRETS, self._names.namespace, self._names.admin_secret)) is not None:
+            objects.append(_view(SECRETS, admin))
+            due = self._probed_at is None or abs(now - self._probed_at) >= PROBE_INTERVAL
+            if requested and due and protection_label(admin) == ENABLED:
+                problem, self._probed_at = await self._probe(), now
+        self.found = Protection(tuple(objects), problem)
+
+    async def _probe(self) -> str:
+        try:
+            await self._kube.dry_run_delete(SECRETS, self._names.namespace, self._names.admin_secret)
+        except KubeError as error:
+            return "" if is_denial(error) else f"the test of the admission policy failed: {error}"
+        return _NO_POLICY
+
+
+def _view(resource: Resource, raw: Object) -> Protectable:
+    return Protectable(resource, raw["metadata"]["name"], raw["metadata"]["resourceVersion"], protection_label(raw))

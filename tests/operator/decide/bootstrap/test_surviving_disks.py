@@ -1,0 +1,184 @@
+"""M3: data on claims without labels or annotations is found, and adopted after the user confirms its cluster."""
+
+import json
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE
+from raftkv_operator.api.types import hex_id
+from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
+
+from tests.support.operator.deletions import INSPECTIONS
+from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
+from tests.support.operator.world import World, copy_of, sample, settled
+
+
+def recreated(world, *claims, drained=3):
+    """Deletes the namespace, and creates the claims and the custom resource again."""
+    spec = world.deletions.delete_namespace(drained)
+    world.deletions.recreate_claims(*claims)
+    world.apply(spec)
+    return world
+
+
+def stall(world):
+    run(world, 10)
+    assert world.condition("Stalled")["reason"] == "IdentityConflict"
+    assert "identity" not in world.status and not world.of(STATEFUL_SETS)
+    return world.status["message"]
+
+
+def confirm(world):
+    stall(world)
+    assert world.deletions.confirm_adoption()
+
+
+def check_recovered(world, members=(1, 2, 3), loop=None):
+    world.settle(loop)
+    world.check_settled()
+    assert [world.status["clusterID"]] == list(map(hex_id, world.clusters))
+    assert sorted(numbers(world)) == list(members)
+    assert not world.of(INSPECTIONS)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_claims_are_reported_and_not_modified_until_the_user_confirms(replicas):
+    world = recreated(settled(replicas))
+    claims = copy_of(world.of(CLAIMS))
+    message = stall(world)
+    assert "data-demo-1" in message and "delete" not in message.lower()
+    assert world.of(CLAIMS) == claims
+    confirm(world)
+    check_recovered(world, range(1, replicas + 1))
+
+
+@pytest.mark.parametrize(("buffer", "drained"), [("pmem", 0), ("pmem", 1), ("claim", 0), ("disk", 0), ("memory", 3)])
+def test_members_return_to_their_undrained_log_buffers(buffer, drained):
+    world = settled_on(buffer)
+    if buffer == "pmem":  # the scheduler would choose the opposite order
+        for disk, pod, host in zip(world.running().values(), world.of(PODS), ("n3", "n2", "n1"), strict=True):
+            disk.ring = pod["spec"]["nodeName"] = host
+    confirm(recreated(world, drained=drained))
+    check_recovered(world)
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_adoption_survives_an_operator_crash(moment):
+    stalled = recreated(settled(3), drained=0)
+    confirm(stalled)
+    for effect in range(1, 14):
+        world = stalled.fork()
+        world.crash_at = (world.side_effects + effect, moment)
+        check_recovered(world)
+
+
+def test_adopt_without_any_claim_creates_no_cluster():
+    assert "no claim" in stall(World({**sample(3), "bootstrap": {"identity": f"Adopt {hex_id(255)}"}}))
+
+
+def test_a_wrong_id_is_answered_with_the_right_one():
+    world = recreated(settled(3))
+    edit(world, bootstrap={"identity": f"Adopt {hex_id(255)}"})
+    assert f"no readable disk belongs to cluster {hex_id(255)}" in stall(world)
+    confirm(world)
+    check_recovered(world)
+
+
+def test_new_leaves_the_claims_untouched():
+    world = recreated(settled(3))
+    claims = copy_of(world.of(CLAIMS))
+    stall(world)
+    edit(world, bootstrap={"identity": "New"})
+    world.settle()
+    assert world.of(CLAIMS)[:3] == claims and numbers(world) == [4, 5, 6] and not world.of(INSPECTIONS)
+
+
+def test_an_empty_claim_stalls_a_new_cluster_only_while_it_is_unreadable():
+    world = World(sample(3))
+    world.store(CLAIMS, {"metadata": {"name": "data-demo-2", "labels": {}}, "spec": {}})
+    world.deletions.unreadable.add("data-demo-2")
+    message = stall(world)
+    assert "Input/output error" in message and "kubectl delete pod demo-2-inspection" in message
+    world.deletions.unreadable.clear()
+    del world.objects[INSPECTIONS.plural, "demo-2-inspection"]
+    check_recovered(world, [1, 3, 4])
+
+
+def test_adoption_waits_until_most_disks_are_readable_and_replaces_the_last_member():
+    world = recreated(settled(3, local_disks=True))
+    edit(world, bootstrap={"identity": f"Adopt {hex_id(*world.clusters)}"})
+    world.dead_hosts |= {"n2", "n3"}
+    run(world, 5)
+    world.tick(130)
+    assert "data-demo-2 may hold data, but cannot be read" in stall(world)
+    world.dead_hosts.remove("n2")
+    check_recovered(world, [1, 2, 4])
+
+
+def test_a_claim_that_is_created_after_the_adoption_restores_the_quorum():
+    world = recreated(settled(3), "data-demo-1")
+    confirm(world)
+    run(world, 80)
+    world.deletions.recreate_claims()
+    check_recovered(world)
+
+
+def test_a_volume_under_the_wrong_claim_is_reported():
+    world = settled(1)
+    spec = world.deletions.delete_namespace()
+    world.deletions.released = {"data-demo-2": world.deletions.released["data-demo-1"]}
+    world.deletions.recreate_claims()
+    world.apply(spec)
+    assert "bind it to the claim data-demo-1" in stall(world)
+
+
+@pytest.mark.parametrize("buffer", ["pmem", "claim"])
+def test_an_existing_cluster_takes_its_recreated_claims_back_without_confirmation(buffer):
+    world = settled_on(buffer)
+    world.deletions.released = {claim["metadata"]["name"]: claim for claim in world.of(CLAIMS)}
+    for pod in world.of(PODS):
+        world.end_pod(pod)
+    for claim in world.of(CLAIMS):
+        world.end_claim(claim)
+    run(world, 5)
+    world.deletions.recreate_claims()
+    check_recovered(world)
+    assert all(constants.ANNOTATION_DEFAULTS in c["metadata"]["annotations"] for c in world.of(CLAIMS)[-3:])
+
+
+def test_tls_and_authentication_stay_required_after_the_secrets_are_lost():
+    world = World({**sample(3), "tls": {}, "auth": {}})
+    world.settle()
+    settings, password = world.pod_of(1)["spec"]["containers"][0]["env"], world.accounts.passwords["root"]
+    confirm(recreated(world))
+    loop = world.operator()
+    for _ in range(60):
+        world.step(loop)
+        assert world.accounts.enabled
+        assert all(pod["spec"]["containers"][0]["env"] == settings for pod in world.of(PODS))
+    check_recovered(world)
+    assert world.accounts.passwords["root"] != password
+
+
+def test_assumed_settings_come_from_the_operator_and_are_reported_until_they_are_set():
+    world = recreated(settled(3))
+    confirm(world)
+    assert UNREGISTERED_IMAGE not in json.dumps(world.of(INSPECTIONS))
+    check_recovered(world, loop=world.operator(node_image="registry.example/kv"))
+    assert UNREGISTERED_IMAGE not in json.dumps(world.of(PODS))
+    assert "image.repository: registry.example/kv" in world.status["message"]
+    assert "options.autoCompaction.retention: 1h" in world.status["message"]
+    pods = pod_uids(world)
+    edit(world, image={"repository": "registry.example/kv"}, options={"autoCompaction": {"retention": "1h"}})
+    world.settle()
+    assert "assumed" not in world.status["message"] and pod_uids(world) == pods
+
+
+def test_running_members_keep_their_image_if_no_defaults_are_recorded():
+    world = settled(3)
+    pods = pod_uids(world)
+    del world.cluster["status"]
+    for claim in world.of(CLAIMS):
+        del claim["metadata"]["annotations"][constants.ANNOTATION_DEFAULTS]
+    check_recovered(world, loop=world.operator(node_image="registry.example/kv"))
+    assert pod_uids(world) == pods

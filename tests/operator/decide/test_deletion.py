@@ -1,0 +1,103 @@
+"""Deletion with ``--cascade=orphan``, and deletion protection."""
+
+import pytest
+from raftkv_operator.api.deletion_protection import ENABLED, LABEL, protection_label
+from raftkv_operator.decide import Rest
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS, SERVICES
+from raftkv_operator.observe.object_views import controller_uid
+
+from tests.support.operator.log_buffers import edit, numbers, pod_uids, run, settled_on
+from tests.support.operator.world import World, sample, settled
+
+
+def controlled(world):
+    return {key for key, body in world.objects.items() if controller_uid(body) == world.cluster["metadata"]["uid"]}
+
+
+@pytest.mark.parametrize("policy", ["Retain", "Delete"])
+@pytest.mark.parametrize("first", ["operator", "collector"])
+def test_orphaning_touches_nothing_and_the_next_resource_takes_over(policy, first):
+    world = World({**sample(3, whenDeleted=policy), "tls": {}, "auth": {}, "networkPolicy": {"clients": []}})
+    loop = world.settle()
+    pods, objects, owned = pod_uids(world), set(world.objects), controlled(world)
+    world.deletions.delete_with_orphans()
+    if first == "collector":
+        world.deletions.orphan_dependents()
+    assert world.step(loop).decision == Rest()
+    if first == "operator":
+        world.deletions.orphan_dependents()
+    world.deletions.reapply()
+    world.settle()
+    world.check_settled()
+    assert (pod_uids(world), set(world.objects), controlled(world)) == (pods, objects, owned)
+
+
+@pytest.mark.parametrize("resource", [CLUSTERS, SERVICES], ids=lambda resource: resource.plural)
+def test_orphaning_between_two_reads_of_a_pass_touches_nothing(resource, monkeypatch):
+    world = settled(3)
+    loop, get, objects = world.settle(), world.kube.get, set(world.objects)
+
+    async def interrupted(kind, namespace, name):
+        if kind is resource and "deletionTimestamp" not in world.cluster["metadata"]:
+            world.deletions.delete_with_orphans()
+            world.deletions.orphan_dependents()
+        return await get(kind, namespace, name)
+
+    monkeypatch.setattr(world.kube, "get", interrupted)
+    world.settle(loop)
+    assert set(world.objects) == objects and not controlled(world)
+    assert not any(disk.wiped for disk in world.disks.values())
+
+
+def labels(world):
+    return {protection_label(body) for body in (*world.of(CLAIMS), *world.of(SECRETS))}
+
+
+@pytest.fixture
+def protected():
+    world = settled_on("claim")
+    world.deletions.has_policy = True
+    edit(world, deletionProtection=True, auth={"users": [{"name": "app"}]})
+    world.settle()
+    return world
+
+
+def test_protection_restarts_no_member_and_is_reported_until_the_policy_exists():
+    world = settled(3)
+    pods = pod_uids(world)
+    edit(world, deletionProtection=True)
+    loop = world.settle()
+    assert labels(world) == {ENABLED} and pod_uids(world) == pods
+    assert "spec.deletionProtection is not in force" in world.condition("SpecApplied")["message"]
+    world.deletions.has_policy = True
+    world.tick(60)
+    world.settle(loop)
+    assert "deletionProtection" not in world.status["message"]
+
+
+def test_a_protected_cluster_replaces_members_scales_in_and_removes_users(protected):
+    edit(protected, replaceMembers=[protected.status["members"][0]["id"]])
+    protected.settle()
+    assert numbers(protected) == [2, 3, 4] and labels(protected) == {ENABLED}
+    edit(protected, replicas=1, auth={})
+    protected.settle()
+    assert len(protected.of(CLAIMS)) == 2 and protected.get(SECRETS, "demo-user-app") is None
+
+
+def test_an_exemption_is_kept(protected):
+    protected.of(CLAIMS)[0]["metadata"]["labels"][LABEL] = "disabled"
+    run(protected, 3)
+    assert labels(protected) == {ENABLED, "disabled"}
+
+
+def test_labels_are_removed_if_the_deletion_follows_the_edit_immediately(protected):
+    edit(protected, deletionProtection=False, storage={"retentionPolicy": {"whenDeleted": "Retain"}})
+    protected.delete_cluster()
+    protected.settle()
+    assert labels(protected) == {""}
+
+
+def test_a_protected_cluster_that_is_deleted_without_admission_keeps_its_disks(protected):
+    protected.delete_cluster()
+    protected.settle()
+    assert len(protected.of(CLAIMS)) == 6 and not any(disk.wiped for disk in protected.disks.values())
