@@ -220,6 +220,7 @@ class BackupStatus(TypedDict, total=False):
     keys: int
     hash: int
     possiblyIncomplete: bool
+    disputed: bool
     clusterID: str
     searched: bool
     checkedFor: str
@@ -270,6 +271,7 @@ class BackupStatusPatch(TypedDict, total=False):
     keys: int | None
     hash: int | None
     possiblyIncomplete: bool | None
+    disputed: bool | None
     clusterID: str | None
     searched: bool | None
     checkedFor: str | None
