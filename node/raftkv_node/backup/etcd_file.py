@@ -179,6 +179,13 @@ class SnapshotFile:
             raise self._damaged(str(error)) from None
         return stored
 
+    def voter_ids(self) -> frozenset[int]:
+        """Returns the IDs of the cluster's voters. The result is empty if the file does not record them."""
+        try:
+            return frozenset(json.loads(dict(self._items(_META))[_CONF_STATE])["voters"])
+        except (KeyError, TypeError, ValueError):
+            return frozenset()
+
     def _items(self, bucket: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         try:
             while batch := self._pages.read(bucket, start, _BATCH_BYTES):

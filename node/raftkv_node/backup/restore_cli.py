@@ -4,25 +4,18 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
 from google.protobuf import json_format
 
-from raftkv_node.backup.archive import catalogue
-from raftkv_node.backup.archive.archiver import is_archive
-from raftkv_node.backup.archive.packed_storage import PackedStorage
-from raftkv_node.backup.archive.replay import PastState, Point, parse_time, restored
+from raftkv_node.backup.archive.replay import Point
 from raftkv_node.backup.command import run_command
-from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.keys import add_key_file
-from raftkv_node.backup.packing import unpacked
 from raftkv_node.backup.restore import IssuedMember, NewMember, is_restored, restore, restore_issued
-from raftkv_node.backup.save import warn_if_disputed, warn_if_incomplete
-from raftkv_node.backup.storage import NotStored, downloaded, is_remote, local_path, open_storage
+from raftkv_node.backup.sources import holds_archive, open_source, time_argument
+from raftkv_node.backup.storage import NotStored
 from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import FLAGS, ConfigError
@@ -32,10 +25,6 @@ from raftkv_node.util.usage import add_json
 _NODE_FLAGS = {flag.name: flag for flag in FLAGS}
 _SHARED_FLAG_NAMES = ("name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
 _SKIP_HASH_CHECK = "accept a file whose SHA-256 is missing or wrong, such as a db file copied from a data directory"
-_ETCD_DATA_DIR = (
-    "{} is part of an etcd data directory, whose newest writes may be only in the WAL. Start etcd on "
-    "that directory and run `etcdctl snapshot save`"
-)
 
 
 def restore_main(arguments: Sequence[str]) -> int:
@@ -122,13 +111,6 @@ def verify_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _time(text: str) -> int:
-    try:
-        return parse_time(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a time such as 2026-12-22T10:00:00Z") from None
-
-
 def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the arguments that select the snapshot or archive, and the point in an archive to restore."""
     parser.add_argument(
@@ -141,53 +123,11 @@ def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
     )
     point.add_argument(
         "--to-time",
-        type=_time,
+        type=time_argument,
         default=0,
         metavar="TIME",
         help="restore the state at this time, for example 2026-12-22T10:00:00+01:00; the time zone defaults to UTC",
     )
-
-
-def _open_snapshot(path: Path, skip_hash_check: bool) -> SnapshotFile:
-    """Opens a snapshot file. Raises `ConfigError` if `path` is a directory.
-
-    The `db` file in an etcd data directory is rejected too, unless `skip_hash_check` is set, because its newest writes
-    may be only in the WAL.
-    """
-    if path.is_dir():
-        if any((path / db).exists() for db in ("member/snap/db", "snap/db", "db")):
-            raise ConfigError(_ETCD_DATA_DIR.format(path))
-        raise ConfigError(f"{path} is a directory, not a snapshot file or an archive")
-    if not skip_hash_check and path.name == "db" and path.absolute().parent.with_name("wal").is_dir():
-        raise ConfigError(_ETCD_DATA_DIR.format(path))
-    return SnapshotFile(path, has_digest=not skip_hash_check)
-
-
-def _is_archive(place: str) -> bool:
-    return (is_remote(place) or local_path(place).is_dir()) and is_archive(open_storage(place))
-
-
-@contextmanager
-def _source(args: argparse.Namespace) -> Iterator[SnapshotFile | PastState]:
-    """Yields the snapshot or the archived state that the arguments select. Temporary files are deleted on exit."""
-    place, point = args.file, Point(args.to_revision, args.to_time)
-    if _is_archive(place):
-        storage = PackedStorage(open_storage(place), args.keys)
-        found = catalogue.read(storage)
-        with restored(storage, point, found=found) as state:
-            last = found.last()
-            if point == Point() and last is not None and last.index > state.index:
-                print(f"warning: revisions after {state.revision} are lost, because files are missing", file=sys.stderr)
-            warn_if_disputed(state.is_disputed)
-            yield state
-        return
-    if point != Point():
-        raise ConfigError(f"{place} is not an archive, which --to-revision and --to-time require")
-    with downloaded(place) as stored, unpacked(stored, args.keys) as path:
-        opened = _open_snapshot(path, args.skip_hash_check)
-        warn_if_incomplete(place)
-        warn_if_disputed(opened.is_disputed)
-        yield opened
 
 
 def _restore(args: argparse.Namespace) -> None:
@@ -203,7 +143,7 @@ def _restore(args: argparse.Namespace) -> None:
     if isinstance(member, IssuedMember) and is_restored(member):
         print(f"{member.data_dir}: member {member.request.identity.member_id:x} is already restored")
         return
-    with _source(args) as source:
+    with open_source(args.file, Point(args.to_revision, args.to_time), args.keys, args.skip_hash_check) as source:
         missed = max(0, args.served_revision - source.revision)
         member = replace(member, bump_revision=member.bump_revision + missed)
         identity = restore(source, member) if isinstance(member, NewMember) else restore_issued(source, member)
@@ -259,13 +199,13 @@ def _issued_member(args: argparse.Namespace) -> IssuedMember:
 
 def _verify(args: argparse.Namespace) -> None:
     stored = {}
-    if args.result_file is not None and not _is_archive(args.file):
+    if args.result_file is not None and not holds_archive(args.file):
         try:
             stored = describe(args.file)
         except NotStored:
             write_result(args.result_file, {"missing": True})
             raise
-    with _source(args) as source:
+    with open_source(args.file, Point(args.to_revision, args.to_time), args.keys, args.skip_hash_check) as source:
         found = asdict(verify(source)) | ({"disputed": True} if source.is_disputed else {})
     write_result(args.result_file, stored | found)
     if args.json:

@@ -152,6 +152,24 @@ def _dispute(arguments: Sequence[str]) -> int:
     return run_dispute(arguments)
 
 
+def _history(arguments: Sequence[str]) -> int:
+    from raftkv_node.history.history_cli import main as run_history
+
+    return run_history(arguments)
+
+
+def _diff(arguments: Sequence[str]) -> int:
+    from raftkv_node.history.diff_cli import main as run_diff
+
+    return run_diff(arguments)
+
+
+def _revert(arguments: Sequence[str]) -> int:
+    from raftkv_node.history.revert_cli import main as run_revert
+
+    return run_revert(arguments)
+
+
 def _quota(arguments: Sequence[str]) -> int:
     from raftkv_node.cli.quota import main as run_quota
 
@@ -195,6 +213,9 @@ OWN_COMMANDS: dict[str, Command] = {
     "contents": _contents,
     "identity": _identity,
     "dispute": _dispute,
+    "history": _history,
+    "diff": _diff,
+    "revert": _revert,
     "quota": _quota,
     "salvage": _salvage,
     "snapshot": _snapshot,

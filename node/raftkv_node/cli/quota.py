@@ -15,18 +15,11 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc
 from raftkv_node.remote import flags
 from raftkv_node.remote.client import Remote
 from raftkv_node.remote.connection import access_from
-from raftkv_node.util.key_text import key_text, text_key
+from raftkv_node.util.key_text import key_text
 from raftkv_node.util.units import format_bytes
-from raftkv_node.util.usage import add_json
+from raftkv_node.util.usage import add_json, key_argument
 
 MAX_LIMIT: Final = (1 << 63) - 1
-
-
-def _prefix(text: str) -> bytes:
-    try:
-        return text_key(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _limit(text: str, number: int) -> int:
@@ -61,7 +54,10 @@ def parser() -> argparse.ArgumentParser:
     listing = commands.add_parser("list", help="show all quotas with their usage")
     for subcommand in (setting, deleting):
         subcommand.add_argument(
-            "prefix", type=_prefix, metavar="PREFIX", help=r"key prefix; write any byte as \xNN and a backslash as \\"
+            "prefix",
+            type=key_argument,
+            metavar="PREFIX",
+            help=r"key prefix; write any byte as \xNN and a backslash as \\",
         )
     setting.add_argument(
         "--max-bytes",

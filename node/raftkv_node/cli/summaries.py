@@ -36,6 +36,11 @@ SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
         "salvage": "write a snapshot of a damaged member's intact data",
         "follow": "replicate a running cluster, to migrate from etcd or keep a replica",
     },
+    "See and undo a change": {
+        "history": "list the changes of a key or prefix",
+        "diff": "compare a prefix between revisions, clusters and backups",
+        "revert": "return a prefix of a running cluster to an earlier state",
+    },
     "Inspect and measure": {
         "contents": "report usage by key prefix, user and watch",
         "bench": "benchmark any server of the etcd v3 API",

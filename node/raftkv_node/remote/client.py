@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 import grpc
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.remote.failures import explain, is_permanent, is_tls_mismatch, is_transient
+from raftkv_node.remote.failures import explain, is_permanent, is_tls_mismatch, is_transient, needs_login
 from raftkv_node.remote.flags import endpoint_urls
 from raftkv_node.util.addresses import grpc_target
 from raftkv_node.util.secret_files import read_password, read_token
@@ -239,8 +239,7 @@ class Remote:
 
     def _prepare_retry(self, error: grpc.RpcError, text: str) -> None:
         """Discards the login or the connection of a failed call. Raises `RemoteError` if a retry cannot succeed."""
-        outdated = "auth token" in text or "revision of auth store is old" in text or "user name is empty" in text
-        if self.access.user and (outdated or error.code() == grpc.StatusCode.UNAUTHENTICATED):
+        if self.access.user and needs_login(error):
             self._token = ""
         elif is_transient(error):
             self.use_next_endpoint()

@@ -55,6 +55,12 @@ def is_transient(error: grpc.RpcError) -> bool:
     return error.code() in _TRANSIENT_CODES and not is_permanent(error)
 
 
+def needs_login(error: grpc.RpcError) -> bool:
+    """Returns whether the call's token was missing or outdated."""
+    parts = ("auth token", "revision of auth store is old", "user name is empty")
+    return error.code() == grpc.StatusCode.UNAUTHENTICATED or any(part in _text(error) for part in parts)
+
+
 def is_tls_mismatch(error: grpc.RpcError) -> bool:
     """Returns whether the TLS settings do not match the endpoint."""
     return any(part in _text(error) for part in _TLS)

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from shutil import get_terminal_size
 from typing import NoReturn, TextIO
 
+from raftkv_node.util.key_text import text_key
 from raftkv_node.util.suggestions import did_you_mean
 
 _MISSING = "the following arguments are required: "
@@ -79,6 +80,14 @@ def add_json(parser: argparse._ActionsContainer) -> None:
     """Adds the two equivalent options that select JSON output: ``--json`` and kubectl's ``-o json``."""
     parser.add_argument("--json", action="store_true", help="print the result as one JSON document")
     parser.add_argument("-o", dest="json", choices=["json"], default=argparse.SUPPRESS, help="same as --json")
+
+
+def key_argument(text: str) -> bytes:
+    """Parses an argument that is a key or a prefix, with the escapes of `key_text`."""
+    try:
+        return text_key(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:

@@ -41,6 +41,8 @@ LOCATIONS = ("PLACE", "TO", "FROM", "OUTPUT")
 MORE = {
     "bench put": "--total=1 --clients=1",
     "follow": "--buffer=. --endpoints={replica} --user=root:s3cr3t",
+    "diff": "--from-revision=2",
+    "revert": "--to-revision=2",
     "quota set": "--max-keys=9",
 }
 """Further flags that a command requires."""

@@ -15,7 +15,7 @@ import shutil
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from io import RawIOBase
@@ -30,10 +30,12 @@ from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import Store, StoreError, StoreUnusable, commands
+from raftkv_node.store.auth.checks import decode_caller
 from raftkv_node.store.backend.environment import read_commit
 from raftkv_node.store.backend.schema import QUOTAS_KEY
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
+from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.util.scratch import scratch_directory
 
 from . import catalogue
@@ -90,6 +92,7 @@ class MixedHistories(Damaged):
 class PastState:
     """A past state of a cluster, as yielded by `restored`. It implements `backup.restore.Source`."""
 
+    cluster_id = 0
     is_disputed = False
     """Whether the state builds on a disputed snapshot (D22)."""
 
@@ -177,6 +180,7 @@ def _restore(storage: Storage, found: Catalogue, point: Point, directory: Path) 
         try:
             _check_unlinked(storage, found, chain, point, directory)
             state = _replay(storage, found, chain, point, directory)
+            state.cluster_id = found.cluster_id
             state.is_disputed = base in found.disputed
             return state
         except _ChainEnded as error:
@@ -251,6 +255,52 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, dire
         raise _converted(f"the archived entries after revision {store.revision} cannot be applied", error) from error
     finally:
         store.close()
+
+
+class Replay:
+    """A chain's snapshot and entries, for a caller that applies the entries itself to see their changes."""
+
+    def __init__(self, directory: Path, entries: Iterator[Entry]) -> None:
+        with closing(open_store(directory)) as store:
+            self.base = PastState(directory, store, 0)
+            """The snapshot. It can be read until the first entry is applied, because LMDB opens a file only once."""
+        self.entries = entries
+        self._directory = directory
+        self._store: Store | None = None
+
+    def close(self) -> None:
+        """Closes the store without committing it."""
+        if self._store is not None:
+            self._store.close(commit=False)
+
+    def apply(self, entry: Entry) -> Iterator[tuple[str, RevisionEvents]]:
+        """Applies the next entry. Yields the user, if one is recorded, and the events of each new revision."""
+        if self._store is None:
+            self._store = open_store(self._directory)
+            self._store.watching(True, False)
+        store = self._store
+        if entry.type == CONFIG or not entry.data:
+            _apply(store, entry, 0)
+            return
+        while store.backpressure:
+            _wait_for_commit(store)
+        store.set_durable_index(entry.index)
+        for user, events in _apply_separately(store, entry, commands.decode_batch(entry.data)):
+            yield from ((user, revision) for revision in events)
+        _finish_compaction(store)
+
+
+@contextmanager
+def opened_chain(storage: Storage, found: Catalogue, chain: Chain) -> Iterator[Replay]:
+    """Loads a chain's snapshot into a temporary store. Raises `Damaged` or another `StorageError`."""
+    with scratch_directory("replay") as temporary:
+        directory, tail = temporary / "backend", _fetch_tail(storage, chain.segments)
+        _load_base(storage, found.cluster_id, chain.base, directory)
+        try:
+            with closing(Replay(directory, _entries(storage, found.cluster_id, chain, tail))) as replay:
+                yield replay
+        except StoreError as error:
+            raise _converted(f"the archived entries after {chain.base.name} cannot be applied", error) from error
 
 
 def _check_revision(storage: Storage, chain: Chain, segment: Segment, store: Store, point: Point) -> None:
@@ -354,7 +404,7 @@ def _until(entries: Iterator[Entry], time: int) -> Iterator[Entry]:
     buffered: list[Entry] = []
     for entry in entries:
         buffered.append(entry)
-        timestamp = _time_of(entry)
+        timestamp = time_of(entry)
         if timestamp > time:
             return
         if timestamp:
@@ -362,7 +412,7 @@ def _until(entries: Iterator[Entry], time: int) -> Iterator[Entry]:
             buffered.clear()
 
 
-def _time_of(entry: Entry) -> int:
+def time_of(entry: Entry) -> int:
     """Returns the timestamp that an entry carries, in Unix milliseconds, or 0 if it has none."""
     if entry.type == CONFIG or not commands.contains_kind(entry.data, commands.TIME):
         return 0
@@ -399,8 +449,13 @@ def _apply(store: Store, entry: Entry, last_revision: int) -> None:
     if store.revision + len(batch.kinds) <= last_revision:
         store.apply(entry.index, entry.term, batch, want_results=False)
         return
-    # The target revision may be inside this batch, so each request is applied separately, as if it were the whole
-    # entry.
+    for _ in _apply_separately(store, entry, batch):  # The target revision may be inside this batch.
+        if store.revision >= last_revision:
+            return
+
+
+def _apply_separately(store: Store, entry: Entry, batch: commands.Batch) -> Iterator[tuple[str, list[RevisionEvents]]]:
+    """Applies each request as if it were the whole entry, and yields its user and its events."""
     caller = b""
     for number, (kind, payload) in enumerate(zip(batch.kinds, batch.payloads, strict=True)):
         if kind == commands.CALLER:
@@ -410,6 +465,6 @@ def _apply(store: Store, entry: Entry, last_revision: int) -> None:
             batch.origin, batch.first_seq + number, bytes((commands.CALLER, kind)), [caller, payload]
         )
         store.applied_index = entry.index - 1
-        store.apply(entry.index, entry.term, single, want_results=False)
-        if store.revision >= last_revision:
-            return
+        events = store.apply(entry.index, entry.term, single, want_results=False).events
+        author = None if kind in commands.INTERNAL_KINDS else decode_caller(caller)
+        yield "" if author is None else author.user, events

@@ -1,0 +1,220 @@
+"""``raftkv revert``: returns a prefix of a running cluster to an earlier state, or undoes such a revert."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shlex
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from raftkv_node.adr import Files
+from raftkv_node.backup.archive.replay import Point
+from raftkv_node.backup.command import EXIT_FAILED
+from raftkv_node.backup.storage import local_path
+from raftkv_node.history.arguments import Inputs, add_point, add_source_cluster, new_parser, run
+from raftkv_node.history.output import JsonList, Summary, encoded, key_fields, print_value_diff
+from raftkv_node.history.plan import CONFLICT, KEPT, LEASED, PENDING, REJECTED, UNFINISHED, WRITTEN, Header, Plan, Write
+from raftkv_node.history.states import State, cluster_state, differ, pairs, value_of
+from raftkv_node.history.writer import apply_plan, resolve_sent
+from raftkv_node.remote.client import Access, RemoteError
+from raftkv_node.util.key_text import key_text
+from raftkv_node.util.scratch import scratch_directory
+from raftkv_node.util.usage import print_error
+
+LIMITS: Final = (
+    "A revert is not atomic. It restores values, but not revisions, versions, leases, users, roles or quotas."
+)
+_REMARKS: Final = {
+    LEASED: "Leased keys are skipped, so that no lock returns or vanishes.",
+    KEPT: "Kept keys are not in the source. To delete them, make a new plan with --delete.",
+    CONFLICT: "Keys with a conflict were changed by another client, and keep that change.",
+    REJECTED: "The cluster rejected some writes. Remove the cause, and run the same command again.",
+}
+
+
+def parser() -> argparse.ArgumentParser:
+    """Returns the argument parser of ``raftkv revert``."""
+    command = new_parser(
+        "revert",
+        f"Returns the keys under a prefix to an earlier state. Without --apply, it only prints its plan. {LIMITS}",
+    )
+    command.add_argument(
+        "--endpoints", required=True, help="comma-separated HOST:PORT or URLs of the cluster to change"
+    )
+    add_point(command, "to", "the state to return to")
+    command.add_argument(
+        "--plan",
+        metavar="FILE",
+        help="local file for the plan and the replaced values; an existing plan is continued with its original guards",
+    )
+    for flag, text in (
+        ("--apply", "write the changes; requires --plan"),
+        ("--undo", "restore the values that the plan has replaced"),
+        ("--delete", "also delete the keys that the source does not have"),
+        ("--allow-empty-source", "accept a source that has no key under PREFIX"),
+        ("--allow-empty-prefix", "accept an empty PREFIX, which selects all keys"),
+        ("--allow-other-cluster", "accept a source that may come from another cluster"),
+    ):
+        command.add_argument(flag, action="store_true", help=text)
+    add_source_cluster(command)
+    return command
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Runs the command and returns the exit code."""
+    return run(parser(), arguments, _revert)
+
+
+def _revert(args: argparse.Namespace, inputs: Inputs) -> int:
+    if args.plan is None and (args.apply or args.undo):
+        raise ValueError("--apply and --undo require --plan FILE, which keeps the replaced values")
+    if args.plan is not None and args.plan.startswith("s3:"):
+        raise ValueError("--plan must be a local file")
+    path = inputs.enter_context(scratch_directory("plan")) / "plan" if args.plan is None else local_path(args.plan)
+    is_new = not (args.undo or path.exists())
+    if is_new:
+        _create_plan(args, inputs, path)
+    with closing(Plan(path)) as plan:
+        _check_plan(args, inputs, plan)
+        if args.undo and not plan.is_undo:
+            resolve_sent(plan, inputs.cluster)
+            plan.begin_undo()
+        elif not is_new and not plan.count(*UNFINISHED):
+            print_error(f"warning: {path} has no writes left. To revert again, set --plan to a new file")
+        written_before = plan.count(WRITTEN)
+        if args.apply:
+            if not args.undo:
+                print_error(f"To undo this revert, run: {_undo_command(plan, path, inputs.cluster.remote.access)}")
+            try:
+                apply_plan(plan, inputs.cluster, inputs.progress)
+            except BaseException:
+                print_error("The plan may be partly applied. To complete it, run the same command again.")
+                raise
+        _report(args, inputs, plan, plan.count(WRITTEN) - written_before)
+        return EXIT_FAILED if args.apply and plan.count(CONFLICT, *UNFINISHED) else 0
+
+
+def _request(args: argparse.Namespace) -> str:
+    """Returns the flags that determine a plan's writes, or an empty string if none is set."""
+    given = (args.place, args.source, args.to_revision, args.to_time, args.delete)
+    return json.dumps(given) if any(given) else ""
+
+
+def _create_plan(args: argparse.Namespace, inputs: Inputs, path: Path) -> None:
+    """Compares the source with the cluster. The plan gets its name only when it is complete and accepted."""
+    if not (args.place or args.source or args.to_revision or args.to_time):
+        raise ValueError("the state to return to is missing; set --to-revision, --from, --source or an existing --plan")
+    if not args.name and not args.allow_empty_prefix:
+        raise ValueError("PREFIX is empty, which selects all keys; if that is intended, add --allow-empty-prefix")
+    if not path.parent.is_dir():
+        raise ValueError(f"--plan: the directory {path.parent} does not exist")
+    cluster = inputs.cluster
+    with scratch_directory("plan", path.parent) as directory:
+        source = inputs.state(args.place, Point(args.to_revision, args.to_time), args.source)
+        current = cluster_state(cluster)
+        if source.cluster_id not in (0, cluster.cluster_id):
+            _refuse_other_cluster(args, source, f"its cluster ID is {source.cluster_id:x}, not {cluster.cluster_id:x}")
+        elif not source.cluster_id and source.member_ids.isdisjoint(cluster.member_ids()):
+            _refuse_other_cluster(args, source, f"it names no current member of {cluster}")
+        elif source.revision > current.revision:
+            _refuse_other_cluster(args, source, f"{cluster} is only at revision {current.revision}")
+        header = Header(cluster.cluster_id, current.revision, key_text(args.name), str(source), _request(args))
+        with closing(Plan(directory / "plan", header)) as plan:
+            plan.add(_writes(args, inputs, current, source))
+            plan.commit()
+        if path.exists():
+            raise ValueError(f"another command has created {path}; set --plan to a new file")
+        Files().rename(directory / "plan", path)
+        Files().sync_folder(path.parent)
+
+
+def _refuse_other_cluster(args: argparse.Namespace, source: State, evidence: str) -> None:
+    if not args.allow_other_cluster:
+        raise RemoteError(
+            f"{source} may come from another cluster: {evidence}. If it is the right data, add --allow-other-cluster"
+        )
+
+
+def _writes(args: argparse.Namespace, inputs: Inputs, current: State, source: State) -> Iterator[Write]:
+    is_empty = True
+    for key, old, new in inputs.progress.counted("comparing keys", pairs(current, source)):
+        is_empty &= new is None
+        if not differ(old, new):
+            continue
+        if old is not None and new is not None and old.mod_revision == new.mod_revision:
+            _refuse_other_cluster(args, source, f"the cluster wrote other data at revision {old.mod_revision}")
+        is_leased = any(side.lease for side in (old, new) if side is not None)
+        status = LEASED if is_leased else KEPT if new is None and not args.delete else PENDING
+        yield Write(key, 0 if old is None else old.mod_revision, value_of(old), value_of(new), status)
+    if is_empty and not args.allow_empty_source:
+        raise RemoteError(
+            f'{source} has no key under "{key_text(args.name)}". Check the prefix and the revision, or add '
+            "--allow-empty-source"
+        )
+
+
+def _check_plan(args: argparse.Namespace, inputs: Inputs, plan: Plan) -> None:
+    header, cluster = plan.header, inputs.cluster
+    if header.prefix != key_text(args.name) or _request(args) not in ("", header.request):
+        raise ValueError(
+            f'{args.plan} was made with other arguments, to revert "{header.prefix}" to {header.source}; set --plan '
+            "to a new file"
+        )
+    if header.cluster_id != cluster.cluster_id or header.revision > cluster.revision():
+        raise RemoteError(
+            f"{args.plan} belongs to cluster {header.cluster_id:x} at revision {header.revision} or later, not to "
+            f"{cluster}; correct --endpoints"
+        )
+    if plan.is_undo and not args.undo:
+        raise ValueError(f"an undo of {args.plan} has begun; complete it with --undo, or set --plan to a new file")
+
+
+def _undo_command(plan: Plan, path: Path, access: Access) -> str:
+    """Returns a shell command. It prompts for a password that was not given as a file."""
+    files = {
+        "plan": path,
+        "cacert": access.cacert,
+        "cert": access.cert,
+        "key": access.key,
+        "password-file": access.password,
+    }
+    prefix = plan.header.prefix
+    return shlex.join(
+        [
+            *("raftkv", "revert", rf"\x2d{prefix[1:]}" if prefix.startswith("-") else prefix, "--undo", "--apply"),
+            f"--endpoints={','.join(access.endpoints)}",
+            *([f"--user={access.user}"] if access.user else []),
+            *(f"--{flag}={file.absolute()}" for flag, file in files.items() if isinstance(file, Path)),
+        ]
+    )
+
+
+def _report(args: argparse.Namespace, inputs: Inputs, plan: Plan, written: int) -> None:
+    writes = inputs.progress.counted("listing keys", plan.writes())
+    if args.json:
+        document, counts = JsonList("keys"), Counter[str]()
+        for write in writes:
+            counts[write.status] += 1
+            values = {"old": encoded(write.old), "new": encoded(write.new)} if args.values else {}
+            outcome = {"change": write.action, "status": write.status, "error": write.error or None}
+            document.add({**key_fields(write.key), **outcome, **values})
+        document.finish({"source": plan.header.source, "counts": counts, "written_now": written})
+        return
+    title = "Undo of the revert" if plan.is_undo else "Revert"
+    print(f'{title} of "{plan.header.prefix}" in {inputs.cluster} to {plan.header.source}:')
+    summary = Summary(args.values)
+    for write in writes:
+        kind = {PENDING: write.action, WRITTEN: f"{write.action}d"}.get(write.status, write.status)
+        summary.add(REJECTED if write.error else kind, write.key, write.error)
+        if args.values and write.status not in (LEASED, KEPT):
+            print_value_diff(write.key, write.old, write.new)
+    summary.finish()
+    print(*(remark for status, remark in _REMARKS.items() if status in summary.counts), LIMITS, sep="\n")
+    if args.apply:
+        print(f"Keys written by this run: {written:,}")
+    else:
+        print(f"Nothing was written. To apply this plan, add --apply{'' if args.plan else ' --plan=FILE'}.")

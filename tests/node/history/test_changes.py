@@ -1,0 +1,34 @@
+"""The history of an archive with several users in one log entry, and with a gap."""
+
+from raftkv_node.history.changes import History
+from raftkv_node.history.cluster import Keys
+from raftkv_node.history.output import Progress
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store import commands
+
+from tests.support.backup.archive_world import World, settle
+
+
+def test_each_change_has_its_own_user_and_a_gap_is_reported(tmp_path):
+    put = rpc_pb2.PutRequest(key=b"key").SerializeToString()
+    with World(tmp_path) as world:
+        cluster = world.cluster()
+        archiver = settle(world.archiver(cluster))
+        cluster.put("key")
+        settle(archiver)
+        cluster.put("key", "key", "key")
+        cluster.compact(4)
+        cluster.forget_log(keep=1)
+        settle(archiver)
+        payloads = [bytes(8) + b"ann", put, bytes(8) + b"bob", put, b"", put]
+        cluster.append(commands.encode_batch(1, 1, [commands.CALLER, commands.PUT] * 3, payloads))
+        cluster.compact(8)
+        cluster.mark_time()
+        settle(archiver)
+        expected = [(2, "", False), (5, "", False), (6, "ann", True), (7, "bob", True), (8, "", True)]
+        for first, covered in ((1, [(1, 2), (5, 8)]), (7, [(7, 8)])):
+            history = History(Keys.under(b""), first, Progress())
+            changes = history.of_archive(world.storage)
+            found = [(change.record.mod_revision, change.user, change.time > 0) for change in changes]
+            assert found == [row for row in expected if row[0] >= first]
+            assert history.covered == covered

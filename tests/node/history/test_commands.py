@@ -1,0 +1,312 @@
+"""`raftkv history`, `diff` and `revert` against a RaftKV member and against etcd, both with auth."""
+
+from __future__ import annotations
+
+import base64
+import json
+import shlex
+import signal
+import uuid
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+from pyrage import x25519
+from raftkv_node import cli
+from raftkv_node.backup.keys import FLAG, WrongKey
+from raftkv_node.history import output, plan, writer
+from raftkv_node.pb import rpc_pb2
+
+from tests.support.commands import Command
+from tests.support.server.etcd_process import EtcdProcess
+from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tests.support.server.users import READWRITE, Client, add_user, enable
+
+only_raftkv = pytest.mark.parametrize("root", [NodeProcess], indirect=True)
+
+
+@pytest.fixture(scope="module", params=[NodeProcess, pytest.param(EtcdProcess, marks=pytest.mark.slow)])
+def root(request, tmp_path_factory):
+    with cluster(tmp_path_factory.mktemp("history"), 1, "disk", ("--bcrypt-cost=4",), request.param) as made:
+        client = enable(made.members[0])
+        add_user(client, "shop", (READWRITE, b"/shop/", b"/shop0"))
+        yield client
+
+
+class Tenant:
+    """A new prefix, and a user who may access no keys outside `/shop/`."""
+
+    def __init__(self, client, directory, capsys):
+        self.client, self._capsys = client, capsys
+        self.prefix = f"/shop/{uuid.uuid4().hex[:8]}/"
+        self.range = {"key": self.prefix.encode(), "range_end": self.prefix[:-1].encode() + b"0"}
+        (directory / "password").write_text("pw")
+        self.flags = [f"--endpoints={client.member.endpoint}", "--user=shop", f"--password-file={directory}/password"]
+        self.plan = directory / "my plan"
+        self.apply = ("--apply", f"--plan={self.plan}")
+
+    def put(self, name, value=b"old", lease=0):
+        request = rpc_pb2.PutRequest(key=self.prefix.encode() + name, value=value, lease=lease)
+        return self.client.kv.Put(request).header.revision
+
+    def fill(self, count):
+        for start in range(0, count, 100):
+            keys = (self.prefix.encode() + b"%04d" % number for number in range(start, min(count, start + 100)))
+            puts = [{"request_put": {"key": key, "value": b"old"}} for key in keys]
+            revision = self.client.kv.Txn(rpc_pb2.TxnRequest(success=puts)).header.revision
+        return revision
+
+    def delete(self, name=None):
+        keys = self.range if name is None else {"key": self.prefix.encode() + name}
+        return self.client.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(**keys)).header.revision
+
+    def records(self):
+        return self.client.kv.Range(rpc_pb2.RangeRequest(**self.range)).kvs
+
+    def state(self):
+        return {found.key[len(self.prefix) :]: found.value for found in self.records()}
+
+    def run(self, command, *arguments, code=0, name=None):
+        self._capsys.readouterr()
+        result = cli.main([*command.split(), self.prefix if name is None else str(name), *self.flags, *arguments])
+        out, err = self._capsys.readouterr()
+        assert result == code, out + err
+        return json.loads(out) if "--json" in arguments else out + err
+
+    def save(self, path, *more):
+        self.run("snapshot save", "--user=root", *more, name=path)
+        return f"--from={path}"
+
+
+@pytest.fixture
+def shop(root, tmp_path, capsys):
+    return Tenant(root.log_in("shop"), tmp_path, capsys)
+
+
+def test_history_lists_changes_and_reports_where_it_starts(shop, root, tmp_path):
+    first = shop.put(b"a")
+    root.kv.Compact(rpc_pb2.CompactionRequest(revision=first))
+    expected = [(shop.put(b"a", b"new"), "update"), (shop.put(b"ab"), "create"), *[(shop.delete(), "delete")] * 2]
+    last = root.kv.Put(rpc_pb2.PutRequest(key=shop.range["range_end"])).header.revision
+    for source in ((), (shop.save(tmp_path / "a.db"),)):
+        found = shop.run("history", "--prefix", "--json", *source)
+        assert [(change["revision"], change["change"]) for change in found["changes"]] == expected
+        assert found["covered"] == [{"first_revision": first + 1, "last_revision": last}]
+        assert len(shop.run("history", "--json", *source, name=shop.prefix + "a")["changes"]) == 2
+        text = shop.run("history", *source)
+        assert "add --prefix" in text and f"revisions {first + 1} to {last}" in text and "warning" not in text
+    assert "permission denied" in shop.run("history", "--prefix", name="/other/", code=1)
+    assert "with --from" in shop.run("diff", f"--from-revision={first - 1}", code=1)
+    assert "only the revisions" in shop.run("diff", f"--from-revision={first - 1}", *source, code=64)
+
+
+def test_diff_is_the_same_from_a_cluster_and_a_snapshot_and_escapes_all_bytes(shop, tmp_path):
+    odd = b"\x1b[2J\xff" + b"k" * 600
+    for name, value in ((b"same", b""), (b"gone", b""), (b"text", b"a\nb"), (odd, bytes(range(256)))):
+        before = shop.put(name, value)
+    for name, value in ((b"same", b""), (b"new", b""), (b"text", "a\n\x1b\x9b\u202e\ré".encode()), (odd, b"")):
+        shop.put(name, value)
+    shop.delete(b"gone")
+    since, snapshot = f"--from-revision={before}", shop.save(tmp_path / "a.db")
+    found = shop.run("diff", since, "--json")
+    assert found == shop.run("diff", since, snapshot, f"--to={tmp_path}/a.db", "--json")
+    assert found["counts"] == {"added": 1, "changed": 2, "deleted": 1, "unchanged": 1}
+    assert base64.b64decode(found["differences"][0]["key"]).endswith(odd)
+    assert base64.b64decode(found["differences"][0]["from"]["value"]) == bytes(range(256))
+    assert " a\n-b\n+\\x1b\\xc2\\x9b\\xe2\\x80\\xae\\x0dé\n" in shop.run("diff", since, "--values")
+    for command in (("diff", since), ("history", "--prefix"), ("revert", f"--to-revision={before}")):
+        assert shop.run(*command, "--values").replace("\n", "").isprintable()
+
+
+def test_revert_writes_one_key_per_revision_and_the_printed_command_undoes_it(shop, tmp_path):
+    shop.put(b"empty", b"")
+    shop.fill(30)
+    good, snapshot = shop.state(), shop.save(tmp_path / "a.db")
+    shop.delete()
+    shop.put(b"0001", b"bad")
+    shop.put(b"surplus")
+    bad = shop.state()
+    preview = shop.run("revert", snapshot)
+    assert "kept: 1, update: 1, create: 30" in preview and "10 more keys" in preview and shop.state() == bad
+    text = shop.run("revert", snapshot, "--delete", *shop.apply)
+    assert shop.state() == good and "not atomic" in text
+    assert len({found.mod_revision for found in shop.records()}) == len(good)
+    assert shop.plan.stat().st_mode & 0o777 == 0o600
+    shop.run("revert", "--undo", shop.apply[1])
+    assert "no writes left" in shop.run("revert", *shop.apply) and shop.state() == good
+    shop.put(b"0002", b"newer")
+    assert cli.main(shlex.split(text.partition("run: raftkv ")[2].splitlines()[0])) == 1
+    assert shop.state() == bad | {b"0002": b"newer"}
+    assert "an undo" in shop.run("revert", *shop.apply, code=64)
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["a.db", "my plan", "password"]
+
+
+def test_leased_keys_and_other_clients_changes_are_left_alone(shop):
+    lease = shop.client.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
+    shop.put(b"released", lease=lease)
+    good = shop.fill(4)
+    shop.delete()
+    shop.put(b"held", lease=lease)
+    shop.put(b"0003", b"leased", lease)
+    shop.put(b"surplus")
+    shop.run("revert", f"--to-revision={good}", "--delete", shop.apply[1])
+    for name, value in ((b"0000", b"theirs"), (b"0001", b"old"), (b"surplus", b"theirs")):
+        shop.put(name, value)
+    before = shop.state()
+    found = shop.run("revert", *shop.apply, "--json", code=1)
+    assert found["counts"] == {"leased": 3, "conflict": 2, "matched": 1, "written": 1}
+    assert shop.state() == before | {b"0002": b"old"}
+    shop.run("revert", "--undo", *shop.apply)
+    assert shop.state() == before
+
+
+@pytest.mark.parametrize("undo_first", [False, True])
+def test_writes_with_a_lost_outcome_are_completed_or_undone(shop, monkeypatch, undo_first):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    arguments = (f"--to-revision={shop.fill(10)}", *shop.apply)
+    shop.delete()
+    with monkeypatch.context() as patch:
+        patch.setattr(writer, "MAX_CALLS_IN_FLIGHT", 1)
+        patch.setattr(writer, "_outcome", interrupt)
+        assert "run the same command again" in shop.run("revert", *arguments, code=130)
+    assert shop.state() == {b"0000": b"old"}
+    shop.put(b"0009", b"theirs")
+    if not undo_first:
+        assert shop.run("revert", *arguments, "--json", code=1)["counts"] == {"written": 9, "conflict": 1}
+    shop.run("revert", "--undo", *shop.apply)
+    assert shop.state() == {b"0009": b"theirs"}
+
+
+@only_raftkv
+@pytest.mark.slow
+def test_a_second_run_completes_a_killed_revert(shop, tmp_path):
+    arguments = (f"--to-revision={shop.fill(2000)}", *shop.apply)
+    shop.delete()
+    command = Command(tmp_path, ["revert", shop.prefix, *shop.flags, *arguments], "")
+    wait_until("the first write", shop.records)
+    command.process.kill()
+    command.finish()
+    assert shop.run("revert", *arguments, "--json")["counts"] == {"written": 2000}
+    assert [found.version for found in shop.records()] == [1] * 2000
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+def test_a_revert_continues_on_another_member(fault, tmp_path, capsys, monkeypatch):
+    with cluster(tmp_path, 3, "adr") as three:
+        leader, request = three.leader(), writer._request
+        other = next(member for member in three.members if member is not leader)
+        shop = Tenant(Client(other), tmp_path, capsys)
+        good = shop.fill(1000)
+        shop.delete()
+
+        def failing(write):
+            if write.key.endswith(b"0300"):
+                leader.signal(fault)
+            return request(write)
+
+        monkeypatch.setattr(writer, "_request", failing)
+        endpoints = f"--endpoints={leader.endpoint},{other.endpoint}"
+        assert "created: 1,000" in shop.run("revert", f"--to-revision={good}", endpoints, *shop.apply)
+        assert [found.version for found in shop.records()] == [1] * 1000
+
+
+def test_a_revert_logs_in_again_when_its_token_is_revoked(shop, root, monkeypatch):
+    good, request, revoked = shop.fill(20), writer._request, []
+    shop.delete()
+
+    def revoking(write):
+        if not revoked:
+            change = rpc_pb2.AuthUserChangePasswordRequest(name="shop", password="pw")
+            revoked.append(root.auth.UserChangePassword(change))
+        return request(write)
+
+    monkeypatch.setattr(writer, "_request", revoking)
+    assert "created: 20" in shop.run("revert", f"--to-revision={good}", *shop.apply)
+
+
+@only_raftkv
+def test_deletions_make_room_under_a_quota_and_rejected_writes_can_be_retried(shop):
+    arguments = (f"--to-revision={shop.fill(3)}", "--delete", *shop.apply, "--json")
+    shop.delete()
+    shop.put(b"y")
+    shop.put(b"z")
+    shop.run("quota set", "--user=root", "--max-keys=2")
+    found = shop.run("revert", *arguments, code=1)
+    assert found["counts"] == {"written": 4, "rejected": 1} and "quota exceeded" in str(found)
+    shop.run("quota delete", "--user=root")
+    assert shop.run("revert", *arguments)["written_now"] == 1 and len(shop.state()) == 3
+
+
+@only_raftkv
+def test_each_dangerous_revert_requires_its_own_flag(shop, tmp_path, capsys):
+    now = shop.put(b"a")
+    with cluster(tmp_path / "other", 1, "adr") as made:
+        other = Tenant(Client(made.members[0]), tmp_path, capsys)
+        other.prefix = shop.prefix
+        other.put(b"a", b"foreign")
+        for flag, source, name, code in (
+            ("--allow-empty-source", f"--to-revision={now - 1}", None, 1),
+            ("--allow-empty-prefix", f"--to-revision={now}", "", 64),
+            ("--allow-other-cluster", other.save(tmp_path / "other.db"), None, 1),
+            ("--allow-other-cluster", f"--source={made.members[0].endpoint}", None, 1),
+        ):
+            assert flag in shop.run("revert", source, "--delete", *shop.apply, name=name, code=code)
+            assert not shop.plan.exists()
+            shop.run("revert", source, flag, "--user=root", name=name)
+        shop.run("revert", f"--to-revision={now - 1}", "--allow-empty-source", *shop.apply)
+        assert "correct --endpoints" in other.run("revert", *shop.apply, code=1)
+    for arguments, message in (
+        ((f"--to-revision={now}", *shop.apply), "other arguments"),
+        ((f"--to-revision={now}", "--apply"), "require --plan"),
+        ((f"--to-revision={now}", f"--plan={tmp_path}/password"), "is not the plan"),
+        ((f"--to-revision={now + 9}",), "is only at revision"),
+        (("--to-time=2026-01-01",), "records no times"),
+        ((), "is missing"),
+    ):
+        assert message in shop.run("revert", *arguments, code=64)
+    with closing(plan.Plan(shop.plan)):
+        assert "another command" in shop.run("revert", *shop.apply, code=70)
+    assert shop.state() == {b"a": b"old"}
+
+
+@only_raftkv
+@pytest.mark.slow
+def test_an_encrypted_archive_shows_who_deleted_a_compacted_prefix_and_returns_it(shop, root, tmp_path):
+    (tmp_path / "key").write_text(str(x25519.Identity.generate()))
+    place, key = tmp_path / "archive", f"{FLAG}={tmp_path}/key"
+    source = (f"--from={place}", key)
+    archiver = Command(tmp_path, ["archive", str(place), key, "--every=0.1s", *shop.flags, "--user=root"], "")
+
+    def dated():
+        return [change for change in shop.run("history", "--prefix", *source, "--json")["changes"] if change["time"]]
+
+    try:
+        wait_until("a snapshot", lambda: "stored a snapshot" in archiver.output)
+        shop.fill(2)
+        wait_until("the archived puts", dated)
+        good, good_time = shop.state(), datetime.now(UTC).isoformat()
+        deleted = root.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(**shop.range)).header.revision
+        root.kv.Compact(rpc_pb2.CompactionRequest(revision=deleted))
+        wait_until("the archived deletion", lambda: len(dated()) == 4)
+    finally:
+        archiver.finish("stored")
+    assert [(change["revision"], change["user"]) for change in dated()[1:3]] == [
+        (deleted - 1, "shop"),
+        (deleted, "root"),
+    ]
+    assert "deleted: 2" in shop.run("diff", *source, f"--from-time={good_time}")
+    assert "is encrypted" in shop.run("history", source[0], code=WrongKey.exit_code)
+    shop.run("revert", *source, f"--to-revision={deleted - 1}", *shop.apply)
+    assert shop.state() == good
+
+
+def test_a_long_stage_shows_progress(monkeypatch):
+    lines = []
+    monkeypatch.setattr(output, "PROGRESS_SECONDS", 0.01)
+    monkeypatch.setattr(output, "print_error", lines.append)
+    with output.shown_progress() as progress:
+        list(progress.counted("comparing keys", range(1000)))
+        wait_until("progress", lambda: any(line.endswith("comparing keys: 1,000") for line in lines))
