@@ -9,7 +9,7 @@ from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.replay import PointNotCovered, opened_chain, time_of
 from raftkv_node.backup.archive.segments import Entry
 from raftkv_node.backup.restore import Source
-from raftkv_node.backup.storage import Storage
+from raftkv_node.backup.storage import NotStored, Storage
 from raftkv_node.history.cluster import Cluster, Keys
 from raftkv_node.history.output import Progress
 from raftkv_node.pb.kv_pb2 import KeyValue
@@ -17,6 +17,7 @@ from raftkv_node.remote.client import RemoteError
 from raftkv_node.store.encoding import is_tombstone, main_of, record_key
 from raftkv_node.util.usage import print_error
 
+MAX_LISTINGS: Final = 5
 MAX_UNDATED_BYTES: Final = 64 << 20
 """Maximum size of the entries that wait for the log's next timestamp. Beyond it, they are listed without a time."""
 
@@ -83,6 +84,15 @@ class History:
 
     def of_archive(self, storage: Storage) -> Iterator[Change]:
         """Yields the changes by replaying the log, which compactions do not affect."""
+        for left in reversed(range(MAX_LISTINGS)):
+            try:
+                yield from self._replay(storage)
+                return
+            except NotStored:  # A running archiver merges and prunes files. The next attempt continues at `_next`.
+                if not left:
+                    raise
+
+    def _replay(self, storage: Storage) -> Iterator[Change]:
         found = catalogue.read(storage)
         if not found.bases:
             raise PointNotCovered(f"{storage.place} has no complete snapshot yet; check the archiver")

@@ -48,7 +48,7 @@ def shell(request: pytest.FixtureRequest) -> tuple[str, ...]:
         ("raftkv sn", "snapshot"),
         ("raftkv snapshot ", "delete list restore save status verify"),
         ("raftkv snapshot save ", ""),
-        ("raftkv snapshot save --e", "--endpoints"),
+        ("raftkv snapshot save --end", "--endpoints"),
         ("raftkv node --adr-drain-s", "--adr-drain-size"),
         ("raftkv bench put -o ", "json"),
         ("raftkv operator --log-format json --log-level ", "debug info warn warning error"),

@@ -34,6 +34,7 @@ VALUES = {
     "DIR": ".",
     "PREFIX": "/a/",
     "KEY": "/a/key",
+    "ID": "1",
     "SHELL": "bash",
 }
 """A value for each positional argument, by its name in the help."""
@@ -41,6 +42,7 @@ LOCATIONS = ("PLACE", "TO", "FROM", "OUTPUT")
 MORE = {
     "bench put": "--total=1 --clients=1",
     "follow": "--buffer=. --endpoints={replica} --user=root:s3cr3t",
+    "dispute resolve": "--keep=n1",
     "diff": "--from-revision=2",
     "revert": "--to-revision=2",
     "quota set": "--max-keys=9",
@@ -48,6 +50,8 @@ MORE = {
 """Further flags that a command requires."""
 IS_WORKING = {"archive": "stored a snapshot", "follow": "following: "}
 """The commands that run until they are stopped, each with a part of the line that shows success."""
+REFUSALS = {"dispute resolve": "knows of no dispute"}
+"""The commands that connect to a healthy cluster and then refuse, each with a part of its message."""
 
 
 def _leaves(name, parser):
@@ -162,6 +166,9 @@ def start(world, tmp_path):
 
 
 def assert_works(name, command):
+    if name in REFUSALS:
+        assert command.finish() == 1 and REFUSALS[name] in command.output
+        return
     assert command.finish(IS_WORKING.get(name, "")) == 0
     assert IS_WORKING.get(name, "") in command.output
 
@@ -297,7 +304,7 @@ def test_a_backup_at_a_file_url_is_read_in_a_small_address_space(name, gibibytes
 
 
 @pytest.mark.parametrize(
-    "name", [name for name in sorted({*CONNECTING, *READING}) if "--json" in flags(COMMANDS[name])]
+    "name", [name for name in sorted({*CONNECTING, *READING} - {*REFUSALS}) if "--json" in flags(COMMANDS[name])]
 )
 def test_json_output_is_one_document(name, start):
     command = start(name, more="--json")

@@ -1,5 +1,6 @@
-"""The history of an archive with several users in one log entry, and with a gap."""
+"""The history of an archive with several users in one log entry, a gap, and a file that disappears once."""
 
+from raftkv_node.backup.storage import NotStored
 from raftkv_node.history.changes import History
 from raftkv_node.history.cluster import Keys
 from raftkv_node.history.output import Progress
@@ -25,6 +26,14 @@ def test_each_change_has_its_own_user_and_a_gap_is_reported(tmp_path):
         cluster.compact(8)
         cluster.mark_time()
         settle(archiver)
+        get, missing = world.storage.get, world.storage.names(".entries")[-1:]
+
+        def get_during_a_merge(name, target):
+            if name in missing:
+                raise NotStored(missing.pop())
+            get(name, target)
+
+        world.storage.get = get_during_a_merge
         expected = [(2, "", False), (5, "", False), (6, "ann", True), (7, "bob", True), (8, "", True)]
         for first, covered in ((1, [(1, 2), (5, 8)]), (7, [(7, 8)])):
             history = History(Keys.under(b""), first, Progress())
@@ -32,3 +41,4 @@ def test_each_change_has_its_own_user_and_a_gap_is_reported(tmp_path):
             found = [(change.record.mod_revision, change.user, change.time > 0) for change in changes]
             assert found == [row for row in expected if row[0] >= first]
             assert history.covered == covered
+        assert not missing
