@@ -14,6 +14,7 @@ from raftkv_node.adr import commands as adr
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Entry, EntryType
+from raftkv_node.salvage.procedure import salvage
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import data_loss, newer_data
 from raftkv_node.server.datadir.identity import load_or_format
@@ -24,6 +25,7 @@ from raftkv_node.store.backend import install
 
 from tests.compat.frozen_data import contents, fill
 from tests.compat.recorded_host import DATA, Recorded, manifest_of, unpack
+from tests.support.salvage.oracle import keys_of
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 from tests.support.server.workers import Workers
 from tools.releases import RELEASES
@@ -104,6 +106,16 @@ def test_a_frozen_member_is_opened_whole(archive: Path, tmp_path: Path) -> None:
     assert held(store) == expected, "as today's code has left it"
     store.close()
     log.close()
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=name)
+def test_salvage_keeps_every_key_of_a_frozen_member(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    salvage(tmp_path / "data", tmp_path / "salvaged.db", adr_path=tmp_path / "ring", accept_data_loss=True)
+    found = keys_of(tmp_path / "salvaged.db")
+    keys = {key.decode(): [kv.create_revision, kv.mod_revision, kv.version] for key, kv in found.items()}
+    assert keys == json.loads((tmp_path / "expected.json").read_text())["keys"]
+    assert not list(tmp_path.glob("*.root-password"))
 
 
 def test_what_a_frozen_member_knows_of_others_is_read(tmp_path: Path) -> None:

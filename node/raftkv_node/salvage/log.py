@@ -93,6 +93,7 @@ class SalvagedLog:
         self._voters = Configuration.decode(founding).all_voters if founding else frozenset()
         self.open_end = "" if manifest is not None else "the manifest is missing or damaged"
         """The reason why entries after `last_index` may have existed, or empty."""
+        self.member_id = int(manifest.member_id, 16) if manifest is not None else 0
         self._manifest = manifest
         self._files: list[_File] = []
         buffered = self._scan_buffer(adr_path)
@@ -106,7 +107,7 @@ class SalvagedLog:
 
     @property
     def is_sole_voter(self) -> bool:
-        return self._manifest is not None and self._voters == {int(self._manifest.member_id, 16)}
+        return self._voters == {self.member_id}
 
     @staticmethod
     def _hides_end(file: _File, end_lsn: int, manifest: Manifest) -> bool:

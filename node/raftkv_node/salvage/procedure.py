@@ -25,6 +25,7 @@ from raftkv_node.salvage.log import SalvagedLog
 from raftkv_node.salvage.replay import misses_revocation, replay
 from raftkv_node.salvage.report import Kind, Report
 from raftkv_node.server.datadir import identity
+from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.recovery.recreate import REVISION_STEP
 from raftkv_node.store.backend import install, schema
 from raftkv_node.store.backend.database import TRANSACTION_BYTES
@@ -52,6 +53,8 @@ def salvage(
     report = Report()
     with ExitStack() as stack:
         log = _read_log(data_dir, adr_path, drain_dir, stack)
+        if StoredDispute(data_dir, log.member_id).doubts_own_data():
+            report.add(Kind.UNVERIFIED, "the members hold different data. Any key of this member may be wrong")
         commits = []
         for directory in (data_dir / install.BACKEND, data_dir / install.COMPLETE):
             with suppress(FileNotFoundError):

@@ -1,18 +1,24 @@
 """A salvage of damaged records, pages, leases and users (D33)."""
 
+import errno
+import os
 import random
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.pb import auth_pb2, rpc_pb2
+from raftkv_node.pb import admin_pb2, auth_pb2, rpc_pb2
 from raftkv_node.salvage.base import LOST_LEASE_SECONDS
 from raftkv_node.salvage.procedure import password_path
 from raftkv_node.salvage.report import Kind
 from raftkv_node.server.auth.passwords import password_matches
-from raftkv_node.store.encoding import LEASE, tombstone_record
+from raftkv_node.server.datadir import dispute
+from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
+from raftkv_node.store.encoding import LEASE, record, record_id, tombstone_record
 
+from tests.support.adr.harness import MEMBER
 from tests.support.salvage.files import MemberFiles, put
 from tests.support.salvage.oracle import check_salvage
 from tests.support.store import auth, page_faults
@@ -78,6 +84,45 @@ def test_database_without_checksums_is_reported_as_unverified(tmp_path: Path) ->
     files.append(put(b"b", b"2"))
     files.kill()
     assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {(Kind.UNVERIFIED, b"")})
+
+
+def test_unreadable_page_costs_only_its_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def failing(fd: int, size_bytes: int, offset: int) -> bytes:
+        if b"bad sector" in (data := pread(fd, size_bytes, offset)):
+            raise OSError(errno.EIO, "Input/output error")
+        return data
+
+    files, pread = MemberFiles(tmp_path), os.pread
+    files.store(put(b"large", b"x" * 2 * PAGE_BYTES + b"bad sector"), put(b"small", b"1"))
+    files.kill()
+    monkeypatch.setattr(os, "pread", failing)
+    assert files.salvage() == {b"small": b"1"} and (Kind.MISSING, b"large") in files.losses
+
+
+def test_disputed_data_is_reported_as_unverified(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"1"))
+    files.kill()
+    stored = dispute.StoredDispute(files.member.data, MEMBER)
+    stored.merge({MEMBER: dispute.Entry(1, group=1), MEMBER + 1: dispute.Entry(1, group=2)})
+    stored.write()
+    assert (files.salvage(), files.losses) == ({b"a": b"1"}, {(Kind.UNVERIFIED, b"")})
+
+
+@pytest.mark.parametrize("is_completed", [False, True])
+def test_replica_cluster_keeps_only_whole_revisions(tmp_path: Path, is_completed: bool) -> None:
+    def step(phase: Any, **more: Any) -> admin_pb2.FollowStep:
+        after = files.driver.store.following.position
+        return admin_pb2.FollowStep(source_cluster_id=7, phase=phase, after=after, **more)
+
+    files = MemberFiles(tmp_path)
+    files.store(step(LOADING))
+    files.store(step(FOLLOWING, revision=1))
+    files.store(step(FOLLOWING, ids=record_id(2), records=[record(b"a", 2, 2, 1, value=b"1", lease=0)]))
+    if is_completed:
+        files.append(step(FOLLOWING, revision=2))
+    files.kill()
+    assert (files.salvage(), files.losses) == ({b"a": b"1"} if is_completed else {}, set())
 
 
 def test_keys_of_a_damaged_lease_still_expire(tmp_path: Path) -> None:
