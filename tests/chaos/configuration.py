@@ -88,6 +88,7 @@ class Epoch:
             "--wal-dir": any(one.wal_dir for one in self.members),
             "memory limit": any(one.memory_limit_mib for one in self.members),
             "previous release": any(one.previous_release for one in self.members),
+            "single member": len(self.members) == 1,
             "TLS": self.tls,
             "long round trips": bool(self.round_trip_ms),
             "archive": self.archive,
@@ -109,9 +110,9 @@ def draw_epoch(seed: int, number: int, has_previous_release: bool) -> Epoch:
 
     rng = random.Random(f"{seed}/{number}/configuration")
     # These exclude each other, because release 0.3.0 cannot serve reads over long round trips.
-    peers = deal("peers", "local", "local", "local", "distant", "mixed releases", "mixed releases")
-    size = deal("size", 3, 3, 5)
-    previous = rng.randint(1, size - 1) * (peers == "mixed releases" and has_previous_release)
+    peers = deal("peers", "none", "local", "local", "distant", "mixed releases", "mixed releases")
+    size = 1 if peers == "none" else deal("size", 3, 3, 5)
+    previous = rng.randint(1, max(1, size - 1)) * (peers == "mixed releases" and has_previous_release)
     quota_mib, backlog_mib = deal("data", (8, 1), (0, 8), (0, 50))
     archive, source_restored = deal("archive", (False, False), (True, False), (True, True))
     return Epoch(

@@ -362,8 +362,8 @@ class Injector:
     def _disk(self, planned: Planned, rng: random.Random) -> None:
         """Applies the same disk fault to one, several or all members."""
         members = self._shuffled(rng)
-        # Failing flushes are fatal to members whose log is on the disk, so a quorum is spared.
-        most = (len(members) - 1) // 2 if planned.kind is Kind.DISK_FAILING else len(members)
+        # Failing flushes are fatal to members whose log is on the disk, so a quorum of peers is spared.
+        most = max(1, (len(members) - 1) // 2) if planned.kind is Kind.DISK_FAILING else len(members)
         if planned.kind is not Kind.DISKS_FILL:
             members = members[: rng.randint(1, most)]
         trouble = {

@@ -261,6 +261,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=None)
     parser.add_argument("--epoch", type=int, default=0, help="number of the first epoch, to repeat a finding")
     parser.add_argument("--only", nargs="*", default=[], help="names of kinds (KILL_ONE ...), all if none")
+    parser.add_argument("--members", type=int, choices=(1, 3, 5), help="run only the clusters of this size")
     parser.add_argument("--no-disks", action="store_true", help="without the FUSE file system")
     parser.add_argument("--plant", choices=sorted(bugs), help="with a planted bug, which must be found")
     arguments = parser.parse_args()
@@ -278,6 +279,9 @@ def main() -> int:
         first_epoch=arguments.epoch,
         **bugs.get(arguments.plant, {}),
     )
+    if arguments.members:
+        is_wanted = settings.wanted
+        settings.wanted = lambda epoch: len(epoch.members) == arguments.members and is_wanted(epoch)
     settings.say(f"seed {seed}: make chaos CHAOS_SEED={seed} CHAOS_SECONDS={arguments.seconds:.0f}")
     totals = run(settings)
     print(table(totals))
@@ -291,7 +295,8 @@ def main() -> int:
     missing = coverage.never_ran(totals.coverage.counts, mechanisms)
     if missing:
         print(f"never ran: {', '.join(missing)}")
-    return int(bool(totals.findings or (missing and totals.seconds >= COVERAGE_SECONDS and not settings.only)))
+    is_complete = totals.seconds >= COVERAGE_SECONDS and not settings.only and not arguments.members
+    return int(bool(totals.findings or (missing and is_complete)))
 
 
 if __name__ == "__main__":

@@ -53,6 +53,11 @@ SPACE_KINDS = frozenset({Kind.DISK_FULL, Kind.DISKS_FILL})
 DISK_KINDS = frozenset({*SPACE_KINDS, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DISK_STALLED})
 LARGE_VALUE_KINDS = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
 """The faults that write up to 75 MB. The other load is too small to fill a queue or a memory limit."""
+PEER_KINDS = frozenset(
+    {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DAMAGE}
+    | {Kind.LINK_CUT, Kind.LINK_ONE_WAY, Kind.LINK_RESET, Kind.LINK_SLOW, Kind.LINK_LOSSY}
+)
+"""The faults that require a peer, as their target or for their repair. `make damage` damages single members."""
 SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.KILL_ONE: (0.2, 4.0),
     Kind.KILL_SEVERAL: (0.2, 4.0),
@@ -124,6 +129,7 @@ def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]
         kind
         for kind in Kind
         if (not only or kind in only)
+        and (len(epoch.members) > 1 or kind not in PEER_KINDS)
         and (disks or kind not in DISK_KINDS)
         and (any(one.medium is not Medium.DISK for one in epoch.members) or kind is not Kind.RING_LOST)
         and (epoch.archive or epoch.replica or kind is not Kind.KILL_COPIERS)

@@ -90,6 +90,22 @@ def test_members_of_two_releases_survive_faults_together() -> None:
     assert not never_ran(totals.coverage.counts, ("previous release", "promote"))
 
 
+@pytest.mark.slow
+def test_single_member_survives_faults() -> None:
+    settings = Settings(
+        1,
+        epochs=(Epoch((MemberSetup(),), rounds=1),),
+        round_seconds=6.0,
+        faults_a_round=5,
+        only=frozenset({Kind.KILL_ONE, Kind.STOP_LEADER, Kind.DISK_FAILING, Kind.DISK_STALLED, Kind.LINK_SLOW}),
+        disks=not NO_DISKS,
+        calm_seconds=0,
+    )
+    totals = run(settings)
+    assert not totals.findings, "\n".join(totals.findings)
+    assert totals.injected and totals.writes, table(totals)
+
+
 FOUND_BY = {
     # a revision made up, a counter below what was acknowledged, an answer out of its time
     "takes-silence-for-yes": "lost stale watch",
