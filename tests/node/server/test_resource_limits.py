@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.services.worker_reads import EXCEEDS_MEMORY
 
+from tests.support.engine.raw_http2 import Raw
 from tests.support.server.containers import limited_cluster
 from tests.support.server.processes import channel, wait_until
 
@@ -110,3 +112,17 @@ def test_a_member_serves_ranges_and_warns_while_its_index_fills_256_mib(tmp_path
 
             wait_until("warning", has_warned)
         assert member.healthy()
+
+
+def test_clients_that_stall_in_420_mb_of_puts_do_not_exceed_256_mib(tmp_path: Path) -> None:
+    limits = f"--memory={LIMIT_BYTES}", f"--memory-swap={LIMIT_BYTES}"
+    with limited_cluster(tmp_path, 1, *limits) as running, ExitStack() as stack:
+        (member,) = running.members
+        for _ in range(30):
+            raw = Raw(member.client_port)
+            stack.enter_context(raw.sock)
+            raw.stall_puts(10)
+        assert member.healthy()
+        kv = rpc_pb2_grpc.KVStub(stack.enter_context(connect(member.endpoint)))
+        assert kv.Put(Put(key=b"k", value=bytes(1_400_000)), timeout=TIMEOUT_SECONDS).header.revision == 2
+        assert member.metric("raftkv_partial_requests_cancelled_total") > 270
