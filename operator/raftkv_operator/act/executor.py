@@ -21,6 +21,7 @@ from raftkv_operator.decide.actions.admin import (
     LetWrite,
     MoveLeader,
     RemoveMember,
+    ResolveDispute,
     Retire,
     SetSettings,
     StopWrites,
@@ -423,6 +424,8 @@ class Executor:
                 await self.members.stop_writes(address, stopped=True)
             case LetWrite(address=address):
                 await self.members.stop_writes(address, stopped=False)
+            case ResolveDispute(address=address, dispute_id=dispute_id, member_id=member_id):
+                await self.members.resolve_dispute(address, dispute_id, member_id)
             case Defragment(address=address):
                 await self.members.defragment(address)
             case Retire(address=address, retirement=retirement):

@@ -69,6 +69,8 @@ ANNOTATION_HALTED: Final = f"{GROUP}/halted"
 # Custom resource annotation: the user's approval to restart one member even though the quorum is briefly lost (J10).
 # The value is "MEMBER-HASH", where HASH identifies the template that the member will get.
 ANNOTATION_RESTART: Final = f"{GROUP}/restart"
+# Custom resource annotation: the user's choice of the data to keep when members differ (D31), as "DISPUTE/MEMBER".
+ANNOTATION_RESOLVE_DISPUTE: Final = f"{GROUP}/resolve-dispute"
 # Custom resource annotations: a user's request to rotate the CA, or to renew only the certificates. Each new value
 # triggers the operation once.
 ANNOTATION_ROTATE: Final = f"{GROUP}/rotate-authority"

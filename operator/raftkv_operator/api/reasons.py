@@ -340,6 +340,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "RequestNode": "",
     "ReserveNumbers": "",
     "RestartMember": "MemberRestarted",
+    "ResolveDispute": "DisputeDecided",
     "Retire": "",
     "Rewind": "ClusterRewinds",
     "RunFollower": "",
@@ -373,6 +374,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     "CreateClaims": "Create the claims for retained volumes, under their former names.",
     "RenameCluster": "Choose a name that no existing claim uses.",
     "RepeatInspection": "Make a disk readable, and delete the pod that failed to read it.",
+    "ChooseData": "Name the member whose data is kept, because members hold different data.",
 }
 """Each ``Remedy.action``, with its meaning."""
 
@@ -385,7 +387,10 @@ EVENTS: Final[Mapping[str, tuple[str, str]]] = {
         "Available AsWished",
         "MembersNotReady QuorumCritical QuorumLost QuorumNeedsPerson MajorityOnOneHost MajorityInOneZone",
     ),
-    "Damaged data": ("", "DataDamaged DataRepaired RepairFailed RepeatedDamage MembersDiverged ScrubOverdue"),
+    "Damaged data": (
+        "DisputeDecided",
+        "DataDamaged DataRepaired RepairFailed RepeatedDamage MembersDiverged ScrubOverdue",
+    ),
     "[Defragmentation](../defragment.md)": ("Defragmenting Defragmented", "DefragmentationFailed"),
     "Members": ("MemberAdded MemberRemoved KeepingMember LeaderMoved MemberRestarted DiskGrows", "ReplacingMember"),
     "Upgrades": ("Upgrading GoingBack VersionReached UpgradeFinal", ""),

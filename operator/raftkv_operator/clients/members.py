@@ -26,6 +26,7 @@ from raftkv_operator.clients.write_guard import NOT_LEADING, WriteGuard
 from raftkv_operator.observe.admin_types import (
     Configuration,
     DefragmentationState,
+    Dispute,
     Integrity,
     MemberState,
     NodeIdentity,
@@ -252,6 +253,12 @@ class MemberClient:
         """Deletes the quota of a prefix, if it has one."""
         await self._admin("DeleteQuota", address, pb.DeleteQuotaRequest(prefix=prefix))
 
+    async def resolve_dispute(self, address: str, dispute_id: str, member_id: int) -> None:
+        """Keeps one member's data. The members that differ from it discard theirs (D31)."""
+        await self._admin(
+            "ResolveDispute", address, pb.ResolveDisputeRequest(dispute_id=dispute_id, member_id=member_id)
+        )
+
     async def restart_ticket(self, address: str, decided_at: int, member_id: int) -> RestartTicket:
         """Requests the leader's permission to restart a member (M11)."""
         request = pb.RestartTicketRequest(member_id=member_id, decided_at_index=decided_at)
@@ -351,6 +358,12 @@ def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
     return frozenset((match[1], int(match[2], 16) if match[2] else answer.identity.member_id) for match in found)
 
 
+def _dispute(dispute: pb.Dispute) -> Dispute:
+    rejected = {name: group.rejected for group in dispute.groups for name in group.names}
+    kept = frozenset(name for name in rejected if dispute.decided and not rejected[name])
+    return Dispute(dispute.id, frozenset(rejected), kept)
+
+
 def _integrity(report: pb.Integrity) -> Integrity:
     return Integrity(
         damage=report.damage,
@@ -359,6 +372,7 @@ def _integrity(report: pb.Integrity) -> Integrity:
         repeated_damage=report.repeated_damage,
         scrub_overdue=report.scrub_overdue,
         divergence=report.divergence,
+        dispute=_dispute(report.dispute) if report.dispute.id else None,
         verified_ids=frozenset(report.verified_ids),
     )
 

@@ -24,7 +24,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide import deletion, deletion_protection, hibernation, maintenance, quotas
+from raftkv_operator.decide import deletion, deletion_protection, dispute, hibernation, maintenance, quotas
 from raftkv_operator.decide.bootstrap import (
     disk_preparation,
     from_backup,
@@ -56,6 +56,7 @@ RULES: Final[tuple[Rule, ...]] = (
     secret_owners.adopt,
     tls_modes.certificates,
     disruption_budget.hold,
+    dispute.resolve,
     users.revocations,
     surviving_disks.reclaim,
     deletion_protection.sync,

@@ -110,6 +110,16 @@ class DefragmentationState:
 
 
 @dataclass(frozen=True, slots=True)
+class Dispute:
+    """The names of the members that hold different data (``raftkv.admin.v1.Dispute``)."""
+
+    id: str
+    compared: frozenset[str]
+    kept: frozenset[str] = frozenset()
+    """The members whose data a person has chosen. Empty until then."""
+
+
+@dataclass(frozen=True, slots=True)
 class Integrity:
     """A member's report on its stored data (``raftkv.admin.v1.Integrity``). Releases before 0.4.0 report nothing."""
 
@@ -119,6 +129,7 @@ class Integrity:
     repeated_damage: bool = False
     scrub_overdue: bool = False
     divergence: str = ""
+    dispute: Dispute | None = None
     verified_ids: frozenset[int] = frozenset()
     """On the leader, the undamaged members that had its digest in the last comparison."""
 

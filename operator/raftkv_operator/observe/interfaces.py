@@ -186,6 +186,9 @@ class Members(Protocol):
     async def defragment(self, address: str) -> None:
         """Starts to defragment the member's database. ``describe`` reports the progress and the outcome."""
 
+    async def resolve_dispute(self, address: str, dispute_id: str, member_id: int) -> None:
+        """Keeps one member's data. The members that differ from it discard theirs (D31)."""
+
     async def restart_ticket(self, address: str, decided_at: int, member_id: int) -> RestartTicket:
         """Requests the leader's permission to restart a member (M11)."""
 

@@ -114,6 +114,7 @@ async def observe(
         leaderless_since=_leaderless_since(status),
         recorded_term=int(status.get("term", 0)),
         removed_since=_since(status, "removedSince"),
+        dispute_choice=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESOLVE_DISPUTE, ""),
         restart_approval=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
         fresh_ids=tuple(secrets.randbits(64) or 1 for _ in range(FRESH_IDS)),
     )

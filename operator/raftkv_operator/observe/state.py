@@ -142,6 +142,8 @@ class Observed:
     """Warning Event messages that explain why a member cannot start, by member number."""
     deferred_actions: Mapping[str, str] = field(default_factory=dict)
     """Status messages for failed actions that are backing off, keyed by ``Action.task``."""
+    dispute_choice: str = ""
+    """The value of ``ANNOTATION_RESOLVE_DISPUTE``."""
     restart_approval: str = ""
     """The user's approval to restart a member even if the quorum is lost, as ``MEMBER-TEMPLATE`` (J10)."""
     fresh_ids: tuple[int, ...] = ()

@@ -12,6 +12,7 @@ from raftkv_operator.api.quotas import Quota
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.admin_types import (
     Configuration,
+    Dispute,
     MemberState,
     NodeIdentity,
     NodePhase,
@@ -371,9 +372,9 @@ class FakeMembers:
         phase = NodePhase.OPENED if raft.settings.opened else NodePhase.LATCHED
         integrity = disk.integrity
         if raft.leader == disk.identity.member_id and raft.verified[0] == raft.term:
-            diverged = any(other.diverged and other.identity for other in self.world.disks.values())
-            divergence = f"the digests differ at index {raft.revision}" if diverged else ""
-            integrity = replace(integrity, verified_ids=raft.verified[1], divergence=divergence)
+            integrity = replace(integrity, verified_ids=raft.verified[1])
+        if (dispute := self._dispute()) is not None:
+            integrity = replace(integrity, dispute=dispute, divergence="the members hold different data")
         return NodeView(
             phase=phase,
             number=number,
@@ -397,6 +398,24 @@ class FakeMembers:
             integrity=integrity,
             log_buffer_risk=disk.log_buffer_risk,
         )
+
+    def _dispute(self) -> Dispute | None:
+        diverged = {disk.identity.name: disk.diverged for disk in self.world.disks.values() if disk.identity}
+        dispute_id = "".join(name for name in sorted(diverged) if diverged[name])
+        return Dispute(dispute_id, frozenset(diverged)) if dispute_id else None
+
+    async def resolve_dispute(self, address: str, dispute_id: str, member_id: int) -> None:
+        def run() -> None:
+            identity, dispute = self._disk(address)[1].identity, self._dispute()
+            if identity is None or dispute is None or (dispute.id, identity.member_id) != (dispute_id, member_id):
+                raise MemberError("FAILED_PRECONDITION", "raftkv: the choice names another dispute")
+            choice = self.world.cluster["metadata"].get("annotations", {}).get(constants.ANNOTATION_RESOLVE_DISPUTE)
+            if choice != f"{dispute_id}/{identity.name}":
+                raise ViolationError("D31: the operator has chosen the data to keep")
+            for disk in self.world.disks.values():
+                disk.diverged = False
+
+        self.world.side_effect(f"resolve dispute {dispute_id}", run)
 
     async def configuration(self, address: str) -> Configuration:
         raft = self._leader(address)

@@ -118,6 +118,19 @@ class MoveLeader(MemberAction):
 
 
 @dataclass(frozen=True, slots=True)
+class ResolveDispute(MemberAction):
+    """Keeps this member's data. The members that differ from it replace theirs."""
+
+    address: str
+    dispute_id: str
+    member_id: int
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"keeping the data of {self.member} to end dispute {self.dispute_id}"
+
+
+@dataclass(frozen=True, slots=True)
 class Defragment(MemberAction):
     """Starts to defragment this member's database. The member keeps serving."""
 
