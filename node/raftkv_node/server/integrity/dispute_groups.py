@@ -10,7 +10,7 @@ from raftkv_node.server.datadir.dispute import NO_GROUP, Dispute, Entry, fingerp
 
 
 def regroup(dispute: Dispute, digests: Mapping[int, DigestResponse]) -> dict[int, Entry]:
-    """Returns the entries that the comparison changes. A group keeps its number unless its members now differ."""
+    """Returns the entries that the comparison changes. A group keeps its number unless it splits or merges."""
     classes, version = _classes(digests, dispute.is_open), dispute.next_version
     if len(classes) < 2 and not dispute.is_open:
         return {}
@@ -18,21 +18,18 @@ def regroup(dispute: Dispute, digests: Mapping[int, DigestResponse]) -> dict[int
     earlier = {key: {kept[member] for member in members if member in kept} for key, members in classes.items()}
     counts = Counter(group for groups in earlier.values() for group in groups)
     # An absent member of a group that has split may belong to either part.
-    renamed = {group: NO_GROUP for group, count in counts.items() if count > 1}
-    changed: dict[int, Entry] = {}
+    changed = {member: Entry(version, NO_GROUP) for member, group in kept.items() if counts[group] > 1}
     for key, members in classes.items():
         rejected = [dispute.entry(member) for member in members if dispute.entry(member).rejected]
-        if whole := {group for group in earlier[key] if counts[group] == 1}:
-            entry = Entry(version, min(whole))
-            renamed |= dict.fromkeys(whole, entry.group)
+        if [counts[group] for group in earlier[key]] == [1]:
+            entry = Entry(version, min(earlier[key]))
         elif rejected and not earlier[key]:
             entry = rejected[0]._replace(version=version)
-        elif len(classes) > 1:
+        elif len(classes) > 1 or earlier[key]:  # Absent members of groups that have merged may still differ.
             entry = Entry(version, fingerprint((version, key, members)))
         else:
             continue
         changed |= dict.fromkeys(members, entry)
-    changed = {member: Entry(version, renamed[group]) for member, group in kept.items() if group in renamed} | changed
     return {member: entry for member, entry in changed.items() if entry[1:] != dispute.entry(member)[1:]}
 
 

@@ -53,7 +53,8 @@ def test_d31_matching_digests_or_a_removal_end_a_dispute_for_good() -> None:
     compared(dispute, SAME, OTHER, SAME)
     stale, first_id = dispute.entries, dispute.id
     assert compared(dispute, SAME, None, SAME) == [[1, 3], [2]]
-    assert compared(dispute, SAME, SAME) == []
+    assert compared(dispute, OTHER, OTHER) == [[1, 2], [3]]
+    assert compared(dispute, OTHER, OTHER, OTHER) == []
     dispute.merge(stale)
     assert not dispute.is_open
     assert compared(dispute, SAME, OTHER) == [[1], [2]], "the absent member may be on either side"
