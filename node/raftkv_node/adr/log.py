@@ -25,7 +25,7 @@ from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.files import SyncFailed, may_retry
 from raftkv_node.adr.held_files import HeldDirectory, name_taken
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.manifest import MANIFEST_FILE, Manifest, ManifestInvalid, State, read_manifest, write_manifest
+from raftkv_node.adr.manifest import MANIFEST_FILE, Manifest, ManifestInvalid, read_manifest, write_manifest
 from raftkv_node.adr.open_state import OpenState, Recovered
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import Record, StoredEntry
@@ -308,10 +308,9 @@ class Log(ABC):
                 self._locks.append(lock(directory.path, lock_as))
             directory.reopen()
 
-    @property
-    def is_marked_clean(self) -> bool:
-        """Whether a start would not need the log buffer."""
-        return self._manifest.state == State.CLEAN
+    def dispensable_files(self) -> set[Path]:
+        """Returns the paths that a start would not need, although the running log does."""
+        return set()
 
     def resume(self) -> None:
         """Ends `is_paused`. Requires that no file is missing."""

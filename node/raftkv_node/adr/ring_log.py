@@ -221,7 +221,10 @@ class DrainedLog(Log, Generic[_RingT]):
 
     @property
     def _lacks_ring(self) -> bool:
-        return self.is_marked_clean or not leads_to(self._path, self._file)
+        return self._manifest.state == State.CLEAN or not leads_to(self._path, self._file)
+
+    def dispensable_files(self) -> set[Path]:
+        return {self._path, self._path.parent} if self._manifest.state == State.CLEAN else set()
 
     def _find_missing(self) -> list[Path]:
         return super()._find_missing() + ([self._path] if self._lacks_ring else [])

@@ -638,6 +638,17 @@ def _shutdown_step_seconds(config: NodeConfig, minimum_seconds: float) -> float:
     return min(max(minimum_seconds, config.election_timeout / 1000), MAX_SHUTDOWN_STEP_SECONDS)
 
 
+def _save_deleted_files(node: Node, logger: Logger) -> None:
+    """Runs for as long as this process holds the last copy of a file (D32). Only SIGKILL ends that wait."""
+    assert node.integrity is not None
+    files = node.integrity.deleted_files
+    files.prepare_exit()
+    node.run(until=lambda: files.may_exit() or bool(files.describe()))
+    if not files.may_exit():
+        logger.warn("postponing the shutdown", reason=files.describe())
+        node.run(until=files.may_exit)
+
+
 def _shut_down(node: Node, logger: Logger) -> int:
     """Shuts down gracefully: transfers leadership, finishes calls, and closes the store and the log cleanly."""
     member, frontend = node.member, node.frontend
@@ -650,6 +661,7 @@ def _shut_down(node: Node, logger: Logger) -> int:
             node.run(until=lambda: not member.raft.is_leader or monotonic() >= deadline)
         deadline = monotonic() + _shutdown_step_seconds(node.config, DRAIN_SECONDS)
         node.run(until=lambda: not frontend.busy or monotonic() >= deadline)
+        _save_deleted_files(node, logger)
         frontend.abandon()
         node.answers.flush()
     stopper = daemon("shutdown", lambda: node.engine.shutdown(DRAIN_SECONDS / 2))

@@ -99,6 +99,8 @@ class Replica:
         self.admit: Callable[[Message], Message | None] | None = None
         """Returns the part of an append or proposal that fits on the volume. Unset while space is plentiful."""
         self.latency = WriteLatency(metrics, clock)
+        self.lacks_files = False
+        """Whether files were deleted under this member, which then accepts no entries (D32)."""
         self.receipts: dict[int, tuple[int, int]] = {}
         """The latest (term, index) that each member has acknowledged as durable since its last handshake (M5)."""
 
@@ -107,7 +109,7 @@ class Replica:
     @property
     def full(self) -> bool:
         """Whether new entries must wait, because the log buffer or the memory for the backlog is used up."""
-        if self._blocked is not None or self.log.pressure() >= PRESSURE_FULL:
+        if self._blocked is not None or self.lacks_files or self.log.pressure() >= PRESSURE_FULL:
             return True
         if not self.committed and not self._unflushed:
             return False  # Only a commit can free memory, and a new leader must append an entry for that.

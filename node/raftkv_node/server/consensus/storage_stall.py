@@ -3,7 +3,7 @@
 A member whose volume stalls still exchanges heartbeats, so no election replaces it. Followers therefore report a stall
 to the leader, and a leader that a stall blocks transfers leadership to a voter that reports none. A report comes
 earlier and lasts longer than the reason for a transfer, so leadership stays in place if all volumes are equally slow.
-A damaged backend counts as a stall until it is repaired.
+A damaged backend or a deleted file counts as a stall until it is repaired.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ class StorageStall:
         self._pending_since = {work: self._pending_since.get(work, now) for work in self._pending()}
         timeouts = (now - min(self._pending_since.values(), default=now)) / self._timeout_seconds
         is_damaged = self._store.backend.damage is not None
+        is_paused = is_paused or replica.lacks_files
         if is_paused or timeouts >= 1 or is_damaged:
             self._reported_until = now + RECOVERY_TIMEOUTS * self._timeout_seconds
         replica.raft.storage_stalled = now < self._reported_until

@@ -8,6 +8,7 @@ a dispute has ended, because a member that was down would otherwise bring the di
 from __future__ import annotations
 
 import hashlib
+import threading
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -108,6 +109,7 @@ class StoredDispute(Dispute):
         self.path = data_dir / FILE_NAME
         self.member_id = member_id
         self.read_error = ""
+        self._writing = threading.Lock()
         try:
             document = read_document(self.path)
             if document is not None and int(document["member_id"], 16) == member_id:
@@ -127,8 +129,9 @@ class StoredDispute(Dispute):
         return self.doubts(self.member_id)
 
     def write(self) -> None:
-        """Makes the entries durable. Runs on one worker thread at a time, and raises OSError."""
-        entries = self.entries
-        encoded = {f"{member:x}": entry for member, entry in entries.items()}
-        write_document(Files(), self.path, {"format": 1, "member_id": f"{self.member_id:x}", "entries": encoded})
-        self.stored = entries
+        """Makes the entries durable. Runs on a worker thread, and raises OSError."""
+        with self._writing:
+            entries = self.entries
+            encoded = {f"{member:x}": entry for member, entry in entries.items()}
+            write_document(Files(), self.path, {"format": 1, "member_id": f"{self.member_id:x}", "entries": encoded})
+            self.stored = entries

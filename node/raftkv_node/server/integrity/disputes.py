@@ -122,6 +122,8 @@ class Disputes:
 
     def _find_obstacle(self, states: Mapping[int, RecordsResponse], waited_seconds: float) -> str:
         own_id = self._dispute.member_id
+        if self._member.replica.lacks_files:
+            return "the replacement waits until the deleted files are saved"
         if not snapshot_sources(states):
             return "the replacement waits for a kept member that is running and intact"
         if not snapshot_sources(states, self._member.log.first_index - 1):

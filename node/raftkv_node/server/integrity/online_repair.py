@@ -43,7 +43,7 @@ DISCARD_RECORDS: Final = (
 Defragment = Callable[[Call, float], None]
 
 
-class _DefragmentCall:
+class DefragmentCall:
     """A Defragment call of this member itself."""
 
     method: int = Method.DEFRAGMENT
@@ -134,7 +134,7 @@ class OnlineRepair:
     def _rewrite(self) -> Steps[None]:
         """Defragments until the damaged file is replaced, or until more damage is found."""
         while self._is_damaged() and not self._lacks_data():
-            call = _DefragmentCall()
+            call = DefragmentCall()
             self._defragment(call, self._runner.now)
             while call.failure is None:
                 yield from self._fetch()

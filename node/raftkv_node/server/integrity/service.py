@@ -7,6 +7,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node.adr import Refused
 from raftkv_node.pb import admin_pb2, peer_pb2
 from raftkv_node.raft.quorum import has_majority
+from raftkv_node.server.integrity.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.digests import DigestComparison
 from raftkv_node.server.integrity.disputes import Disputes
 from raftkv_node.server.integrity.online_repair import Defragment, OnlineRepair
@@ -36,6 +37,7 @@ class Integrity:
         self._exchange = RecordExchange(runner, self._peers, member.dispute, is_offline=False)
         self._digests = DigestComparison(member, runner, self._peers, report)
         self._disputes = Disputes(member, runner, self._exchange, report, logger)
+        self.deleted_files = DeletedFiles(member, runner, logger, defragment)
         runner.start(self._digests.run())
         runner.start(OnlineRepair(member, runner, self._exchange, report, defragment).run())
 
@@ -112,6 +114,7 @@ class Integrity:
     def describe(self) -> admin_pb2.Integrity:
         state = self._report.describe()
         state.scrubbed_unix_seconds, state.scrub_overdue = int(self._scrubber.completed_at), self._scrubber.is_overdue
+        state.missing_files = self.deleted_files.describe()
         if (dispute := self._disputes.describe()) is not None:
             state.dispute.CopyFrom(dispute)
         state.cannot_restart = self._restart_risk()
@@ -119,6 +122,7 @@ class Integrity:
 
     def metric_values(self) -> Values:
         return self._report.metric_values() | {
+            **self.deleted_files.metric_values(),
             "raftkv_checksums_stored": float(self._member.store.backend.has_checksums),
             "raftkv_scrub_bytes_total": self._scrubber.bytes_total,
             "raftkv_scrub_completed_timestamp_seconds": self._scrubber.completed_at,

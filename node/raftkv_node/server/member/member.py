@@ -144,6 +144,7 @@ class Member:
             self._generations_stored,
             lambda reason: logger.warn("cannot save the log generations of other members", reason=reason),
         )
+        self.peer_generations = peer_generations
         level_file = FeatureLevelFile(config.data_dir, workers, logger)
         self.storage = MemberStorage(config, identity, environment, metrics, logger)
         self.log = self.storage.log

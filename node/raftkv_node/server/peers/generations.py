@@ -157,14 +157,22 @@ class PeerGenerations:
 
     def _write(self, generations: Mapping[int, GenerationId]) -> None:
         """Writes the file. Runs on a worker thread."""
-        members = {f"{member_id:016x}": [at[0], f"{at[1]:016x}"] for member_id, at in sorted(generations.items())}
         failure = ""
         with self._writing:
             try:
-                write_document(self._files, self._path, {"format": FILE_FORMAT, "members": members})
+                self._store(generations)
             except OSError as error:
                 failure = str(error)
         self._workers.done.append(partial(self._written, generations, failure))
+
+    def write_again(self) -> None:
+        """Writes a deleted file. Runs on a worker thread, and raises OSError."""
+        with self._writing:
+            self._store(dict(self.known))
+
+    def _store(self, generations: Mapping[int, GenerationId]) -> None:
+        members = {f"{member_id:016x}": [at[0], f"{at[1]:016x}"] for member_id, at in sorted(generations.items())}
+        write_document(self._files, self._path, {"format": FILE_FORMAT, "members": members})
 
     def _written(self, generations: Mapping[int, GenerationId], failure: str) -> None:
         """Handles the result of a write on the event loop thread. A failed write is retried at the next tick."""

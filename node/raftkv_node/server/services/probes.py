@@ -112,6 +112,8 @@ class Probes:
         reason = alarm_reason(_write_alarms(member), query.exclude)
         if reason or query.serializable:
             respond(reason)
+        elif member.replica.lacks_files:  # A liveness probe must not fail, because a kill would lose the files.
+            respond("FILES MISSING")
         elif node.checks_for_corruption:
             respond("INITIAL CORRUPTION CHECK")
         elif not member.leader_id:

@@ -213,6 +213,11 @@ class Defragmentation:
                 backend.use(copy.database)
             except (lmdb.Error, OSError) as error:
                 original.leave()
+                if isinstance(error, FileNotFoundError):
+                    # The copy was deleted. The original stays in use, and must not be paired with the copy's lock file.
+                    if not (directory / COPY_LOCK_FILE).exists():
+                        (directory / LOCK_FILE).unlink(missing_ok=True)
+                    raise
                 raise _SwitchFailed(
                     f"the backend in {directory} cannot be replaced with its defragmented copy: {error}"
                 ) from error
@@ -376,7 +381,9 @@ class _ObsoleteFile:
         self._database = weakref.ref(database) if shared else lambda: None
         self._env = database.env
         self._files = files
-        self._fd = files.open(path)
+        self._fd: int | None = None
+        with contextlib.suppress(FileNotFoundError):  # The copy may be replacing a deleted file (D32).
+            self._fd = files.open(path)
 
     def has_readers(self) -> bool:
         """Returns whether a thread or another process has a transaction on the file, or may still begin one."""
@@ -387,6 +394,8 @@ class _ObsoleteFile:
 
     def shrink(self) -> bool:
         """Frees a part of the file, which must have no readers. Returns False if the rest is to be freed by `close`."""
+        if self._fd is None:
+            return False
         try:
             status = os.fstat(self._fd)
             if status.st_nlink or status.st_size <= 2 * RELEASE_STEP_BYTES:  # A hard link makes it someone's backup.
@@ -403,4 +412,5 @@ class _ObsoleteFile:
 
     def leave(self) -> None:
         """Closes only the descriptor. The environment closes with its last reference."""
-        self._files.close(self._fd)
+        if self._fd is not None:
+            self._files.close(self._fd)

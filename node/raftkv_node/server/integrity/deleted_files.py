@@ -1,0 +1,184 @@
+"""Notices files that are deleted under a running member, and saves them again (D32).
+
+The log copies its own files. A defragmentation copies the open database to a new file. The other files are written from
+memory. Workers do all of this, including the checks, because the volume may be stalled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from raftkv_node.adr import Files, LogError
+from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
+from raftkv_node.adr.files import make_directory
+from raftkv_node.adr.held_files import leads_to, name_taken
+from raftkv_node.server.datadir import etcd_guard, identity, wal_dir
+from raftkv_node.server.integrity.online_repair import Defragment, DefragmentCall
+from raftkv_node.server.integrity.steps import Runner, Steps
+from raftkv_node.server.member.member import Member
+from raftkv_node.server.metrics.collector import Values
+from raftkv_node.server.peers import generations
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.store.backend.defragment import LOCK_FILE, stable_files
+from raftkv_node.store.backend.install import BACKEND
+from raftkv_node.store.backend.schema import DATA_FILE
+
+CHECK_SECONDS: Final = 1.0
+SAVING_CHECK_SECONDS: Final = 0.1
+ERROR_LOG_SECONDS: Final = 30.0
+MAX_NAMED_FILES: Final = 3
+
+
+def _name_files(paths: Sequence[Path]) -> str:
+    outermost = [str(path) for path in paths if not any(parent in paths for parent in path.parents)]
+    others = len(outermost) - MAX_NAMED_FILES
+    return ", ".join(outermost[:MAX_NAMED_FILES]) + (f" and {others} more" if others > 0 else "")
+
+
+class DeletedFiles:
+    """Runs on the event loop thread, except for the methods that are passed to `Runner.work`."""
+
+    def __init__(self, member: Member, runner: Runner, logger: Logger, defragment: Defragment) -> None:
+        self._member = member
+        self._runner = runner
+        self._logger = logger
+        self._defragment = defragment
+        self._data_dir = member.config.data_dir
+        self._backend_dir = self._data_dir / BACKEND
+        self._copy: DefragmentCall | None = None
+        self._missing: list[Path] = []
+        self._error = ""
+        self._log_error_at = 0.0
+        self._deletions = 0
+        self._is_check_requested = self._is_busy = False
+        member.log.hold_files()
+        runner.start(self._run())
+
+    def describe(self) -> str:
+        """Returns the missing files in one sentence, or an empty string."""
+        if not self._missing:
+            return ""
+        state = f"cannot save them yet: {self._error}" if self._error else "is saving them again"
+        return f"files of the running member are missing ({_name_files(self._missing)}), and it {state}"
+
+    def metric_values(self) -> Values:
+        return {"raftkv_files_missing": float(bool(self._missing)), "raftkv_file_deletions_total": self._deletions}
+
+    def prepare_exit(self) -> None:
+        """Starts the check that `may_exit` waits for."""
+        self._is_check_requested = True
+        self._runner.tick(self._runner.now)
+
+    def may_exit(self) -> bool:
+        """Returns whether this process is known not to hold the last copy of a file."""
+        is_checked = not (self._is_check_requested or self._is_busy)
+        return is_checked and (self._member.removed_from_cluster or not self._holds_last_copy())
+
+    def _holds_last_copy(self) -> bool:
+        return not self._member.log.dispensable_files().issuperset(self._missing)
+
+    def _run(self) -> Steps[None]:
+        """Runs forever."""
+        while True:
+            seconds = SAVING_CHECK_SECONDS if self._missing and not self._error else CHECK_SECONDS
+            yield from self._runner.sleep(seconds, unless=lambda: self._is_check_requested)
+            self._is_check_requested, self._is_busy = False, True
+            try:
+                yield from self._check_and_save()
+            except (OSError, LogError) as error:
+                if self._missing:  # The log and the backend report a failing disk themselves.
+                    self._failed(str(error))
+            self._is_busy = False
+
+    def _check_and_save(self) -> Steps[None]:
+        member, work = self._member, self._runner.work
+        backend_id, was_renaming = id(member.store.backend), member.snapshot_receiver.renaming
+        of_log, of_backend, others = yield from work(self._find_missing)
+        if was_renaming or id(member.store.backend) != backend_id:
+            of_backend = []  # A snapshot is taking the place of the backend's directory.
+        self._record([*of_log, *of_backend, *others])
+        if of_log:
+            member.log.is_paused = True
+            # The commit index of a snapshot counts only once the snapshot is in place (D14).
+            below_index = 0 if member.snapshot_receiver.renaming else member.store.committed_index + 1
+            yield from work(partial(self._save_log, below_index))
+        elif member.log.is_paused:
+            member.log.resume()
+        for path in others:
+            yield from work(self._small_files()[path])
+        if of_backend:
+            yield from self._save_backend(of_backend)
+
+    def _record(self, missing: list[Path]) -> None:
+        if missing and not self._missing:
+            self._deletions += 1
+            self._logger.error(
+                "files of this member were deleted, saving them again",
+                files=_name_files(missing),
+                remedy="do not kill this member, because only its process still has their contents",
+            )
+        elif self._missing and not missing:
+            self._error, self._log_error_at = "", 0.0
+            self._logger.info("saved the deleted files")
+        self._missing, self._member.replica.lacks_files = missing, bool(missing)
+
+    def _failed(self, reason: str) -> None:
+        self._error = reason if self._holds_last_copy() else f"{reason}; all data is on disk, so a restart is safe"
+        if self._runner.now >= self._log_error_at:
+            self._log_error_at = self._runner.now + ERROR_LOG_SECONDS
+            self._logger.error("cannot save the deleted files yet", reason=self._error)
+
+    def _find_missing(self) -> tuple[list[Path], list[Path], list[Path]]:
+        """Returns the missing files of the log, those of the backend, and the others."""
+        others = [path for path in self._small_files() if not path.exists()]
+        if of_backend := self._missing_backend_files():
+            with suppress(FileNotFoundError), stable_files(self._backend_dir):  # A defragmentation may be switching.
+                of_backend = self._missing_backend_files()
+        # The log comes last, so that nothing is saved before the log has checked the data directory.
+        return self._member.log.missing_files(), of_backend, others
+
+    def _missing_backend_files(self) -> list[Path]:
+        data, lock = self._backend_dir / DATA_FILE, self._backend_dir / LOCK_FILE
+        if not leads_to(data, self._member.store.backend.database.file_status):
+            return [data]
+        return [] if lock.exists() else [lock]  # Without it, a backup's process would read pages that are being reused.
+
+    def _small_files(self) -> dict[Path, Callable[[], None]]:
+        """Returns the other files that must exist, each with the function that writes it."""
+        member, directory = self._member, self._data_dir
+        files: dict[Path, Callable[[], None]] = {
+            directory / identity.FILE_NAME: partial(member.update_identity, lambda same: same)
+        }
+        if level := member.recorded_feature_level:
+            files[directory / LEVEL_FILE] = partial(write_feature_level, Files(), directory, level)
+        if member.peer_generations.stored:
+            files[directory / generations.FILE_NAME] = member.peer_generations.write_again
+        if member.dispute.stored:
+            files[member.dispute.path] = member.dispute.write
+        return files
+
+    def _save_log(self, below_index: int) -> None:
+        self._member.log.save_missing_files(below_index)
+        with suppress(OSError):  # Neither holds data, and each start creates both.
+            wal_dir.create(self._member.config)
+            etcd_guard.create(self._data_dir)
+
+    def _save_backend(self, missing: list[Path]) -> Steps[None]:
+        copy = self._copy
+        if copy is None:
+            yield from self._runner.work(partial(self._prepare_directory, missing))
+            self._copy = DefragmentCall()
+            self._defragment(self._copy, self._runner.now)
+        elif copy.failure is not None:
+            self._copy = None
+            if copy.failure:
+                self._failed(copy.failure)
+
+    def _prepare_directory(self, missing: list[Path]) -> None:
+        make_directory(Files(), self._backend_dir)
+        if (data := self._backend_dir / DATA_FILE) in missing and data.exists():
+            raise name_taken(data)

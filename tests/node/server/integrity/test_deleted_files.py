@@ -1,0 +1,92 @@
+"""Real members save the files that are deleted under them, and lose no acknowledged write."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from pathlib import Path
+
+import grpc
+import pytest
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+
+from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+
+
+def put(member: NodeProcess, key: str, timeout: float = 30) -> None:
+    with channel(member.endpoint) as connection:
+        rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=key.encode()), timeout=timeout)
+
+
+def keys(member: NodeProcess) -> set[str]:
+    with channel(member.endpoint) as connection:
+        found = rpc_pb2_grpc.KVStub(connection).Range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"), timeout=30)
+    return {pair.key.decode() for pair in found.kvs}
+
+
+def report(member: NodeProcess) -> str:
+    with channel(member.endpoint) as connection:
+        response = admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30)
+    return response.integrity.missing_files
+
+
+def delete(member: NodeProcess, name: str) -> None:
+    arguments = member.arguments
+    path = Path(arguments[arguments.index("--adr-path") + 1]) if name == "buffer" else member.folder / name
+    member.signal(signal.SIGSTOP)  # The member must see one deletion, not several.
+    while path.exists():
+        shutil.rmtree(path, ignore_errors=True) if path.is_dir() else path.unlink()
+    member.signal(signal.SIGCONT)
+
+
+def await_saved(member: NodeProcess, times: int) -> None:
+    wait_until("saved files", lambda: member.healthy() and member.log_text().count("saved the deleted files") >= times)
+
+
+@pytest.mark.parametrize(
+    ("size", "mode"),
+    [(1, "adr"), pytest.param(3, "adr", marks=pytest.mark.long), pytest.param(3, "disk", marks=pytest.mark.long)],
+)
+def test_d32_a_kill_after_deletions_on_every_member_loses_nothing(tmp_path: Path, size: int, mode: str) -> None:
+    names = ["data", "data/wal", "data/backend/data.mdb", *(["buffer"] if mode == "adr" else [])]
+    with cluster(tmp_path, size, mode, ("--scrub-interval=1s",)) as running:
+        first = running.members[0]
+        for times, name in enumerate(names, 1):
+            put(first, name)
+            for member in running.members:
+                delete(member, name)
+            for member in running.members:
+                await_saved(member, times)
+        put(first, "last")
+        running.kill_all()
+        running.start()
+        for member in running.members:
+            assert keys(member) == {*names, "last"}
+            assert "damaged" not in member.log_text()
+
+
+def test_d32_a_member_that_cannot_save_its_files_neither_acknowledges_nor_exits(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk") as running:
+        (member,) = running.members
+        put(member, "acknowledged")
+        file, other = member.data_dir / "backend" / "data.mdb", tmp_path / "other"
+        other.write_bytes(b"another file")
+        other.rename(file)
+        wait_until("report", lambda: f"another file has replaced {file}: move it away" in report(member))
+        assert [member.get(path)[0] for path in ("/livez", "/health?serializable=true", "/health")] == [200, 200, 503]
+        assert member.metric("raftkv_files_missing") == 1
+        with pytest.raises(grpc.RpcError):
+            put(member, "unacknowledged", timeout=0.5)
+        assert keys(member) == {"acknowledged"}
+
+        member.signal(signal.SIGTERM)
+        wait_until("postponed exit", lambda: "postponing the shutdown" in member.log_text())
+        assert file.rename(other).read_bytes() == b"another file"
+        assert member.wait() == 0 and file.exists()
+        running.start()
+        assert "acknowledged" in keys(member)
+
+        delete(member, "data")
+        assert member.stop() == 0, "a shutdown checks the files first"
+        running.start()
+        assert "acknowledged" in keys(member)
