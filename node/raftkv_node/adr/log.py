@@ -285,7 +285,7 @@ class Log(ABC):
     def save_missing_files(self, below_index: int) -> None:
         """Writes the missing files again, on any thread. Requires `is_paused`. Raises OSError or `LogError`.
 
-        `below_index` is as in `release`. It applies only to old segments that are deleted and not open.
+        `below_index` is as in `release`. It applies only if a deleted segment is not open, or if space is short.
         """
         assert self.is_paused
         with self._writing:

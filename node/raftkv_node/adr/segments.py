@@ -544,7 +544,12 @@ class Segments:
             if self.held.descriptor(segment.path) is None:
                 self.release(below_index, index, max_segments=self._chain.index(segment) + 1)
                 return
-            self._save(segment)
+            try:
+                self._save(segment)
+            except OSError as error:
+                if may_retry(error):  # The open files still occupy the space that their deletion was meant to free.
+                    self.release(below_index, index)
+                raise
 
     def _save(self, segment: Segment) -> None:
         with contextlib.suppress(FileNotFoundError), segment.path.open("rb") as other:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
-from raftkv_node.adr import Log, Owned, RingFull
+from raftkv_node.adr import Files, Log, Owned, RingFull
 from raftkv_node.adr.held_files import MAX_HELD_SEGMENTS
 
 from tests.support.adr.harness import LOCAL_DISK, Member, durably, entries
@@ -83,6 +85,16 @@ def test_d32_old_segments_that_are_not_open_are_released_once_the_backend_covers
     assert len(save(log)) == 2
     assert not save(log, log.last_index)
     assert indexes_after_a_crash(member, log) == list(range(7, log.last_index + 1))
+
+
+def test_d32_a_full_volume_gets_the_space_of_covered_segments_back(member: Member) -> None:
+    member.ring = False
+    log = held_log(member)
+    shutil.rmtree(member.data / "wal")
+    with patch.object(Files, "pwrite", side_effect=OSError(errno.ENOSPC, "full")), pytest.raises(OSError, match="full"):
+        save(log, below_index=4)
+    assert not save(log)
+    assert indexes_after_a_crash(member, log) == list(range(4, 10))
 
 
 def test_d32_a_buffer_that_cannot_be_replaced_is_not_needed_for_a_start(member: Member) -> None:

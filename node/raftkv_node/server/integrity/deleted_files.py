@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv_node.adr import Files, LogError
 from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
-from raftkv_node.adr.files import make_directory
+from raftkv_node.adr.files import make_directory, may_retry
 from raftkv_node.adr.held_files import leads_to, name_taken
 from raftkv_node.server.datadir import etcd_guard, identity, wal_dir
 from raftkv_node.server.integrity.online_repair import Defragment, DefragmentCall
@@ -23,6 +23,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.peers import generations
 from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.space.meter import volumes_of
 from raftkv_node.store.backend.defragment import LOCK_FILE, stable_files
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.backend.schema import DATA_FILE
@@ -162,7 +163,14 @@ class DeletedFiles:
         return files
 
     def _save_log(self, below_index: int) -> None:
-        self._member.log.save_missing_files(below_index)
+        try:
+            self._member.log.save_missing_files(below_index)
+        except OSError as error:
+            if not may_retry(error) or not self._holds_last_copy():
+                raise
+            for volume in volumes_of(self._member.config):
+                volume.release(volume.ballast_bytes())
+            self._member.log.save_missing_files(below_index)
         with suppress(OSError):  # Neither holds data, and each start creates both.
             wal_dir.create(self._member.config)
             etcd_guard.create(self._data_dir)
