@@ -36,6 +36,7 @@ from raftkv_operator.act.network_policy import NetworkPolicyReconciler
 from raftkv_operator.act.reporter import Reporter
 from raftkv_operator.act.revision_labels import label_as_current
 from raftkv_operator.act.users import UserReconciler
+from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.api.cluster_defaults import IMAGE, initial_defaults
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
@@ -534,7 +535,7 @@ class ClusterLoop:
         log.log(
             logging.WARNING if self._errors > MAX_TRANSIENT_FAILURES else logging.INFO, "%s/%s: %s", *self.key, error
         )
-        pause = min(ERROR_FIRST_SECONDS * 2 ** (self._errors - 1), ERROR_LIMIT_SECONDS)
+        pause = backoff_seconds(self._errors, ERROR_FIRST_SECONDS, ERROR_LIMIT_SECONDS)
         return Pass(None, pause, error=error)
 
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.interfaces import KubeError, MemberError
 
@@ -104,7 +105,7 @@ class Backoff:
                 action,
                 (str(error) if isinstance(error, KubeError | MemberError) else repr(error))[:ERROR_LIMIT_CHARACTERS],
                 now,
-                _pause(attempts, LIMIT_SECONDS),
+                backoff_seconds(attempts, FIRST_SECONDS, LIMIT_SECONDS),
                 attempts,
                 deferred,
                 newly_deferred=deferred and not known,
@@ -115,7 +116,16 @@ class Backoff:
         """Records that an action is not permitted at the moment, and returns its backoff state."""
         before = self._before(action, denied=True)
         attempts = before.attempts + 1 if before is not None else 1
-        return self._record(Failure(action, reason, now, _pause(attempts, DENIED_LIMIT_SECONDS), attempts, denied=True))
+        return self._record(
+            Failure(
+                action,
+                reason,
+                now,
+                backoff_seconds(attempts, FIRST_SECONDS, DENIED_LIMIT_SECONDS),
+                attempts,
+                denied=True,
+            )
+        )
 
     def done(self, action: Action) -> None:
         """Clears the failure record of an action that has succeeded."""
@@ -161,7 +171,3 @@ class Backoff:
     def _record(self, failure: Failure) -> Failure:
         self._failures[failure.action.task] = failure
         return failure
-
-
-def _pause(attempts: int, limit_seconds: float) -> float:
-    return float(min(FIRST_SECONDS * 2 ** min(attempts - 1, 16), limit_seconds))

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Final, Unpack, cast
 
+from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.api.crd_status import (
     BackupRunsAsStatus,
     BackupStatusPatch,
@@ -320,7 +321,7 @@ def _count_failure(observed: ObservedBackup, task: Task, pod: Object) -> Decisio
     failures = int(observed.status.get("failures", 0)) + 1
     limited = task != "verify"
     last = limited and failures >= MAX_FAILURES
-    pause = min(FIRST_PAUSE * 2 ** min(failures - 1, 16), LAST_PAUSE)
+    pause = timedelta(seconds=backoff_seconds(failures, FIRST_PAUSE.total_seconds(), LAST_PAUSE.total_seconds()))
     status = report(
         observed,
         "Failed" if last else "Pending",

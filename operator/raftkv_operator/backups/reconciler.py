@@ -20,6 +20,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
+from raftkv_operator.api.backoff import backoff_seconds
 from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, backup, removal, retention, schedule
@@ -162,7 +163,7 @@ class BackupReconciler:
         count = self._failures.get(key, (0, ""))[0] + 1
         self._failures[key] = (count, message)
         log.log(logging.WARNING if count == 1 else logging.INFO, "%s %s/%s: %s", *key, message)
-        return float(min(FIRST_RETRY_SECONDS * 2**count, LAST_RETRY_SECONDS))
+        return backoff_seconds(count, 2 * FIRST_RETRY_SECONDS, LAST_RETRY_SECONDS)
 
     async def _backup(self, key: Key) -> float:
         _, namespace, name = key
