@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Any, Final, Literal
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.cluster_defaults import complete
+from raftkv_operator.api.cluster_defaults import IMAGE, complete, initial_defaults
 from raftkv_operator.api.crd_status import (
     ClusterStatus,
 )
@@ -61,16 +61,16 @@ class Cluster:
     member_pods: Sequence[Object] = ()
 
     @classmethod
-    def read(cls, raw: Object, member_pods: Sequence[Object] = ()) -> Cluster:
+    def read(cls, raw: Object, member_pods: Sequence[Object] = (), repository: str = IMAGE) -> Cluster:
         """Parses a cluster. Raises ``KeyError``, ``TypeError`` or ``ValueError`` if its spec was never validated."""
         status: ClusterStatus = raw.get("status") or {}
         names, cluster_identity = (
             Names(raw["metadata"]["namespace"], raw["metadata"]["name"]),
             ClusterIdentity.parse(status),
         )
-        spec = ClusterSpec.parse(
-            complete(raw["spec"], cluster_identity.defaults if cluster_identity is not None else {})
-        )
+        # Without defaults, a cluster that waits for its adoption would get the unregistered image of release 0.1.0.
+        defaults = cluster_identity.defaults if cluster_identity else initial_defaults(raw["spec"], repository)
+        spec = ClusterSpec.parse(complete(raw["spec"], defaults))
         return cls(names, spec, status.get("clusterID", ""), status.get("members") or (), cluster_identity, member_pods)
 
     @property

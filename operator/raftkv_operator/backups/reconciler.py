@@ -242,10 +242,10 @@ class BackupReconciler:
         found = await self._kube.get(CLUSTERS, namespace, name)
         if found is None:
             return None
-        return _parsed(found, await self._kube.select(PODS, namespace, selector_text(name)))
+        return _parsed(found, self._repository, await self._kube.select(PODS, namespace, selector_text(name)))
 
     async def _clusters(self, namespace: str) -> list[Cluster]:
-        found = (_parsed(item) for item in await self._kube.select(CLUSTERS, namespace, ""))
+        found = (_parsed(item, self._repository) for item in await self._kube.select(CLUSTERS, namespace, ""))
         return [item for item in found if item is not None]
 
     async def _report_file_left(self, raw: Object, message: str) -> None:
@@ -307,8 +307,8 @@ class BackupReconciler:
             del self._completed[cluster]
 
 
-def _parsed(cluster: Object, member_pods: Sequence[Object] = ()) -> Cluster | None:
+def _parsed(cluster: Object, repository: str, member_pods: Sequence[Object] = ()) -> Cluster | None:
     try:
-        return Cluster.read(cluster, member_pods)
+        return Cluster.read(cluster, member_pods, repository)
     except (KeyError, TypeError, ValueError):
         return None

@@ -237,3 +237,14 @@ def test_retention_keeps_backups_that_could_not_be_verified():
     world.run(HOUR)
     assert [one["status"]["phase"] for one in world.of(BACKUPS).values()] == ["Failed"] * 6
     assert len(world.files) == 6
+
+
+def test_a_cluster_without_an_identity_gives_its_backups_the_operators_image() -> None:
+    world = BackupWorld()
+    world.backup()
+    world.run(60)
+    world.reapply(BACKUPS, "one", annotations=False)
+    world.executed.clear()
+    world.put(CLUSTERS, "demo", {"spec": {"replicas": 3, "bootstrap": {"restore": {"backup": "one"}}}})
+    world.run(60)
+    assert {pod["spec"]["containers"][0]["image"].partition(":")[0] for pod in world.executed} == {"raftkv"}
