@@ -6,14 +6,16 @@ also reports damage. Its files are therefore `BlockReader` and `_Writer`, which 
 
 from __future__ import annotations
 
+import atexit
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from io import BufferedReader, RawIOBase
-from itertools import chain
+from itertools import chain, takewhile
 from pathlib import Path
-from threading import current_thread, main_thread
+from threading import Event, current_thread, main_thread
 from typing import Any, BinaryIO, Final
 
 import pyrage
@@ -32,6 +34,9 @@ AGE_MAGIC: Final = b"age-encryption.org/"
 ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 BLOCK_BYTES: Final = 1 << 20
 _ZSTD_LEVEL: Final = 1
+_EXIT_WAIT_SECONDS: Final = 5.0
+_active: Final[set[_Writer]] = set()
+"""The writers of the pyrage calls that are running."""
 Write = Callable[[bytes], object]
 
 
@@ -60,6 +65,25 @@ def pack(blocks: Iterable[bytes], write: Write, keys: KeyFile | None, compress: 
         return
     for block in blocks:
         write(block)
+
+
+@contextmanager
+def packing_meanwhile(source: Path, target: Path, keys: KeyFile | None, compress: bool) -> Iterator[None]:
+    """Packs a file on another thread while the block checks it. If the block raises, `target` must be discarded."""
+    canceled = Event()
+
+    def run() -> None:
+        target.touch(0o600)
+        with source.open("rb") as plain, target.open("wb", BLOCK_BYTES) as packed:
+            pack(takewhile(lambda _: not canceled.is_set(), read_blocks(plain)), packed.write, keys, compress)
+
+    with ThreadPoolExecutor(1, "pack") as thread:
+        try:
+            done = thread.submit(run)
+            yield
+            done.result()
+        finally:
+            canceled.set()
 
 
 def unpack(name: str, blocks: Iterable[bytes], write: Write, keys: KeyFile | None) -> None:
@@ -198,7 +222,11 @@ def _run_age(
     reader, writer = BlockReader(blocks), _Writer(write)
 
     def run() -> None:
-        function(BufferedReader(reader, BLOCK_BYTES), writer, keys)
+        _active.add(writer)
+        try:
+            function(BufferedReader(reader, BLOCK_BYTES), writer, keys)
+        finally:
+            _active.discard(writer)
 
     # Signal handlers run on the main thread, and pyrage would swallow their exceptions or report them as damage.
     with ThreadPoolExecutor(1, "age") if current_thread() is main_thread() else nullcontext() as thread:
@@ -211,3 +239,13 @@ def _run_age(
             raise
     if failure := reader.error or writer.error:
         raise failure
+
+
+@atexit.register
+def _stop_age() -> None:
+    """Stops the calls on daemon threads. The process would abort if Python ended such a thread inside Rust code."""
+    deadline = time.monotonic() + _EXIT_WAIT_SECONDS
+    while _active and time.monotonic() < deadline:
+        for writer in _active.copy():
+            writer.error = StorageError("the process is exiting")
+        time.sleep(0.01)

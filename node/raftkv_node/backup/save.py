@@ -28,7 +28,7 @@ from raftkv_node.util.usage import add_json, print_error
 
 from .etcd_file import SnapshotFile
 from .keys import add_key_file
-from .packing import BLOCK_BYTES, pack, read_blocks, unpacked
+from .packing import packing_meanwhile, unpacked
 from .storage import (
     Storage,
     StorageError,
@@ -173,17 +173,14 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
         is_packed = args.keys is not None or args.compress
         plain = cleanup.enter_context(scratch_directory("save")) / "snapshot.db" if is_packed else part
         origin = _fetch_first(access, plain)
-        found = SnapshotFile(plain, has_digest=True)
-        if found.revision < last:  # the snapshot came from a member that is cut off from the others
-            raise RemoteError(
-                f"the cluster is at revision {last}, but {origin.endpoint} is only at {found.revision}; list another "
-                "member first in --endpoints"
-            )
-        contents = asdict(verify(found)) if args.verify else {"revision": found.revision}
-        if is_packed:
-            part.touch(0o600)
-            with plain.open("rb") as source, part.open("wb", BLOCK_BYTES) as target:
-                pack(read_blocks(source), target.write, args.keys, args.compress)
+        with packing_meanwhile(plain, part, args.keys, args.compress) if is_packed else nullcontext():
+            found = SnapshotFile(plain, has_digest=True)
+            if found.revision < last:  # the snapshot came from a member that is cut off from the others
+                raise RemoteError(
+                    f"the cluster is at revision {last}, but {origin.endpoint} is only at {found.revision}; list "
+                    "another member first in --endpoints"
+                )
+            contents = asdict(verify(found)) if args.verify else {"revision": found.revision}
         saved = {"bytes": part.stat().st_size, "quorum": origin.quorum, **contents}
         if found.is_disputed:
             _spare_existing(storage, name, part, args.file)

@@ -111,7 +111,7 @@ def _document(path: Path) -> tuple[Mapping[Any, Any], list[str]]:
                         repeated.add(key.value)
             return node
 
-    Loader.add_constructor("tag:yaml.org,2002:timestamp", Loader.construct_yaml_str)  # etcd reads a date as text.
+    Loader.add_constructor("tag:yaml.org,2002:timestamp", lambda _, node: node.value)  # etcd reads a date as text.
     try:
         with path.open("rb") as file:
             text = file.read(_MAX_BYTES + 1)

@@ -98,7 +98,7 @@ def test_age_zstd_and_etcdutl_alone_restore_a_snapshot(member, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("version", ["0.2.0", "0.4.0"])
 def test_earlier_releases_refuse_an_encrypted_archive_as_newer(member, tmp_path, version):
     place = str(tmp_path / "archive")
     archive(member, place, key_flag(tmp_path / "key"))

@@ -3,6 +3,8 @@
 import errno
 import io
 import os
+import subprocess
+import sys
 import tracemalloc
 
 import pytest
@@ -159,3 +161,16 @@ def test_a_damaged_encrypted_snapshot_falls_back_to_an_older_one(tmp_path, keys)
         for name in raw.names(".snapshot")[1:]:
             raw.files[name] = raw.files[name][:-1]
         assert world.restore()[1] == cluster.state
+
+
+def test_a_process_exits_cleanly_while_a_daemon_thread_encrypts(keys):
+    program = f"""
+import itertools, threading
+from raftkv_node.backup.packing import KeyFile, pack
+started = threading.Event()
+arguments = itertools.repeat(bytes(1000)), lambda _: started.set(), KeyFile({keys.path!r}), False
+threading.excepthook = lambda _: None
+threading.Thread(target=pack, args=arguments, daemon=True).start()
+started.wait()
+"""
+    assert subprocess.run([sys.executable, "-c", program], timeout=60, check=False).returncode == 0
