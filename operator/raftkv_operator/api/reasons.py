@@ -395,7 +395,10 @@ EVENTS: Final[Mapping[str, tuple[str, str]]] = {
     "Members": ("MemberAdded MemberRemoved KeepingMember LeaderMoved MemberRestarted DiskGrows", "ReplacingMember"),
     "Upgrades": ("Upgrading GoingBack VersionReached UpgradeFinal", ""),
     "Recovery": ("LastBackup WritesStopped WritesGoOn ClusterStays", "ClusterGivenUp ClusterRewinds RecoveryDeclined"),
-    "Replica clusters": ("SourceFollowed CutoverBegun SourceRefusesWrites CutoverDone", "PromotionBegun CutoverFailed"),
+    "Replica clusters": (
+        "SourceFollowed CutoverBegun SourceRefusesWrites CutoverDone",
+        "PromotionBegun CutoverFailed CutoverMissedWrites",
+    ),
     "Spec and Secrets": (
         "CertificateWritten",
         "ReconcileError RequestIgnored AuthRemovedFromSpec AuthNotInSpec SecretDeleted CertificatesNotReady",

@@ -20,6 +20,7 @@ from raftkv_operator.api.crd_status import (
     ConditionStatus,
 )
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.replication import MISSED_WRITES
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import defragmentation, integrity
@@ -102,6 +103,8 @@ def transitions(report: Report, old: ClusterStatus) -> Iterator[Event]:
     phase = follow.get("phase", "")
     if phase in _FOLLOW_EVENTS and phase != (old.get("follow") or {}).get("phase"):
         yield Event(_FOLLOW_EVENTS[phase], follow["message"])
+    if MISSED_WRITES in follow.get("message", "") and MISSED_WRITES not in (old.get("follow") or {}).get("message", ""):
+        yield Event("CutoverMissedWrites", follow["message"])
     yield from (Event(reason, message) for reason, message in new_notices(report.notices, old))
     yield from _members(status, old)
     yield from (Event("DataRepaired", message) for message in integrity.repairs(status, old))

@@ -26,6 +26,8 @@ def report(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> 
     if current is None or (spec.follow is None and current.phase == "Done"):
         return None
     same = before is not None and before.get("phase") == current.phase
+    if same and current.phase == "Done":
+        return before  # The members are no longer asked, and the message may name missed revisions.
     found: FollowStatus = {
         "phase": current.phase,
         "message": sentence(current.text),

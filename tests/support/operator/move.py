@@ -34,9 +34,10 @@ class Move:
     refusals: int = 0
     """How often the current pod has exited with that error."""
     cutovers: int = 0
+    missed: range = range(0)
 
     def state(self) -> FollowState:
-        return FollowState(self.phase, self.revision, 100, self.silent_seconds, self.claims)
+        return FollowState(self.phase, self.revision, 100, self.silent_seconds, self.claims, self.missed)
 
     def check(self, world: World, body: Object | None) -> None:
         """Checks that the follow Deployment may be created, updated or, if `body` is None, deleted."""

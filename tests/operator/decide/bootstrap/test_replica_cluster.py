@@ -303,3 +303,17 @@ def test_a_real_node_says_how_far_it_is_and_is_alive_but_not_ready_meanwhile(tmp
         found = asyncio.run(ask(loading))
         assert (found.phase, found.source_revision) == (FollowPhase.LOADING, 9)
         assert [node.get(probe)[0] for probe in ("/livez", "/readyz")] == [200, 503]
+
+
+def test_writes_that_the_cutover_missed_stay_in_the_status_and_cause_one_warning() -> None:
+    world = World(moving())
+    loop = world.settle()
+    world.apply(moving(cutover=True))
+    until(world, loop, lambda: word(world) == "TakingOver")
+    world.move.missed = range(101, 104)
+    until(world, loop, lambda: "101 to 103 are missing" in world.status["follow"]["message"])
+    world.move.closed = True
+    until(world, loop, lambda: word(world) == "Done")
+    world.settle()
+    assert "101 to 103 are missing" in world.status["follow"]["message"]
+    assert [event["type"] for event in world.events if event["reason"] == "CutoverMissedWrites"] == ["Warning"]
