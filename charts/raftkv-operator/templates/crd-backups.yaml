@@ -65,6 +65,21 @@ spec:
                     - rule: self == oldSelf
                       message: spec.to cannot be changed
                   properties:
+                    encryption:
+                      description: Encrypts the files with age. If unset, they are plaintext. Requires members of 0.5.0 or later.
+                      type: object
+                      required: [secretName]
+                      properties:
+                        secretName:
+                          description: >-
+                            Name of a Secret whose keys.txt key holds age private keys, one per line.
+                            The first key encrypts, and all keys decrypt. Keep a copy outside the cluster.
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                    compress:
+                      description: If true, snapshots are compressed with zstd. Requires members of 0.5.0 or later.
+                      type: boolean
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.
                       type: object
@@ -320,6 +335,21 @@ spec:
                     - rule: has(self.s3) != has(self.volume)
                       message: 'exactly one of s3 and volume must be set'
                   properties:
+                    encryption:
+                      description: Encrypts the files with age. If unset, they are plaintext. Requires members of 0.5.0 or later.
+                      type: object
+                      required: [secretName]
+                      properties:
+                        secretName:
+                          description: >-
+                            Name of a Secret whose keys.txt key holds age private keys, one per line.
+                            The first key encrypts, and all keys decrypt. Keep a copy outside the cluster.
+                          type: string
+                          minLength: 1
+                          maxLength: 253
+                    compress:
+                      description: If true, snapshots are compressed with zstd. Requires members of 0.5.0 or later.
+                      type: boolean
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.
                       type: object

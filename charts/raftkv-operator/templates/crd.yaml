@@ -181,6 +181,18 @@ spec:
                             - rule: has(self.s3) != has(self.volume)
                               message: "exactly one of s3 and volume must be set"
                           properties:
+                            encryption:
+                              description: Keys for an encrypted snapshot or archive. Requires version 0.5.0 or later.
+                              type: object
+                              required: [secretName]
+                              properties:
+                                secretName:
+                                  description: >-
+                                    Name of a Secret whose keys.txt key holds age private keys, one per line.
+                                    All keys are tried.
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
                               type: object
@@ -380,6 +392,18 @@ spec:
                             - rule: has(self.s3) != has(self.volume)
                               message: "exactly one of s3 and volume must be set"
                           properties:
+                            encryption:
+                              description: Keys for an encrypted snapshot or archive. Requires version 0.5.0 or later.
+                              type: object
+                              required: [secretName]
+                              properties:
+                                secretName:
+                                  description: >-
+                                    Name of a Secret whose keys.txt key holds age private keys, one per line.
+                                    All keys are tried.
+                                  type: string
+                                  minLength: 1
+                                  maxLength: 253
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
                               type: object

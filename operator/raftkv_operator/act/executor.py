@@ -58,6 +58,7 @@ from raftkv_operator.observe.interfaces import (
     CLUSTERS,
     DISRUPTION_BUDGETS,
     PODS,
+    SCHEDULES,
     SECRETS,
     STATEFUL_SETS,
     Kube,
@@ -181,7 +182,9 @@ class Executor:
         owner = self._owner()
         place = {"name": self.observed.name, "namespace": self.observed.namespace}
         values = {last_backup.OPENED if action.opened else last_backup.OPENS: action.goal}
-        body = last_backup.manifest(place, hex_id(owner.cluster_id), action.number, action.to, values)
+        schedules = await self.kube.select(SCHEDULES, self.observed.namespace, "")
+        to = last_backup.encrypted_like_schedules(action.to, self.observed.name, schedules)
+        body = last_backup.manifest(place, hex_id(owner.cluster_id), action.number, to, values)
         await self.kube.create(BACKUPS, self.observed.namespace, body)
 
     async def _certificate(self, action: WriteCertificate | AskForCertificate) -> None:

@@ -96,9 +96,10 @@ def name_of(cluster: str, cluster_id: str, number: int) -> str:
 
 
 def goal(back_to: Restore) -> str:
-    """Encodes a restore source as JSON: its path within the final backup's storage, and its time or revision."""
+    """Encodes a restore source as JSON: its path within the final backup's storage, its point and its keys' Secret."""
     path = back_to.location.path if back_to.location is not None else ""
-    known = {"path": path, "at": back_to.at, "revision": back_to.revision}
+    keys = back_to.location.key_secret_name if back_to.location is not None else ""
+    known = {"path": path, "at": back_to.at, "revision": back_to.revision, "keys": keys}
     return json.dumps({name: value for name, value in known.items() if value})
 
 
@@ -112,8 +113,20 @@ def opens(backup: Object) -> Restore | None:
     if text is None:
         return None
     source = json.loads(text)
-    place = replace(BackupLocation.parse(backup["spec"]["to"]), path=source.get("path", ""))
+    # The source is opened only with the keys that the restore will have, which may be fewer than the backup's.
+    to = BackupLocation.parse(backup["spec"]["to"])
+    place = replace(to, path=source.get("path", ""), key_secret_name=source.get("keys", ""))
     return Restore.read({**source, "from": place.to_spec()})
+
+
+def encrypted_like_schedules(to: BackupLocation, cluster: str, schedules: Iterable[Object]) -> BackupLocation:
+    """Returns ``to`` with the keys of one of the cluster's schedules, unless it has its own.
+
+    The restore source may predate the encryption, and the final backup must not be plaintext for that reason.
+    """
+    destinations = (item["spec"]["to"] for item in schedules if item["spec"]["cluster"] == cluster)
+    names = (item["encryption"]["secretName"] for item in destinations if "encryption" in item)
+    return replace(to, key_secret_name=to.key_secret_name or min(names, default=""))
 
 
 def manifest(

@@ -13,10 +13,15 @@ from typing import Any, Final, Self
 from urllib.parse import urlencode
 
 from raftkv_operator.api.objects import Object
+from raftkv_operator.api.versions import older
 
 VOLUME_DIR: Final = "/backups"
 CA_DIR: Final = "/etc/raftkv/storage"
 CA_KEY: Final = "ca.crt"
+KEYS_DIR: Final = "/etc/raftkv/backup-keys"
+KEYS_FILE: Final = "keys.txt"
+PACKING_RELEASE: Final = "0.5.0"
+"""The first release that can encrypt and compress backups."""
 
 MESSAGE_ONE_PLACE: Final = "exactly one of s3 and volume must be set"
 MESSAGE_PATH: Final = "path must not contain '..'"
@@ -34,6 +39,9 @@ class BackupLocation:
     style: str = ""
     secret_name: str = ""
     ca_secret_name: str = ""
+    key_secret_name: str = ""
+    """Name of the Secret with the age keys. If empty, files are not encrypted."""
+    compress: bool = False
 
     @classmethod
     def parse(cls, group: Mapping[str, Any]) -> Self:
@@ -44,11 +52,16 @@ class BackupLocation:
         path = fields.get("path", "")
         if ".." in path:
             raise ValueError(MESSAGE_PATH)
-        if "volume" in group:
-            return cls(claim_name=fields["claimName"], path=path)
-        return cls(
-            bucket=fields["bucket"],
+        common = cls(
             path=path,
+            key_secret_name=group["encryption"]["secretName"] if "encryption" in group else "",
+            compress=bool(group.get("compress")),
+        )
+        if "volume" in group:
+            return replace(common, claim_name=fields["claimName"])
+        return replace(
+            common,
+            bucket=fields["bucket"],
             endpoint=fields.get("endpoint", ""),
             region=fields.get("region", ""),
             style=fields.get("style", ""),
@@ -58,6 +71,13 @@ class BackupLocation:
 
     def to_spec(self) -> Object:
         """Returns the location as it appears in a spec. This is the inverse of ``parse``."""
+        return {
+            **self._storage_spec(),
+            **({"encryption": {"secretName": self.key_secret_name}} if self.key_secret_name else {}),
+            **({"compress": True} if self.compress else {}),
+        }
+
+    def _storage_spec(self) -> Object:
         if self.claim_name:
             return {"volume": {"claimName": self.claim_name, **({"path": self.path} if self.path else {})}}
         known = {
@@ -132,3 +152,28 @@ class BackupLocation:
         if self.ca_secret_name:
             return [{"name": "storage-ca", "mountPath": CA_DIR, "readOnly": True}]
         return []
+
+    def unsupported_by(self, version: str) -> str:
+        """Returns why an image of this version cannot use the location. Empty if it can."""
+        if not (self.key_secret_name or self.compress) or not older(version, f"{PACKING_RELEASE}-0"):
+            return ""
+        return (
+            f"encrypted or compressed backups require members of {PACKING_RELEASE} or later, not {version}: "
+            "raise spec.version of the cluster"
+        )
+
+    def flags(self, *, writes: bool = False) -> list[str]:
+        """Returns the flags for encryption and compression. An older image rejects them, so it writes no plaintext."""
+        return [
+            *([f"--encryption-key-file={KEYS_DIR}/{KEYS_FILE}"] if self.key_secret_name else []),
+            *(["--compress"] if self.compress and writes else []),
+        ]
+
+    def key_volumes(self) -> list[Object]:
+        """Returns the pod volumes that ``flags`` requires. Pods that only list or delete files do not get the keys."""
+        secret = {"secretName": self.key_secret_name, "items": [{"key": KEYS_FILE, "path": KEYS_FILE}]}
+        return [{"name": "backup-keys", "secret": secret}] if self.key_secret_name else []
+
+    def key_mounts(self) -> list[Object]:
+        """Returns the container's mounts for ``key_volumes``."""
+        return [{"name": "backup-keys", "mountPath": KEYS_DIR, "readOnly": True}] if self.key_secret_name else []

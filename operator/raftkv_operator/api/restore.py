@@ -55,7 +55,8 @@ class Restore:
         place, secret = self.location, self.location.secret_name
         where = place.shown() if place.claim_name else place.place()
         point = f" at {self.at}" if self.at else f" at revision {self.revision}" if self.revision else ""
-        return where + point + (f", with Secret {secret}" if secret else "")
+        keys = f", with the keys in Secret {place.key_secret_name}" if place.key_secret_name else ""
+        return where + point + (f", with Secret {secret}" if secret else "") + keys
 
     def located(self, backup: Object | None) -> Self:
         """Returns a copy with ``location`` taken from the RaftKVBackup object ``backup``.
@@ -75,7 +76,7 @@ class Restore:
 
     def arguments(self, place: str) -> tuple[str, ...]:
         """Returns the arguments of ``raftkv snapshot restore``: ``place``, the restore point and the revision bump."""
-        found = [place]
+        found = [place, *(self.location.flags() if self.location is not None else ())]
         if self.at:
             found.append(f"--to-time={self.at}")
         if self.revision:

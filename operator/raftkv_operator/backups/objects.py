@@ -134,6 +134,7 @@ def save_pod(
         "save",
         to.place(file),
         "--verify",
+        *to.flags(writes=True),
         f"--result-file={helper_pods.RESULT_FILE}",
         *connection.arguments,
     ]
@@ -144,16 +145,15 @@ def save_pod(
     pod["spec"] |= {"activeDeadlineSeconds": deadline_seconds, **helper_pods.where(cluster.spec)}
     if opens is not None and (source := opens.location) is not None:
         arguments = ["snapshot", "verify", *opens.arguments(source.place())]
-        first = helper_pods.container(
-            OPEN_CONTAINER, arguments, user, source.env(), source.mounts(read_only=True), resources
-        )
+        mounts = [*source.mounts(read_only=True), *source.key_mounts()]
+        first = helper_pods.container(OPEN_CONTAINER, arguments, user, source.env(), mounts, resources)
         pod["spec"]["initContainers"] = [first]
     return helper_pods.customize(pod, user)
 
 
 def verify_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object, resources: Object) -> Object:
     """Returns a pod that verifies the existing ``file`` within ``to``."""
-    arguments = ["snapshot", "verify", to.place(file), f"--result-file={helper_pods.RESULT_FILE}"]
+    arguments = ["snapshot", "verify", to.place(file), *to.flags(), f"--result-file={helper_pods.RESULT_FILE}"]
     return helper_pods.customize(_pod(backup, "verify", arguments, to, runs_as, ClientSettings(()), resources), runs_as)
 
 
@@ -265,10 +265,12 @@ def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) ->
         f"--every={spec.every}",
         f"--snapshot-every={spec.snapshot_every}",
         f"--keep={spec.keep}",
+        *to.flags(writes=True),
         *connection.arguments,
     ]
     env = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}, *to.env(), *connection.env]
-    volumes, mounts = [*to.volumes(), *connection.volumes], [*to.mounts(), *connection.mounts]
+    volumes = [*to.volumes(), *to.key_volumes(), *connection.volumes]
+    mounts = [*to.mounts(), *to.key_mounts(), *connection.mounts]
     if images.supports(user, FILE_CHECKS_VERSION):
         arguments += [f"--drill-every={spec.drill_every}"] if spec.drill_every else []
         if to.secret_name:
@@ -292,6 +294,10 @@ def _pod(
 ) -> Object:
     meta, user = backup["metadata"], user_for(task, runs_as)
     mounts = [*to.mounts(read_only=task in ("verify", "search")), *connection.mounts]
+    volumes = [*to.volumes(), *connection.volumes]
+    if task in ("save", "verify"):
+        volumes += to.key_volumes()
+        mounts += to.key_mounts()
     return {
         "apiVersion": "v1",
         "kind": "Pod",
@@ -310,7 +316,7 @@ def _pod(
             "ownerReferences": [_owner(backup, BACKUPS)],
         },
         "spec": {
-            **helper_pods.pod(user, [*to.volumes(), *connection.volumes]),
+            **helper_pods.pod(user, volumes),
             "restartPolicy": "Never",
             "containers": [
                 helper_pods.container(CONTAINER, arguments, user, [*to.env(), *connection.env], mounts, resources)

@@ -52,7 +52,7 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
     request = bootstrap_request(view.identity(member), first_settings(view.spec))
     return Preparation(
         title=restore.title,
-        remedy=_remedy(cluster_identity),
+        remedy=restore.location.unsupported_by(view.spec.version).capitalize() or _remedy(cluster_identity),
         arguments=(
             "snapshot",
             "restore",
@@ -66,8 +66,8 @@ def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | 
             f"--data-dir={constants.DATA_DIR}",
         ),
         environment=tuple(restore.location.env()),
-        volumes=tuple(restore.location.volumes()),
-        mounts=tuple(restore.location.mounts(read_only=True)),
+        volumes=(*restore.location.volumes(), *restore.location.key_volumes()),
+        mounts=(*restore.location.mounts(read_only=True), *restore.location.key_mounts()),
     )
 
 

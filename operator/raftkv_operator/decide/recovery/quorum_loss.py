@@ -227,7 +227,7 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
 def _unusable_source(view: ClusterView, request: Recovery) -> str:
     """Returns the reason why the requested member or backup cannot be used for the recovery. Empty if it can."""
     if request.back_to is not None:
-        return restore_in_place.unavailable_reason(request.back_to)
+        return restore_in_place.unavailable_reason(request.back_to, view.spec.version)
     if not request.member:
         missing = view.spec.restore is None
         return (

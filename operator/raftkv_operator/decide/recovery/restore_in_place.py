@@ -81,11 +81,11 @@ def source(view: ClusterView) -> Restore | None:
     return request.back_to if request is not None and request.cluster_id == cluster_identity.abandoned else None
 
 
-def unavailable_reason(back_to: Restore) -> str:
+def unavailable_reason(back_to: Restore, version: str) -> str:
     """Returns the reason why the restore target is unavailable. Empty if no problem is known in advance."""
     if back_to.location is None:
         return back_to.problem or f"this namespace has no completed RaftKVBackup named {back_to.backup}"
-    return ""
+    return back_to.location.unsupported_by(version)
 
 
 def prepare(view: ClusterView) -> RuleResult | None:
@@ -101,7 +101,7 @@ def prepare(view: ClusterView) -> RuleResult | None:
             if view.leaderless
             else None
         )
-    unavailable = unavailable_reason(request.back_to)
+    unavailable = unavailable_reason(request.back_to, view.spec.version)
     if unavailable:
         return _resume_writes(leader) or Stall(
             "RecoveryImpossible", f"the restore in place has not started: {unavailable}"
@@ -122,7 +122,8 @@ def _final_backup_step(view: ClusterView, leader: MemberView, back_to: Restore) 
     last, node = view.observed.last_backup, leader.node
     assert node is not None and back_to.location is not None
     to = back_to.location.beside(view.observed.name)
-    if last is None or last.to != to or last.goal != goal(back_to):
+    # The final backup may have a schedule's keys. The goal includes those of the restore source.
+    if last is None or replace(last.to, key_secret_name=to.key_secret_name) != to or last.goal != goal(back_to):
         return _resume_writes(leader) or _next(view, leader, last, to, goal(back_to))
     advice = DAMAGE_ADVICE if any(report.repair_error for report in view.observed.integrity.values()) else ""
     if last.failed:
@@ -217,9 +218,9 @@ def cancellation(view: ClusterView, request: Recovery) -> Action | None:
     someone has re-enabled writes, because the final backup may then be incomplete.
     """
     cluster_identity, leader = view.cluster_identity, view.leader
-    obstacle = (unavailable_reason(request.back_to) if request.back_to is not None else "") or stuck_message(
-        view, request
-    )
+    obstacle = (
+        unavailable_reason(request.back_to, view.spec.version) if request.back_to is not None else ""
+    ) or stuck_message(view, request)
     if obstacle:
         return _cancel(cluster_identity, f"canceling the restore in place: {obstacle}")
     if leader is None or leader.node is None:

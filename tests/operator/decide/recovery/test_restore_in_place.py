@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from raftkv_operator.api.last_backup import OPENS
+from raftkv_operator.api.last_backup import OPENS, opens
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Rest, Stall
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.loop import ClusterLoop
-from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, STATEFUL_SETS
+from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, SCHEDULES, STATEFUL_SETS
 
 from tests.support.operator.rules import is_saved
 from tests.support.operator.state_machine import SETTINGS, Life
@@ -447,3 +447,28 @@ def test_whatever_happens_while_it_goes_back_nothing_is_lost_and_there_is_a_way_
         life.do(operation)
     life.leave_alone()
     assert not any(raft.writes_stopped for raft in world.clusters.values() if raft.leader)
+
+
+ENCRYPTED = {"s3": {"bucket": "backups", "path": "prod/old.db"}, "encryption": {"secretName": "age-keys"}}
+
+
+@pytest.mark.parametrize("source_has_keys", [True, False])
+def test_the_final_backup_is_encrypted_if_the_source_or_a_schedule_is(source_has_keys: bool) -> None:
+    world, old = healthy(1)
+    if not source_has_keys:
+        world.store(SCHEDULES, {"metadata": {"name": "nightly"}, "spec": {"cluster": NAME, "to": ENCRYPTED}})
+    word(world, to={"from": ENCRYPTED} if source_has_keys else None)
+    world.settle()
+    assert world.status["identity"]["givenUp"] == hex_id(old)
+    assert {backup["spec"]["to"]["encryption"]["secretName"] for backup in world.of(BACKUPS)} == {"age-keys"}
+    (source,) = filter(None, map(opens, world.of(BACKUPS)))
+    assert bool(source.location.flags()) == source_has_keys, "the check uses only the keys that the restore has"
+
+
+def test_members_that_cannot_decrypt_the_source_are_not_stopped() -> None:
+    world = World({"replicas": 1, "version": "0.4.0"})
+    world.settle()
+    word(world, to={"from": ENCRYPTED})
+    stuck(world)
+    assert "raise spec.version" in world.status["message"]
+    serves(world, int(world.status["clusterID"], 16))

@@ -1,0 +1,56 @@
+"""Backups and schedules with `to.encryption` and `to.compress`."""
+
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.backups.objects import LABEL_TASK
+from raftkv_operator.observe.interfaces import BACKUPS, DEPLOYMENTS, SCHEDULES
+
+from tests.support.operator.backup_world import TO, BackupWorld
+
+ENCRYPTED = {**TO, "encryption": {"secretName": "age-keys"}, "compress": True}
+
+
+def has_keys(pod_spec):
+    (container,) = pod_spec["containers"]
+    parts = {
+        "--encryption-key-file=/etc/raftkv/backup-keys/keys.txt" in container["args"],
+        "/etc/raftkv/backup-keys" in [mount["mountPath"] for mount in container["volumeMounts"]],
+        "age-keys" in [volume.get("secret", {}).get("secretName") for volume in pod_spec["volumes"]],
+    }
+    (found,) = parts
+    return found
+
+
+def test_a_location_keeps_its_encryption_when_it_is_copied():
+    assert BackupLocation.parse(ENCRYPTED).beside("demo").to_spec() == ENCRYPTED
+
+
+def test_only_pods_that_read_or_write_contents_get_the_keys():
+    world = BackupWorld()
+    world.schedule(to=ENCRYPTED, immediate=True, archive={})
+    world.run(60)
+    (name,) = world.of(BACKUPS)
+    world.reapply(BACKUPS, name)
+    world.backup(to=ENCRYPTED, deletionPolicy="Delete")
+    world.run(60)
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    tasks = {(pod["metadata"]["labels"][LABEL_TASK], has_keys(pod["spec"])) for pod in world.executed}
+    assert tasks == {("save", True), ("verify", True), ("delete", False)}
+    archiver = world.of(DEPLOYMENTS)["nightly-archive"]["spec"]["template"]["spec"]
+    assert has_keys(archiver)
+    assert all("--compress" in spec["containers"][0]["args"] for spec in (archiver, world.executed[0]["spec"]))
+
+
+def test_older_members_get_no_plaintext_backup_and_the_upgrade_resumes_it():
+    world = BackupWorld()
+    world.run_members("raftkv:0.4.0", "raftkv:0.5.0")
+    world.backup(to=ENCRYPTED)
+    world.schedule(to=ENCRYPTED, archive={})
+    world.run(60)
+    assert not world.executed
+    assert has_keys(world.of(DEPLOYMENTS)["nightly-archive"]["spec"]["template"]["spec"])
+    for condition in (world.condition(BACKUPS, "one", "Complete"), world.condition(SCHEDULES, "nightly", "Archiving")):
+        assert condition[0] == "False" and "raise spec.version" in condition[2]
+    world.run_members("raftkv:0.5.0", "raftkv:0.5.0")
+    world.run(60)
+    assert world.condition(BACKUPS, "one", "Complete")[0] == "True"
