@@ -28,14 +28,14 @@ def measure(directory: Path, keys: int) -> str:
     make(snapshot, keys, VALUE_BYTES)
     *_, restore_mib = run(RAFTKV, "snapshot", "restore", snapshot, "--data-dir", directory / "restored")
     with cluster(directory, 3, "disk") as three:
-        seconds, _, revert_mib = run(
+        seconds, cpu_seconds, revert_mib = run(
             *(RAFTKV, "revert", "", "--allow-empty-prefix", "--allow-other-cluster", "--from", snapshot, "--apply"),
             *("--plan", directory / "plan", "--endpoints", ",".join(member.endpoint for member in three.members)),
         )
         count = Client(three.leader()).kv.Range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)).count
     if count != keys:
         raise SystemExit(f"the cluster has {count:,} keys instead of {keys:,}")
-    return f"| {keys:,} | {seconds:.1f} s | {revert_mib:.0f} MiB | {restore_mib:.0f} MiB |"
+    return f"| {keys:,} | {seconds:.1f} s | {cpu_seconds:.1f} s | {revert_mib:.0f} MiB | {restore_mib:.0f} MiB |"
 
 
 def main() -> None:
@@ -45,7 +45,7 @@ def main() -> None:
     parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
     chosen = parser.parse_args()
     interrupt_on_sigterm()
-    print("| keys | revert time | revert memory | restore memory |\n| ---: | ---: | ---: | ---: |")
+    print("| keys | revert time | CPU time | memory | restore memory |\n| ---: | ---: | ---: | ---: | ---: |")
     for keys in chosen.keys:
         with TemporaryDirectory(dir=chosen.folder) as directory:
             print(measure(Path(directory), keys), flush=True)
