@@ -20,7 +20,7 @@ spec:
       hostPath:
         path: /mnt/pmem0/raftkv
   storage:
-    size: 1Gi
+    size: 5Gi
     retentionPolicy:
       whenDeleted: Delete
       whenScaled: Delete

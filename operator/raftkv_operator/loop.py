@@ -556,10 +556,12 @@ def _summarize(decision: Decision) -> DecisionSummary:
     if isinstance(decision, Rest | Defragment):  # Optional maintenance leaves the cluster Ready.
         return DecisionSummary(rest=True)
     if isinstance(decision, Stall):
-        return DecisionSummary(decision.reason, decision.describe(), stalled=True)
+        return DecisionSummary(decision.reason, decision.text, stalled=True, remedy=decision.remedy)
     if isinstance(decision, Wait):
         awaits_member = decision.awaits_member and decision.kind != "Preparing"  # that member has not started yet
-        return DecisionSummary(decision.kind, decision.describe(), decision.member, awaits_member=awaits_member)
+        return DecisionSummary(
+            decision.kind, decision.text, decision.member, awaits_member=awaits_member, remedy=decision.remedy
+        )
     return DecisionSummary(decision.kind, decision.describe(), decision.subject)
 
 

@@ -124,6 +124,12 @@ _QUORUM_EXPECTED = Gauge(
     _CLUSTER,
     registry=REGISTRY,
 )
+_DELETED_CLAIMS = Gauge(
+    "raftkv_operator_cluster_deleted_claims",
+    "Number of members whose claim is being deleted, and is removed as soon as their pod stops.",
+    _CLUSTER,
+    registry=REGISTRY,
+)
 _GENERATION_LAG = Gauge(
     "raftkv_operator_cluster_observed_generation_lag",
     "Difference between metadata.generation and status.observedGeneration.",
@@ -136,7 +142,15 @@ _CERTIFICATE = Gauge(
     [*_CLUSTER, "secret"],
     registry=REGISTRY,
 )
-_PER_CLUSTER: Final = (_SPEC_REPLICAS, _READY_REPLICAS, _VOTERS, _QUORUM_MARGIN, _QUORUM_EXPECTED, _GENERATION_LAG)
+_PER_CLUSTER: Final = (
+    _SPEC_REPLICAS,
+    _READY_REPLICAS,
+    _VOTERS,
+    _QUORUM_MARGIN,
+    _QUORUM_EXPECTED,
+    _DELETED_CLAIMS,
+    _GENERATION_LAG,
+)
 _BACKUP_DONE = Gauge(
     "raftkv_operator_backup_last_success_timestamp_seconds",
     "Unix time at which the cluster's latest successful backup completed.",
@@ -181,6 +195,7 @@ def update_cluster(
     generation: int,
     margin: float,
     quorum_expected: bool = True,
+    deleted_claims: int = 0,
 ) -> None:
     """Updates a cluster's gauges from its status. ``margin`` is the number of voters that can still fail."""
     _SPEC_REPLICAS.labels(namespace, name).set(spec_replicas)
@@ -188,6 +203,7 @@ def update_cluster(
     _VOTERS.labels(namespace, name).set(status.get("votingMembers", 0))
     _QUORUM_MARGIN.labels(namespace, name).set(margin)
     _QUORUM_EXPECTED.labels(namespace, name).set(quorum_expected)
+    _DELETED_CLAIMS.labels(namespace, name).set(deleted_claims)
     _GENERATION_LAG.labels(namespace, name).set(generation - max(0, status.get("observedGeneration", 0)))
     _CERTIFICATE.remove_by_labels({"namespace": namespace, "cluster": name})
     for entry in (status.get("tls") or {}).get("certificates", ()):

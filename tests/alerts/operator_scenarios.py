@@ -79,6 +79,18 @@ def weak(stage: Stage, kubectl: Kubectl) -> None:
         trial.patch({"logBuffer": {"minimumDurability": RING["minimumDurability"]}})
 
 
+def claim_deleted(stage: Stage, kubectl: Kubectl) -> None:
+    """The only member's claim is deleted, and the operator is paused, so that it cannot replace the member yet."""
+    trial = Trial(kubectl, "unclaimed", replicas=1, logBuffer=DISK, **_CALM)
+    trial.resource["spec"]["scheduling"]["nodeSelector"] = {"for-others": "yes"}
+    trial.found()
+    trial.patch({"paused": True})
+    with stage.provokes("a claim is being deleted", "RaftKVClaimsDeleted", cluster=trial.name):
+        kubectl.run("delete", "pvc", *trial.claims(), "--wait=false")
+    with stage.ends("RaftKVClaimsDeleted", cluster=trial.name):
+        trial.patch({"paused": False})
+
+
 def saved(stage: Stage, kubectl: Kubectl) -> None:
     """Backups are scheduled every minute, but their PersistentVolumeClaim is missing."""
     trial = Trial(kubectl, "saved", "for-others", replicas=1, logBuffer=DISK, **_CALM)
@@ -120,7 +132,7 @@ def frozen(stage: Stage, kubectl: Kubectl) -> None:
 
 
 LOOKING: Final = ("get", "list", "watch")
-SIDE_BY_SIDE: Final = (scattered, weak, saved, never_started, restored)
+SIDE_BY_SIDE: Final = (scattered, weak, saved, never_started, restored, claim_deleted)
 LAST: Final = (disarmed, frozen)
 
 

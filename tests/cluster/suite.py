@@ -18,6 +18,7 @@ DISRUPTIVE = (
     SHORT,
     "tests/cluster/test_host_faults.py",
     "tests/cluster/test_media.py",
+    "tests/cluster/test_disk_incidents.py",
     "tests/e2e/test_member_relocation.py",
     "tests/e2e/test_lost_quorum.py",
     "tests/e2e/test_disk_retention.py",

@@ -38,7 +38,8 @@ def test_the_operator_returns_after_both_of_its_hosts_crash(kubectl: Kubectl, ne
         trial.wait("a warning of the plugin", lambda: "stale" in plugin(kubectl, "status", trial.name).stdout.lower())
         trial.wait("a new status", lambda: trial.status()["quorum"] == "Lost", _DEFAULT_TOLERATION_SECONDS)
         print(f"the status was correct {time.monotonic() - crash:.0f} s after the crash")
-        trial.wait("the recovery command", lambda: "kubectl patch" in trial.status()["message"])
+        trial.wait("the recovery command", lambda: "kubectl patch" in trial.status()["recovery"]["command"])
+        assert trial.status()["remedy"]["action"] == "StartMembers"
     wait_for_operator()
 
 

@@ -68,6 +68,12 @@ RECOVER_NAMESPACE = Procedure(
     *("kubectl create", _MANIFEST, _PATCH, _APPLY),
     *(_APPLY, _WAIT, "kubectl get", _PATCH, _WAIT),
 )
+FULL_VOLUMES = Procedure("troubleshoot.md", "## The volumes are full", _PATCH, _WAIT)
+SALVAGE = Procedure(
+    "salvage.md",
+    "## On Kubernetes",
+    *(_PATCH, "kubectl scale", _WAIT, _MANIFEST, _APPLY, _WAIT, "kubectl logs", "kubectl delete pod", _PATCH, _WAIT),
+)
 LEAVE_HOST = Procedure("node-pools.md", "## Host maintenance", "kubectl raftkv leave-hosts")
 REPLACE_HOST = Procedure("scale.md", "## When a member is replaced", "kubectl raftkv replace", "kubectl delete node")
 FIND_SLOW_STAGE = Procedure("troubleshoot.md", "## Requests are slow or fail", "kubectl raftkv top")

@@ -50,6 +50,17 @@ groups:
             has {{ $value }} ready members, fewer than spec.replicas.
           runbook: docs/alerts.md#raftkvmembersnotready
 
+      - alert: RaftKVClaimsDeleted
+        expr: raftkv_operator_cluster_deleted_claims > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Claims of
+            {{ with $labels.exported_namespace }}{{ . }}{{ else }}{{ $labels.namespace }}{{ end }}/{{ $labels.cluster }}
+            are being deleted. Their data can be lost as soon as a pod stops. Do not delete pods or drain nodes.
+          runbook: docs/alerts.md#raftkvclaimsdeleted
+
       - alert: RaftKVStalled
         expr: raftkv_operator_cluster_condition{type="Stalled", status="True"} == 1
         for: 5m

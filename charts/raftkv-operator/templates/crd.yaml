@@ -1718,7 +1718,7 @@ spec:
                 selector: {description: "Label selector for the cluster's pods, used by the scale subresource.", type: string}
                 quorum:
                   description: >-
-                    State of the quorum. One of Safe, Critical (one more failure would lose the quorum), Lost or
+                    State of the quorum. One of Safe, Critical (one more failure would lose the quorum, or it depends on members that could not start again), Lost or
                     Unknown.
                   type: string
                 clusterID: {description: "ID of the cluster, in hexadecimal. It is assigned once, at bootstrap.", type: string}
@@ -1785,6 +1785,14 @@ spec:
                           memberID: {type: string}
                           diskUUID: {type: string}
                           condemned: {type: string}
+                remedy:
+                  description: The next step that a person should take, which also ends the message. Absent if the operator knows of none.
+                  type: object
+                  properties:
+                    action: {description: Machine-readable kind of the step., type: string}
+                    instruction: {description: Human-readable description of the step., type: string}
+                    command: {description: Command that performs the step. Absent if no single command can., type: string}
+                    dataLoss: {description: Data that the step can lose. Absent if it loses none., type: string}
                 recovery:
                   description: Surviving members and the suggested recovery. Present only while no leader responds.
                   type: object
@@ -1842,6 +1850,14 @@ spec:
                           reclaimedBytes: {description: Amount by which the database file shrank., type: integer, format: int64}
                           message: {description: Why it failed., type: string}
                       repairs: {description: Number of times that the member has repaired damaged data on its disk., type: integer}
+                      cannotRestart: {description: "Why this running member could not start again. While it is set, the member is not restarted, hibernated or evicted.", type: string}
+                      diskProblem:
+                        description: Present while the member's volume is known to be full or damaged. A recovery from this member is then rejected.
+                        type: object
+                        properties:
+                          reason: {description: Full or Damaged., type: string}
+                          capacity: {description: Capacity of the volume when it was found full., type: string}
+                          restarts: {description: Restart count of the member's container at that time., type: integer}
                       missingSince:
                         description: >-
                           Time since which the member's Kubernetes node, volume or log buffer has been missing.

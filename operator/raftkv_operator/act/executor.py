@@ -7,11 +7,12 @@ import secrets
 import time
 from dataclasses import dataclass
 
-from raftkv_operator.act import adoption
+from raftkv_operator.act import adoption, disruption_budget
 from raftkv_operator.act.certificates import CertificateWriter
 from raftkv_operator.act.deletion_protection import delete_protected, set_protection
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
+from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object, hex_id
 from raftkv_operator.decide.actions.admin import (
     AddMember,
@@ -67,10 +68,11 @@ from raftkv_operator.observe.interfaces import (
 )
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.template_edits import forget_template_edits
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, metadata_patch, owner_reference
 from raftkv_operator.resources.node_request import host_check, host_check_budget, node_request
-from raftkv_operator.resources.shared import Shared, in_place, managed_service_fields, shared_objects
+from raftkv_operator.resources.shared import Shared, evictions, in_place, managed_service_fields, shared_objects
 
 BufferClaimAction = (
     buffer_claims.CreateBufferClaim | buffer_claims.AnnotateBufferClaim | buffer_claims.DeleteBufferClaim
@@ -105,6 +107,14 @@ class Executor:
 
         Raises ``KubeError``, ``MemberError``, ``NameTakenError`` or ``ActionDeniedError`` on failure.
         """
+        try:
+            await self._run(action)
+        except KubeError as error:
+            if await disruption_budget.fall_back_if_denied(self.kube, self.observed, error):
+                raise ActionDeniedError("an admission policy has yet to see the new PodDisruptionBudget") from error
+            raise
+
+    async def _run(self, action: Action) -> None:
         if isinstance(action, WriteIdentity):
             await self._write_identity(action.cluster_identity)
         elif isinstance(action, (ApplyShared, DeleteShared)):
@@ -118,10 +128,7 @@ class Executor:
         elif isinstance(action, SetSecretOwners):
             await self._set_secret_owners(action)
         elif isinstance(action, AllowEvictions):
-            name = Names(self.observed.namespace, self.observed.name).disruption_budget
-            policy = "AlwaysAllow" if action.budget.unready_pods else None
-            patch = {"spec": {"maxUnavailable": action.budget.max_unavailable, "unhealthyPodEvictionPolicy": policy}}
-            await self.kube.merge(DISRUPTION_BUDGETS, self.observed.namespace, name, patch)
+            await disruption_budget.write_budget(self.kube, self.observed, action.budget)
         elif isinstance(action, (RequestNode, CheckHost, DeleteNodeRequest)):
             await self._node_request(action)
         elif isinstance(action, MakeLastBackup):
@@ -260,6 +267,7 @@ class Executor:
             case RestartMember():
                 await self._restart(action)
             case DeleteStatefulSet(name=name, uid=uid):
+                await disruption_budget.prepare_deletion(self.kube, self.observed, name)
                 await self.kube.delete(STATEFUL_SETS, namespace, name, uid)
             case DeleteClaim(name=name, uid=uid):
                 await delete_protected(self.kube, CLAIMS, namespace, name, uid)
@@ -400,6 +408,7 @@ class Executor:
         values = {k: v for k, v in (actual["metadata"].get("annotations") or {}).items() if k not in _OWN_ANNOTATIONS}
         actual["metadata"]["annotations"] = {**values, **desired["metadata"]["annotations"]}
         actual["metadata"]["labels"] = {**(actual["metadata"].get("labels") or {}), **desired["metadata"]["labels"]}
+        forget_template_edits(actual["metadata"])
         actual["spec"]["replicas"] = action.replicas
         actual["spec"]["template"] = desired["spec"]["template"]
         actual["spec"]["updateStrategy"] = desired["spec"]["updateStrategy"]
@@ -457,8 +466,8 @@ _OWN_ANNOTATIONS = (
 def _correction(desired: Shared, actual: Object) -> Object:
     body: Object = {key: desired.body[key] for key in ("spec", "data") if key in desired.body}
     if desired.resource is DISRUPTION_BUDGETS:
-        # The API server accepts only one of maxUnavailable and minAvailable, and a user may have set minAvailable.
-        body["spec"] = {**body["spec"], "minAvailable": None}
+        # A valid limit is kept, because it may be blocking evictions.
+        body["spec"] = {**body["spec"], **(evictions(actual) or EvictionBudget(1)).limits}
     elif fields := managed_service_fields(actual):
         body["spec"] = {**dict.fromkeys(fields), **body["spec"]}
     return {**body, "metadata": metadata_patch(actual, desired.body)}

@@ -114,6 +114,7 @@ class Reporter:
             spec_replicas=spec.replicas,
             generation=observed.generation,
             margin=margin,
+            deleted_claims=len(observed.deleted_claims),
             quorum_expected=not spec.hibernates and _quorum_expected(observed),
         )
 

@@ -33,17 +33,21 @@ ASSUMED: Final = "assumed"
 Defaults = Mapping[str, str]
 """The per-cluster defaults, as stored in ``status.identity.defaults``."""
 
-_QUOTA_BYTES: Final = 2 << 30
+DEFAULT_QUOTA_BYTES: Final = 2 << 30
 """A member's backend quota if ``options.quotaBackendBytes`` is unset."""
 _GIBIBYTE: Final = 1 << 30
 
 
+def recommended_size(quota_bytes: int) -> str:
+    """Returns the volume size for a full database, a second copy while a snapshot is being received, and the log."""
+    return f"{-(-(2 * quota_bytes) // _GIBIBYTE) + 1}Gi"
+
+
 def initial_defaults(spec: Mapping[str, Any], image: str) -> Defaults:
     """Returns the defaults for a cluster that is created now. ``image`` is the operator's configured repository."""
-    quota = whole_bytes(spec.get("options", {}).get("quotaBackendBytes", _QUOTA_BYTES))
+    quota = whole_bytes(spec.get("options", {}).get("quotaBackendBytes", DEFAULT_QUOTA_BYTES))
     return {
-        # Space for a full database, a second copy while a snapshot is being received, and the log.
-        "storageSize": f"{-(-(2 * quota) // _GIBIBYTE) + 1}Gi",
+        "storageSize": recommended_size(quota),
         "retentionTime": "1h",
         "retentionRevisions": "10000",
         "image": image,

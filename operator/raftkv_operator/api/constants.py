@@ -82,6 +82,8 @@ ANNOTATION_TRUSTED_SINCE: Final = f"{GROUP}/trusted-since"
 ANNOTATION_TRUSTED_UNTIL: Final = f"{GROUP}/old-authorities-until"
 # Annotation of a replica cluster's `raftkv follow` Deployment: the encoded ``api.follow.FollowerPlan``.
 ANNOTATION_FOLLOWER: Final = f"{GROUP}/follower"
+# PodDisruptionBudget annotation: the error with which an admission policy denied ``minAvailable`` (M19).
+ANNOTATION_BUDGET_DENIED: Final = f"{GROUP}/min-available-denied"
 # StatefulSet annotation: the host that holds the member's log buffer.
 ANNOTATION_HOST: Final = f"{GROUP}/host"
 # StatefulSet annotation: the member's earlier log buffers, while the medium or source changes (``api.log_buffer``).

@@ -50,6 +50,15 @@ class IdentityStatus(TypedDict, total=False):
     members: list[IdentityMemberStatus]
 
 
+class RemedyStatus(TypedDict, total=False):
+    """The fields of ``status.remedy``."""
+
+    action: str
+    instruction: str
+    command: str
+    dataLoss: str
+
+
 class RecoveryMemberStatus(TypedDict, total=False):
     """The fields of ``status.recovery.members[]``."""
 
@@ -79,6 +88,14 @@ class MemberDefragmentationStatus(TypedDict, total=False):
     message: str
 
 
+class MemberDiskProblemStatus(TypedDict, total=False):
+    """The fields of ``status.members[].diskProblem``."""
+
+    reason: str
+    capacity: str
+    restarts: int
+
+
 class MemberStatus(TypedDict, total=False):
     """The fields of ``status.members[]``."""
 
@@ -98,6 +115,8 @@ class MemberStatus(TypedDict, total=False):
     tls: bool
     defragmentation: MemberDefragmentationStatus
     repairs: int
+    cannotRestart: str
+    diskProblem: MemberDiskProblemStatus
     missingSince: str
 
 
@@ -175,6 +194,7 @@ class ClusterStatus(TypedDict, total=False):
     oldestVersion: str
     durability: str
     identity: IdentityStatus | None
+    remedy: RemedyStatus | None
     recovery: RecoveryStatus | None
     members: list[MemberStatus]
     tls: TlsStatus | None

@@ -96,6 +96,17 @@ class EvictionBudget:
     max_unavailable: int
     unready_pods: bool = False
     """Whether an unready pod may always be evicted."""
+    min_available: int = 0
+    """If set, the budget allows its one eviction by this number of ready pods instead of ``maxUnavailable``."""
+    min_available_denied: bool = field(default=False, compare=False)
+    """Whether an admission policy has denied ``minAvailable``."""
+
+    @property
+    def limits(self) -> dict[str, int | None]:
+        """The budget's two alternative fields, as a merge patch. The API server accepts only one of them."""
+        if self.min_available:
+            return {"minAvailable": self.min_available, "maxUnavailable": None}
+        return {"minAvailable": None, "maxUnavailable": self.max_unavailable}
 
 
 SERVICE_TRAFFIC_FIELDS = ("externalTrafficPolicy", "internalTrafficPolicy", "loadBalancerSourceRanges")

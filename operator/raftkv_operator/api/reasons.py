@@ -58,10 +58,14 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
         },
     ),
     "Degraded": ConditionType(
-        "A member of a bootstrapped cluster is not ready, an alarm blocks writes, or a member's disk is full "
+        "A member of a bootstrapped cluster is unready or unsafe to stop, an alarm blocks writes, "
+        "or a member's disk is full "
         "or too slow.",
         "MembersReady NotOpened Loading Hibernated",
         {
+            "CannotRestart": "A running member has [damaged or missing files](../troubleshoot.md#a-member-is-damaged).",
+            "ClaimsDeleted": "A member's [claim is being deleted](../troubleshoot.md#a-members-claim-is-terminating).",
+            "StatefulSetEdited": "A member is down, and its StatefulSet was edited directly.",
             "MembersNotReady": "A member is not ready.",
             "PlannedChange": "A member is not ready because it is joining, restarting or leaving.",
             "NoSpace CorruptAlarm": "An alarm blocks writes.",
@@ -125,6 +129,9 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
     ),
     "SpecApplied": ConditionType(
         explained={
+            "BudgetDenied": "An admission policy forces a [weaker budget](../node-pools.md#the-disruption-budget).",
+            "QuotaExceedsVolume": "The volumes are too small for the database quota. Raise `storage.size`.",
+            "StatefulSetEdited": "A member's StatefulSet was [edited directly](../troubleshoot.md#statefulsetedited).",
             "RequestIgnored": "A request in the spec has no effect. The message gives the cause.",
             "RequestNotApplicable": (
                 "A request has no effect, and this is expected, for example for a `recovery` that is complete."
@@ -201,6 +208,14 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         " accepted a write.",
         "Delete the cluster and its claims, and create it again.",
     ),
+    "CannotRestart": (
+        "A running member has damage that it cannot repair, so it is not restarted, hibernated or evicted.",
+        "Follow the message. See [A member is damaged](../troubleshoot.md#a-member-is-damaged).",
+    ),
+    "ClaimsDeleted": (
+        "Members' claims are being deleted, and are removed when their pods stop.",
+        "[Retain the volumes, and add a node](../troubleshoot.md#a-members-claim-is-terminating).",
+    ),
     "CorruptAlarm": (
         "[Members hold different data](../troubleshoot.md#members-hold-different-data), and writes are rejected.",
         "Replace the member that differs.",
@@ -252,6 +267,10 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "The database has reached its quota, and writes are rejected.",
         "[Delete keys and compact](../alerts.md#raftkvnospace), or raise `options.quotaBackendBytes`.",
     ),
+    "NoUsableDisk": (
+        "The quorum is lost, and no disk is fit for `recovery.member`.",
+        "[Salvage a disk](../salvage.md#on-kubernetes). If none is left, restore a backup.",
+    ),
     "PreparationFailed": (
         "The first member cannot be restored from `bootstrap.restore` or `recovery.backTo`. The message gives"
         " the cause.",
@@ -263,7 +282,7 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "Fix the cause that the message gives.",
     ),
     "RecoveryImpossible": (
-        "`recovery` names a member without a volume, a backup that does not exist, or no source at all.",
+        "`recovery` names a member without a usable volume, a missing backup, or no source at all.",
         "Choose a source that the message lists. The message also states whether a cluster was already abandoned.",
     ),
     "RestartBlocked": (
@@ -272,14 +291,18 @@ STALLS: Final[Mapping[str, tuple[str, str]]] = {
         "Run the `kubectl annotate` command in the message to allow the restart. The message states whether "
         "the cluster would pause.",
     ),
+    "StatefulSetEdited": (
+        "A member is down, and its StatefulSet was edited directly.",
+        "[Undo the edit](../troubleshoot.md#statefulsetedited).",
+    ),
     "VersionTooOld": ("`version` is older than `status.oldestVersion`.", "Set that version or a newer one."),
     "VersionWithoutTLS": (
         "`tls` is set, but this `version` cannot migrate to TLS. The members keep running without TLS.",
         "Set a newer version.",
     ),
     "VolumeFull": (
-        "A member's volume has no space for the log, which can block writes.",
-        "Raise `storage.size`. The member continues once there is space.",
+        "A member's volume is full, which can block writes.",
+        "[Raise `storage.size`](../troubleshoot.md#the-volumes-are-full).",
     ),
     "WrittenByNewerRelease": ("A member's files were written by a newer version.", "Set that version or a newer one."),
 }
@@ -370,11 +393,30 @@ MEMBER_REASONS: Final = "Absent Corrupt Gone NotStarted OOMKilled OtherDisk Prov
 """The values of ``status.members[].reason``, besides those of conditions, of Kubernetes, and ``ExitCODE``."""
 
 REMEDIES: Final[Mapping[str, str]] = {
+    "AddNode": "Add a Kubernetes node for a replacement that cannot be scheduled.",
     "Adopt": "Confirm the cluster whose data is on the existing claims.",
+    "AdmitPods": "Correct the webhook, quota or policy that rejects new pods.",
+    "ApproveRestart": "Allow one restart that the operator would not perform by itself.",
+    "CancelHibernation": "Set `replicas` above 0 again.",
+    "CancelRecovery": "Remove `recovery` from the spec.",
+    "Compact": "[Delete keys and compact](../alerts.md#raftkvnospace).",
     "CreateClaims": "Create the claims for retained volumes, under their former names.",
+    "FixCrash": "Make a crashed container run again in its current pod.",
+    "GrowVolumes": "Raise `storage.size`.",
+    "OverwriteKeys": "Overwrite keys of which no intact copy exists, and compact.",
+    "Recover": "[Re-create the cluster](../troubleshoot.md#the-quorum-is-lost) from one member's disk.",
+    "ReduceWrites": "Reduce the write rate.",
     "RenameCluster": "Choose a name that no existing claim uses.",
     "RepeatInspection": "Make a disk readable, and delete the pod that failed to read it.",
     "ChooseData": "Name the member whose data is kept, because members hold different data.",
+    "ReplaceMembers": "List members in `replaceMembers`.",
+    "RestoreBackup": "[Re-create the cluster from a backup](../troubleshoot.md#if-no-disk-is-left).",
+    "Resume": "Set `paused` to false.",
+    "RetainVolumes": "Set the reclaim policy of volumes to `Retain`.",
+    "ReturnToHosts": "Let members run on the hosts that have their data.",
+    "Salvage": "[Copy the readable data to new volumes](../salvage.md#on-kubernetes).",
+    "StartMembers": "Bring back stopped members. `members[].message` gives the cause for each.",
+    "UndoEdit": "Undo a direct edit of a StatefulSet.",
 }
 """Each ``Remedy.action``, with its meaning."""
 

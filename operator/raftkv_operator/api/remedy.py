@@ -6,6 +6,7 @@ import json
 import shlex
 from dataclasses import dataclass
 
+from raftkv_operator.api.crd_status import RemedyStatus
 from raftkv_operator.api.objects import Object
 
 
@@ -28,6 +29,15 @@ class Remedy:
         words = ". ".join(filter(None, (self.instruction, self.data_loss)))
         return f"{words}: {shlex.join(self.command)}" if self.command else words
 
+    def to_status(self) -> RemedyStatus:
+        """Returns ``status.remedy``."""
+        found: RemedyStatus = {"action": self.action, "instruction": self.instruction}
+        if self.command:
+            found["command"] = shlex.join(self.command)
+        if self.data_loss:
+            found["dataLoss"] = self.data_loss
+        return found
+
 
 def patch_spec(namespace: str, cluster: str, spec: Object) -> tuple[str, ...]:
     """Returns the command that applies a merge patch to the spec of a ``RaftKVCluster``."""
@@ -37,4 +47,4 @@ def patch_spec(namespace: str, cluster: str, spec: Object) -> tuple[str, ...]:
 
 def with_remedy(cause: str, remedy: Remedy | None) -> str:
     """Returns the message that gives a cause and its remedy."""
-    return cause if remedy is None else f"{cause}. {remedy.text}"
+    return cause if remedy is None else f"{cause.removesuffix('.')}. {remedy.text}"

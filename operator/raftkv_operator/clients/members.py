@@ -172,6 +172,8 @@ class MemberClient:
             revision=answer.revision,
             writes_stopped=answer.writes_stopped,
             alarms=_alarms(answer),
+            volume_full=answer.volume.full or answer.volume.paused,
+            paused_for_space=answer.volume.paused,
             integrity=_integrity(answer.integrity),
             defragmentation=_defragmentation(answer),
         )
@@ -369,6 +371,8 @@ def _integrity(report: pb.Integrity) -> Integrity:
         damage=report.damage,
         repair_error=report.repair_error,
         repairs=report.repairs,
+        cannot_restart=report.cannot_restart,
+        missing_files=report.missing_files,
         repeated_damage=report.repeated_damage,
         scrub_overdue=report.scrub_overdue,
         divergence=report.divergence,

@@ -22,7 +22,7 @@ from raftkv_operator.decide.membership.evidence import (
 from raftkv_operator.decide.membership.removal import replaceable, surplus
 from raftkv_operator.observe.admin_types import Configuration, NodeIdentity, Settings
 from raftkv_operator.observe.replication import FollowPhase
-from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.state import DISK_FULL, Observed
 
 
 @dataclass(frozen=True)
@@ -115,7 +115,8 @@ class ClusterView:
         """The healthy member, if any, that is being replaced now to get another disk, with the reason.
 
         The leader is replaced last. A replacement starts only while all members are healthy, to avoid unnecessary risk.
-        A named member (J12) or one with a failing disk (J15) need not be healthy, and is replaced first if it is not.
+        A named member (J12) or one with a failing (J15) or full (J17) disk need not be healthy, and is replaced first
+        if it is not.
         """
         conf, in_progress = self.configuration, len(self.unmarked) > self.spec.replicas
         if conf is None or not self.needs_new_disk or self.cluster_identity.phase != "Opened":
@@ -137,7 +138,8 @@ class ClusterView:
         )
 
     def _is_unwanted_and_unhealthy(self, member: MemberView) -> bool:
-        failing = has_failing_disk(self.observed, member) and member.number in self.needs_new_disk
+        full = member.number in self.observed.disks_that_are(DISK_FULL)
+        failing = (full or has_failing_disk(self.observed, member)) and member.number in self.needs_new_disk
         return (failing or named(self.spec, member)) and not is_caught_up(member)
 
     @cached_property

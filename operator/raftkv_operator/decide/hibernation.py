@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.decide import deletion_protection, maintenance
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import UpdateStatefulSet
@@ -22,7 +23,7 @@ from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import replacement
 from raftkv_operator.decide.membership.stop_safety import holds_volatile_entries, stop_objection
 from raftkv_operator.decide.recovery import quorum_loss
-from raftkv_operator.decide.rollout import restarts
+from raftkv_operator.decide.rollout import disruption_budget, restarts
 from raftkv_operator.decide.security import network_policy, tls_modes
 from raftkv_operator.decide.storage import buffer_claims, claims, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
@@ -30,7 +31,7 @@ from raftkv_operator.decide.workloads import misplaced, workloads
 
 def mark(view: ClusterView) -> Action | None:
     """Sets the ``hibernated`` flag in the cluster identity before the first member is stopped."""
-    if view.cluster_identity.hibernated:
+    if view.cluster_identity.hibernated or view.observed.restart_risks:
         return None
     return WriteIdentity(
         "Hibernate", replace(view.cluster_identity, hibernated=True), "hibernating: stopping all members"
@@ -41,8 +42,17 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     """Stops every member and removes nothing. The leader, if there is one, is stopped last.
 
     Each member shuts down cleanly, so that all of its data is on its disk. A member whose disk would be deleted with
-    its pod keeps running, and the cluster stalls to report it (J8).
+    its pod keeps running, and the cluster stalls to report it (J8). While a member could not start again, all members
+    keep running, because it may need them for its repair (J16).
     """
+    command = patch_spec(view.observed.namespace, view.observed.name, {"replicas": _replicas_before(view)})
+    cancel = Remedy("CancelHibernation", "Set spec.replicas above 0", command)
+    if view.observed.irreplaceable_pods and (block := disruption_budget.hold(view)):
+        yield block
+    if risks := view.observed.restart_risks:
+        names = ", ".join(map(view.names.member, sorted(risks)))
+        yield Stall("CannotRestart", f"the cluster keeps running, because {names} could not start again", cancel)
+        return
     leader = view.leader
     for member in sorted(view.members, key=lambda m: (leader is not None and m.number == leader.number, m.number)):
         workload = member.set
@@ -55,11 +65,7 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
             )
             continue
         if why:
-            text = (
-                f"{member.name} cannot be stopped for hibernation: {why}. "
-                "Set spec.replicas above 0 so that the member is replaced first"
-            )
-            yield Stall("DiskVanishing", text)
+            yield Stall("DiskVanishing", f"{member.name} cannot be stopped for hibernation: {why}", cancel)
             continue
         yield UpdateStatefulSet(
             member.number,
@@ -74,6 +80,10 @@ def stop(view: ClusterView) -> Iterator[Action | Wait | Stall]:
     for number in sorted(view.observed.pods):
         name = view.names.member(number)
         yield Wait("Hibernate", f"waiting for {name} to stop", name)
+
+
+def _replicas_before(view: ClusterView) -> int:
+    return view.configuration.settings.replicas if view.configuration is not None else max(1, len(view.unmarked))
 
 
 def awake(view: ClusterView) -> Action | Wait | None:

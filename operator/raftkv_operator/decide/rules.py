@@ -14,7 +14,7 @@ records it on a claim. Its failure ends the search, because all later steps depe
 
 Safety depends on each rule's preconditions and not on the order of the rules. Each rule states what must be observed
 before its side effect. Each side effect is either idempotent or conditional on the observed state (a resourceVersion, a
-uid or a configuration index). The rules maintain the invariants M1 to M18 in docs/internals/membership-rules.md.
+uid or a configuration index). The rules maintain the invariants M1 to M19 in docs/internals/membership-rules.md.
 """
 
 from __future__ import annotations

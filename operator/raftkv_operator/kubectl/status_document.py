@@ -31,6 +31,7 @@ _COPIED_FIELDS: Final = (
     "votingMembers",
     "currentOperation",
     "recovery",
+    "remedy",
     "conditions",
 )
 

@@ -103,13 +103,18 @@ def _staleness(document: Object) -> str:
     return f"The status is stale: {'; '.join(document['stale'])}" if document.get("stale") else ""
 
 
-def _message(document: Object) -> str:
-    """Returns the status message without the recovery advice.
+def _next_command(document: Object) -> str:
+    """Returns the command of the remedy, unless the recovery advice shows it."""
+    command: str = (document.get("remedy") or {}).get("command", "")
+    return "" if command == (document.get("recovery") or {}).get("command") else command
 
-    The advice has its own section so that its command is not wrapped.
-    """
+
+def _message(document: Object) -> str:
+    """Returns the status message without its command, which is printed unwrapped, and without the recovery advice."""
     message: str = document.get("message") or "The operator has not reported a status yet. Check that it is running"
-    if document.get("recovery"):
+    if command := _next_command(document):
+        message = message.removesuffix(f" {command}")
+    elif document.get("recovery"):
         message = message.partition(f". {document['recovery']['message']}")[0]
     return f"Last reported ({document['phase']}): {message}" if document.get("stale") else message
 
@@ -125,6 +130,8 @@ def _head(document: Object, screen: Screen, now: datetime) -> Iterator[str]:
     if document.get("stale"):
         yield from (screen.paint(line, "bad") for line in screen.wrap(_staleness(document)))
     yield from screen.wrap(_message(document))
+    if command := _next_command(document):
+        yield f"  {plain(command)}"
     yield from (line for text in (*_operation(document, now), *_remarks(document)) for line in screen.wrap(text))
 
 

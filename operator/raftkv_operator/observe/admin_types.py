@@ -132,6 +132,10 @@ class Integrity:
     dispute: Dispute | None = None
     verified_ids: frozenset[int] = frozenset()
     """On the leader, the undamaged members that had its digest in the last comparison."""
+    cannot_restart: str = ""
+    """Why the running member could not start again. Releases before 0.5.0 do not report it."""
+    missing_files: str = ""
+    """The files that were deleted under the member, and that it has not saved again yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +174,9 @@ class NodeView:
     integrity: Integrity = Integrity()
     log_buffer_risk: str = ""
     """Why a power loss can damage acknowledged records in the log buffer (D18). Empty if it cannot."""
+    volume_full: bool = False
+    paused_for_space: bool = False
+    """Whether the member accepts no log entries for lack of space. It implies ``volume_full``."""
 
 
 @dataclass(frozen=True, slots=True)

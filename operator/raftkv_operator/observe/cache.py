@@ -21,6 +21,7 @@ from raftkv_operator.observe.interfaces import (
     STATEFUL_SETS,
     Resource,
 )
+from raftkv_operator.observe.template_edits import template_edits
 
 Key = tuple[str, str]
 """Namespace and name of a cluster."""
@@ -40,8 +41,10 @@ class Cache:
 
     def feed(self, resource: Resource, raw: Object, deleted: bool) -> None:
         """Stores or removes an object in response to a watch event, and marks its cluster dirty."""
-        # managedFields is unused here and is often the largest part of an object.
+        # managedFields is often the largest part of an object, and only the edits in it are needed.
         meta = {key: value for key, value in raw["metadata"].items() if key != "managedFields"}
+        if edits := template_edits(raw["metadata"]):
+            meta["managedFields"] = edits
         raw = {**raw, "metadata": meta}
         if resource is CLUSTERS:
             key = (meta["namespace"], meta["name"])

@@ -30,6 +30,8 @@ CACHE_TTL: Final = timedelta(seconds=30)
 SPREAD_CACHE_TTL: Final = timedelta(minutes=2)
 """How long the list is cached when it is needed only to spread voters. Voters may share a host for months, and nothing
 waits for the result. A change of the spec invalidates the list."""
+RECLAIM_POLICY_TTL: Final = timedelta(seconds=5)
+"""How long the volume of a claim that is being deleted is cached."""
 ZONE_CACHE_TTL: Final = timedelta(minutes=10)
 """How long the zones that can run members are cached. A cluster with one or two zones needs them permanently."""
 
@@ -42,6 +44,7 @@ class Destinations:
         self._clock = clock
         self._volumes: dict[str, Object] = {}
         self._retry_volumes_at: datetime | None = None
+        self._reread_at: datetime | None = None
         self._other_zones: dict[tuple[str, int], tuple[frozenset[str], datetime]] = {}
         self._may_have_requests = True
         """Whether node requests may exist. An earlier operator process may have left some behind."""
@@ -54,9 +57,13 @@ class Destinations:
     async def observe(self, spec: ClusterSpec, observed: Observed) -> Observed:
         """Returns ``observed`` with the hosts, zones, volumes and node requests that decide where members can run."""
         in_use = {name for number in observed.claims for name in observed.volumes(number)}
+        if observed.deleted_claims and (self._reread_at is None or observed.now >= self._reread_at):
+            # The user is asked to change the reclaim policy of these volumes.
+            in_use -= {claim.volume for claim in observed.deleted_claims}
+            self._reread_at = observed.now + RECLAIM_POLICY_TTL
         self._volumes = {name: volume for name, volume in self._volumes.items() if name in in_use}
         observed = await self._observe_moves(spec, observed)
-        if spec.desired_voters == 1 or len(voter_hosts(observed)) == 1:
+        if spec.desired_voters == 1 or len(voter_hosts(observed)) == 1 or observed.deleted_claims:
             await self._read_volumes(observed)
         may_check_host = observed.evictions is not None and not observed.evictions.max_unavailable
         if observed.destinations or may_check_host or self._may_have_requests:

@@ -9,8 +9,12 @@ import re
 from dataclasses import dataclass
 from typing import Final, Self
 
+from raftkv_operator.api import constants
+
 _LAST_ENTRY: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")
 _POSITION_NOTE: Final = re.compile(r" \(its disk has entry [^)]*\)")
+_NO_SPACE: Final = re.compile(r"No space left on device|Disk quota exceeded|there is no space for")
+_DAMAGED_BUFFER: Final = re.compile(r"the (log buffer|ring) \S+ is damaged")
 _COPIED_DISK: Final = re.compile(r"the data (directory|folder) belongs to cluster ")
 
 
@@ -25,6 +29,9 @@ class ExitReport:
     concerns_log_buffer: bool
     copied_disk: bool
     """Whether the disk was copied under another cluster name."""
+    data_volume_full: bool
+    only_buffer_damaged: bool
+    """With exit code 67, whether the damage is in the log buffer and not on the disk."""
 
     @classmethod
     def parse(cls, message: str) -> Self:
@@ -35,4 +42,6 @@ class ExitReport:
             position_note="".join(_POSITION_NOTE.findall(message)),
             concerns_log_buffer="log buffer" in message,
             copied_disk=bool(_COPIED_DISK.search(message)),
+            data_volume_full=bool(_NO_SPACE.search(message)) and constants.LOG_BUFFER_DIR not in message,
+            only_buffer_damaged=bool(_DAMAGED_BUFFER.search(message)),
         )

@@ -29,7 +29,10 @@ from raftkv_operator.observe.containers import (
     current_termination,
     exit_message,
 )
+from raftkv_operator.observe.template_edits import template_edits
 from raftkv_operator.observe.timestamps import parse_time
+
+RAISE_MEMORY = ". Raise the memory in spec.resources"
 
 V = TypeVar("V", "ClaimView", "StatefulSetView", "PodView")
 
@@ -223,6 +226,8 @@ class StatefulSetView:
     generation_observed: bool = True
     """Whether the StatefulSet controller has observed the current generation. Until then, it may still create a pod
     that is no longer desired."""
+    edited_by: str = ""
+    """The field managers other than the operator that have changed the pod spec, such as ``kubectl-set``."""
     deleting: bool = False
 
     @classmethod
@@ -252,6 +257,7 @@ class StatefulSetView:
             pinned_to=next(iter(_named_hosts(pod.get("spec") or {}, "In")), ""),
             excluded_hosts=_named_hosts(pod.get("spec") or {}, "NotIn"),
             buffers=BufferState.read(_log_buffer(pod.get("spec") or {}), annotations),
+            edited_by=one_line(", ".join(sorted({edit.get("manager", "unknown") for edit in template_edits(meta)}))),
             halted=annotations.get(constants.ANNOTATION_HALTED, ""),
             preparation=pod_annotations.get(constants.ANNOTATION_PREPARATION, ""),
             generation_observed=(raw.get("status") or {}).get("observedGeneration", 0) >= meta.get("generation", 1),
@@ -324,7 +330,7 @@ class PodView:
         ready = any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ())
         terminated = {} if ready else current_termination(container)
         oom_killed = terminated.get("reason") == OOM_KILLED
-        remedy = ". Raise the memory in spec.resources" if oom_killed else ""
+        remedy = RAISE_MEMORY if oom_killed else ""
         return cls(
             name=meta["name"],
             uid=meta["uid"],

@@ -18,9 +18,10 @@ from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.admin_types import Configuration, NodePhase, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
+from raftkv_operator.observe.disk_health import with_disk_health
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
-from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView, by_number
+from raftkv_operator.observe.object_views import RAISE_MEMORY, ClaimView, PodView, StatefulSetView, by_number
 from raftkv_operator.observe.orphans import Orphan
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.state import Observed
@@ -119,7 +120,12 @@ async def observe(
         fresh_ids=tuple(secrets.randbits(64) or 1 for _ in range(FRESH_IDS)),
     )
     lost = {number: _with_lost_buffer(pod) for number, pod in pods.items() if observed.lost_memory_buffer(number)}
-    return replace(observed, pods=pods | lost) if lost else observed
+    edited = {  # the limit of such a pod may not come from the spec
+        number: replace(pods[number], exit_message=pods[number].exit_message.removesuffix(RAISE_MEMORY))
+        for number, workload in observed.sets.items()
+        if workload.edited_by and number in pods
+    }
+    return with_disk_health(replace(observed, pods=pods | edited | lost), status)
 
 
 def _with_lost_buffer(pod: PodView) -> PodView:

@@ -14,17 +14,19 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.auth import AuthProgress
 from raftkv_operator.api.cluster_defaults import Defaults
+from raftkv_operator.api.crd_status import MemberDiskProblemStatus
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.log_buffer import LogBuffer, split_suffix
 from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.template import Template
-from raftkv_operator.api.types import ClusterIdentity, Object
+from raftkv_operator.api.types import ClusterIdentity, MemberIdentity, Object
 from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.certificates.plan import Certificates
 from raftkv_operator.observe.admin_types import Configuration, Integrity, NodeView
 from raftkv_operator.observe.buffer_claims import BufferClaimView
 from raftkv_operator.observe.deletion_protection import Protection
 from raftkv_operator.observe.disks import SurvivingDisks
+from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.node_requests import NodeRequestView
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
@@ -32,6 +34,8 @@ from raftkv_operator.observe.orphans import Orphan
 from raftkv_operator.observe.replication import Following
 from raftkv_operator.observe.secrets import SecretView
 
+DISK_FULL: Final = "Full"
+DISK_DAMAGED: Final = "Damaged"
 LOAD_BYTES_PER_SECOND: Final = 25 << 20
 """The rate at which a member on a slow volume receives a snapshot, indexes it and catches up from the log."""
 
@@ -65,6 +69,10 @@ class Observed:
     nodes: Mapping[int, NodeView] = field(default_factory=dict)
     integrity: Mapping[int, Integrity] = field(default_factory=dict)
     """The members' reports on their data. Unlike ``nodes``, this includes members that repair it before they start."""
+    restart_risks: Mapping[int, str] = field(default_factory=dict)
+    """Why each of these running members could not start again, by member number (J16)."""
+    disk_problems: Mapping[int, MemberDiskProblemStatus] = field(default_factory=dict)
+    """The disks that are known to be full or damaged, by member number (J17)."""
     rejecting_token: frozenset[int] = frozenset()
     """Numbers of running members that reject the operator's calls until they have read the Secret's current token."""
     configuration: Configuration | None = None
@@ -160,6 +168,39 @@ class Observed:
             for claim in self.claims.values()
             if claim.cluster_id == cluster_identity.cluster_id and cluster_identity.member(claim.number)
         ]
+
+    @property
+    def current_members(self) -> list[MemberIdentity]:
+        """The members that have an identity and are not known to be removed."""
+        removed = self.configuration.removed if self.configuration is not None else ()
+        entries = self.cluster_identity.members if self.cluster_identity is not None else ()
+        return [e for e in entries if e.bound and e.member_id not in removed and e.number not in self.removed_since]
+
+    @property
+    def deleted_claims(self) -> list[ClaimView]:
+        """The claims of current members that last only as long as their pods (J8). Empty if the cluster is deleted."""
+        claims = (self.claims.get(entry.number) for entry in self.current_members if self.deleting_since is None)
+        return [claim for claim in claims if claim is not None and claim.deleting and claim.annotated]
+
+    @property
+    def irreplaceable_pods(self) -> frozenset[int]:
+        """The numbers of the members that would not survive the end of their pods (J8, J16)."""
+        return frozenset(self.restart_risks).union(claim.number for claim in self.deleted_claims)
+
+    def is_out_of_space(self, number: int) -> bool:
+        """Returns whether a member has paused or exited for lack of space. A full volume alone does not stop it."""
+        node, pod = self.nodes.get(number), self.pods.get(number)
+        if node is not None:
+            return node.paused_for_space
+        return pod is not None and ExitReport.parse(pod.preparation_error or pod.exit_message).data_volume_full
+
+    def may_return(self, number: int) -> bool:
+        """Returns whether a member does not respond, and its disk is not known to be the cause."""
+        return not (number in self.integrity or self.is_out_of_space(number) or self.permanent_loss(number))
+
+    def disks_that_are(self, reason: str) -> list[int]:
+        """Returns the numbers of the members whose disks are ``DISK_FULL`` or ``DISK_DAMAGED``."""
+        return [number for number, problem in self.disk_problems.items() if problem.get("reason") == reason]
 
     @property
     def token_rejected(self) -> bool:

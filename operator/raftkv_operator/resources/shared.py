@@ -106,8 +106,8 @@ def managed_service_fields(service: Object) -> list[str]:
 def in_place(actual: Object | None, desired: Shared) -> bool:
     """Returns whether an object exists and matches its desired state.
 
-    The Secret only needs to contain a token, because the token is generated once. The PodDisruptionBudget may allow
-    either 0 or 1 evictions, because that number is decided separately.
+    The Secret only needs to contain a token, because the token is generated once. The PodDisruptionBudget may have
+    any limit that the operator uses, because the limit is decided separately.
     """
     if actual is None:
         return False
@@ -115,16 +115,22 @@ def in_place(actual: Object | None, desired: Shared) -> bool:
         return bool((actual.get("data") or {}).get(constants.TOKEN_KEY))
     spec = desired.body["spec"]
     if desired.resource is DISRUPTION_BUDGETS and (allowed := evictions(actual)) is not None:
-        spec = {**spec, "maxUnavailable": allowed.max_unavailable}
+        spec = {**spec, **allowed.limits}
     return common.covers(actual.get("spec"), spec) and not common.metadata_patch(actual, desired.body)
 
 
 def evictions(budget: Object | None) -> EvictionBudget | None:
-    """Returns the evictions that a budget allows, or None if it must be corrected to a ``maxUnavailable`` of 0 or 1."""
-    spec = (budget or {}).get("spec", {})
-    if spec.get("maxUnavailable") not in (0, 1):
+    """Returns the evictions that a budget allows, or None if it has a limit that the operator never uses."""
+    spec, meta = (budget or {}).get("spec", {}), (budget or {}).get("metadata", {})
+    minimum = spec["minAvailable"] if isinstance(spec.get("minAvailable"), int) else 0
+    if not minimum and spec.get("maxUnavailable") not in (0, 1):
         return None
-    return EvictionBudget(spec["maxUnavailable"], spec.get("unhealthyPodEvictionPolicy") == "AlwaysAllow")
+    return EvictionBudget(
+        spec.get("maxUnavailable", 1),
+        spec.get("unhealthyPodEvictionPolicy") == "AlwaysAllow",
+        minimum,
+        constants.ANNOTATION_BUDGET_DENIED in (meta.get("annotations") or {}),
+    )
 
 
 def read_token(secret: Object) -> str:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.remedy import Remedy, with_remedy
 from raftkv_operator.observe.state import Observed
 
 REASON_NO_SPACE: Final = "NoSpace"
@@ -16,25 +17,24 @@ REASON_LOG_BUFFER_FULL: Final = "LogBufferFull"
 _ALARMS: Final = {
     "CORRUPT": (
         REASON_CORRUPT,
-        "No pod is ready, so the client Service has no endpoints. "
-        "Members hold different data. Replace the member that differs (kubectl raftkv replace)",
+        "No pod is ready, so the client Service has no endpoints. Members hold different data",
+        Remedy("ReplaceMembers", "Replace the member that differs (kubectl raftkv replace)"),
     ),
     "NOSPACE": (
         REASON_NO_SPACE,
-        "The database has reached its quota. Delete keys and run etcdctl compact, or raise "
-        "spec.options.quotaBackendBytes",
+        "The database has reached spec.options.quotaBackendBytes",
+        Remedy(
+            "Compact", "Delete unneeded keys and run etcdctl compact", data_loss="Those keys and the history are lost"
+        ),
     ),
-    "ADR_DRAIN_NO_SPACE": (
-        REASON_VOLUME_FULL,
-        "The volume has no space for the log. Raise spec.storage.size, or free space on a shared file system",
-    ),
+    "ADR_DRAIN_NO_SPACE": (REASON_VOLUME_FULL, "The volume has no space for the log", None),
     "ADR_RING_FULL": (
         REASON_LOG_BUFFER_FULL,
-        "The log buffer is full because the disk is too slow or fails. Check the disk, reduce the write rate, or use "
-        "faster storage",
+        "The log buffer is full because the disk is too slow or fails",
+        Remedy("ReduceWrites", "Reduce the write rate until the disk keeps up"),
     ),
 }
-"""Condition reason and remedy of each alarm, the more serious first."""
+"""Condition reason, cause and remedy of each alarm, the more serious first. ``incidents`` handles full volumes."""
 _LOG_ALARM_PREFIX: Final = "ADR_"
 """A log alarm affects one member. It blocks writes only if that member leads or is needed for the quorum."""
 _FENCE_IDS: Final = (constants.FENCE_ID - 1, constants.FENCE_ID)
@@ -46,7 +46,13 @@ class Alarm:
     """An active alarm, as the status reports it."""
 
     reason: str
-    message: str
+    cause: str
+    remedy: Remedy | None
+
+    @property
+    def message(self) -> str:
+        """The cause with its remedy."""
+        return with_remedy(self.cause, self.remedy)
 
     @property
     def needs_action(self) -> bool:
@@ -67,12 +73,18 @@ def active_alarm(observed: Observed) -> Alarm | None:
         if node.cluster_id == cluster_identity.cluster_id
         for item in node.alarms
     }
-    for alarm, (reason, remedy) in _ALARMS.items():
+    for alarm, row in _ALARMS.items():
+        reason, cause, remedy = row
         ids = {member_id for name, member_id in raised if name == alarm and member_id not in _FENCE_IDS}
         if ids:
             affected = ", ".join(sorted(names.get(item, f"unknown member {item:x}") for item in ids))
             # Only a member's alarm clears automatically, when its cause is gone or the member is replaced.
-            disarm = "" if ids <= members.keys() else ". Then run etcdctl alarm disarm"
+            if remedy is not None and not ids <= members.keys():
+                remedy = replace(remedy, instruction=f"{remedy.instruction}. Then run etcdctl alarm disarm")
+            if alarm == "NOSPACE" and any(node.volume_full for node in observed.nodes.values()):
+                reason, cause, remedy = REASON_VOLUME_FULL, "The volumes have no space for more data", None
+            if alarm == "NOSPACE" and observed.restart_risks:
+                remedy = None  # compacting a damaged database can stop a member
             effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
-            return Alarm(reason, f"{effect}: alarm {alarm} is active for {affected}. {remedy}{disarm}")
+            return Alarm(reason, f"{effect}: alarm {alarm} is active for {affected}. {cause}", remedy)
     return None

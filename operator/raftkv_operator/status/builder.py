@@ -9,7 +9,7 @@ cluster causes no status writes. A replica cluster is the exception, because it 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -21,10 +21,10 @@ from raftkv_operator.api.crd_status import (
     MemberStatus,
 )
 from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
+from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import ClusterSpec, Object, hex_id
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.observe.admin_types import Configuration, NodePhase, Role
-from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import defragmentation, replication, tls, upgrade
@@ -32,13 +32,16 @@ from raftkv_operator.status.alarms import REASON_CORRUPT, active_alarm
 from raftkv_operator.status.condition import Condition, Truth, find_condition
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import RECONCILE_ERROR
+from raftkv_operator.status.incidents import Incident, diagnose, quorum_needs
 from raftkv_operator.status.member_problems import STARTUP_FAILURES, MemberProblem, member_problem
-from raftkv_operator.status.notices import notices, with_notices
+from raftkv_operator.status.message import describe_state, full_message
+from raftkv_operator.status.next_step import next_step
+from raftkv_operator.status.notices import notices
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
-from raftkv_operator.status.quorum_loss import advice, recovery_report
+from raftkv_operator.status.quorum_loss import find_outage
 from raftkv_operator.status.quotas import quota_conditions
-from raftkv_operator.status.remarks import ignored_restore, remarks
+from raftkv_operator.status.remarks import ignored_restore
 from raftkv_operator.status.report import Report
 from raftkv_operator.status.spread import voters_spread
 from raftkv_operator.status.summary import DecisionSummary
@@ -59,16 +62,28 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     # A CORRUPT alarm makes every pod unready, so waits for readiness last until the alarm is cleared.
     awaits_readiness = summary.kind in ("Starting", "Restart") and len(observed.nodes) == len(members)
     if alarm is not None and (summary.rest or (alarm.reason == REASON_CORRUPT and awaits_readiness)):
-        summary = replace(summary, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
-    recovery = recovery_report(spec, observed, members, old) if not hibernated else None
-    text = _status_message(spec, observed, summary, quorum, members, upgrade.progress(updated))
-    if alarm is not None and alarm.message not in text:
-        text = f"{alarm.message}. {text}"
+        summary = replace(
+            summary, kind=alarm.reason, text=alarm.cause, remedy=alarm.remedy, stalled=alarm.needs_action, rest=False
+        )
+    incidents = diagnose(spec, observed)
+    outage = find_outage(spec, observed, members, old) if not hibernated else None
+    step = next_step(spec, observed, summary, incidents, outage)
+    if step.stall_reason:
+        summary = DecisionSummary(step.stall_reason, step.cause, stalled=True, errors=summary.errors)
+    elif incidents and summary.rest:
+        summary = DecisionSummary("Recovery", step.cause, errors=summary.errors)
+    summary = replace(summary, remedy=step.remedy or (alarm.remedy if alarm is not None else None))
+    cause = describe_state(spec, observed, summary, quorum, members, upgrade.progress(updated))
+    if alarm is not None and alarm.cause != summary.text:
+        cause = f"{alarm.cause}. {cause}"
+    if step.cause not in ("", summary.text):
+        cause = f"{cause.removesuffix('.')}. {sentence(step.cause)}"
+    text = with_remedy(cause, summary.remedy)
     secrets = secret_list(spec, observed, old)
     current_notices = notices(spec, observed, secrets)
     current_phase = phase(spec, observed, summary, quorum, old)
     conditions = [
-        *_conditions(spec, observed, summary, quorum, text, _degraded(observed, members, current_phase)),
+        *_conditions(spec, observed, summary, quorum, text, _degraded(observed, members, current_phase, incidents)),
         voters_spread(observed, old),
         updated,
         upgrade.final(spec, observed, old),
@@ -79,8 +94,8 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
     status: ClusterStatus = {
         "observedGeneration": observed.generation,
         "phase": current_phase,
-        # The recovery command comes last, so that it can be copied.
-        "message": ". ".join(filter(None, (with_notices(text, current_notices), advice(spec, observed, recovery)))),
+        "message": full_message(cause, summary.remedy, current_notices),
+        "remedy": summary.remedy.to_status() if summary.remedy is not None else None,
         "secrets": secrets,
         "replicas": len(members),
         "readyReplicas": ready_count,
@@ -107,7 +122,7 @@ def build_report(spec: ClusterSpec | None, observed: Observed, summary: Decision
         status["version"] = ", ".join(versions)
     status["follow"] = replication.report(spec, observed, old)
     status["tls"] = tls.report(spec, observed)
-    status["recovery"] = recovery
+    status["recovery"] = outage.report if outage is not None else None
     status["currentOperation"] = _operation(observed, summary, old)
     has_remarks = summary.rest and not (summary.errors or hibernated) and observed.deleting_since is None
     restore_ignored = has_remarks and bool(ignored_restore(spec, observed))
@@ -121,7 +136,11 @@ def unobserved_status(observed: Observed, error: str, old: ClusterStatus) -> Clu
     """
     text = sentence(error)
     ready = _with_transition_time(Condition("Ready", "False", RECONCILE_ERROR, text), observed, old)
-    return {"message": text, "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")]}
+    return {
+        "message": text,
+        "remedy": None,
+        "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")],
+    }
 
 
 def changes(status: Mapping[str, object], old: Mapping[str, object]) -> Object:
@@ -148,6 +167,8 @@ def quorum_state(observed: Observed, old: ClusterStatus) -> str:
     conf = observed.configuration
     if conf is not None and conf.voters:
         spare = observed.quorum_margin
+        if spare > 0 and quorum_needs(observed, observed.irreplaceable_pods):
+            return "Critical"
         return "Lost" if spare < 0 else "Critical" if spare == 0 else "Safe"
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or observed.token_rejected:
         return "Unknown"
@@ -203,6 +224,10 @@ def member_list(observed: Observed, old: ClusterStatus, hibernated: bool) -> lis
         integrity = observed.integrity.get(entry.number)
         if repairs := integrity.repairs if integrity is not None else before.get(name, {}).get("repairs"):
             state["repairs"] = repairs
+        if entry.number in observed.restart_risks:
+            state["cannotRestart"] = observed.restart_risks[entry.number]
+        if entry.number in observed.disk_problems:
+            state["diskProblem"] = observed.disk_problems[entry.number]
         found.append(state)
     return found
 
@@ -222,48 +247,6 @@ def _role_without_leader(before: MemberStatus) -> str:
     return "Voter" if role == "Leader" else role
 
 
-def _status_message(
-    spec: ClusterSpec | None,
-    observed: Observed,
-    summary: DecisionSummary,
-    quorum: str,
-    members: list[MemberStatus],
-    progress: str,
-) -> str:
-    errors = "; ".join(sentence(error) for error in summary.errors)
-    if summary.stalled:
-        return f"{sentence(summary.text)}; {errors}" if errors else sentence(summary.text)
-    if errors or not summary.rest:
-        detail = errors or _with_member_cause(summary, members)
-        return f"{progress}; {detail}" if progress and summary.kind != "Paused" else sentence(detail)
-    if observed.deleting_since is not None:
-        return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
-    if spec is not None and spec.hibernates:
-        return f"Hibernated: all members are stopped, and their disks are retained ({len(members)} in total)"
-    ready = "The only member is ready" if len(members) == 1 else f"All {len(members)} members are ready"
-    margin = {"Safe": "the quorum is safe", "Critical": "one more voter failure would lose the quorum"}.get(quorum, "")
-    if quorum == "Safe" and (host := critical_host(observed)):
-        margin = f"a failure of host {host} would lose the quorum"
-    parts = [ready, margin if len(members) > 1 else "", *remarks(spec, observed), ignored_restore(spec, observed)]
-    return "; ".join(part for part in parts if part)
-
-
-def _with_member_cause(summary: DecisionSummary, members: list[MemberStatus]) -> str:
-    """Returns the description of the current wait, followed by the message of a blocked member.
-
-    The message is that of the member being awaited. Otherwise it is that of the first blocked member, which is often
-    the underlying cause.
-    """
-    known = [m for m in members if m.get("message")]
-    if not known or any(m["message"] in summary.text for m in known):
-        return summary.text
-    awaited = next((m for m in known if m["name"] == summary.member), None)
-    if awaited is not None and summary.awaits_member:  # After an action, a colon would introduce its error.
-        return f"{summary.text}: {awaited['message']}"
-    blocked = awaited or known[0]
-    return f"{summary.text}; {blocked['name']}: {blocked['message']}"
-
-
 def _operation(observed: Observed, summary: DecisionSummary, old: ClusterStatus) -> CurrentOperationStatus | None:
     if summary.rest or summary.stalled or not summary.kind:
         return None
@@ -279,7 +262,7 @@ def _operation(observed: Observed, summary: DecisionSummary, old: ClusterStatus)
 def _conditions(
     spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, quorum: str, text: str, degraded: Condition
 ) -> Iterable[Condition]:
-    hibernated = spec is not None and spec.hibernates
+    hibernated = spec is not None and spec.hibernates and not observed.irreplaceable_pods
     yield (
         Condition("Ready", "True", "AsWished", text)
         if summary.rest and not summary.errors and observed.deleting_since is None
@@ -291,7 +274,7 @@ def _conditions(
         else Condition("Reconciling", "False", "Stalled" if summary.stalled else "AsWished", "")
     )
     yield (
-        Condition("Stalled", "True", summary.kind, sentence(summary.text))
+        Condition("Stalled", "True", summary.kind, with_remedy(sentence(summary.text), summary.remedy))
         if summary.stalled
         else Condition("Stalled", "False", "", "")
     )
@@ -329,7 +312,9 @@ def _available(observed: Observed, quorum: str) -> Condition:
     return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader responded to a linearizable read")
 
 
-def _degraded(observed: Observed, members: list[MemberStatus], current_phase: str) -> Condition:
+def _degraded(
+    observed: Observed, members: list[MemberStatus], current_phase: str, incidents: Sequence[Incident]
+) -> Condition:
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return Condition("Degraded", "False", "NotOpened", "")
     if replication.loading(observed):
@@ -338,6 +323,8 @@ def _degraded(observed: Observed, members: list[MemberStatus], current_phase: st
     alarm = active_alarm(observed)
     if alarm is not None:
         return Condition("Degraded", "True", alarm.reason, alarm.message)
+    if incidents:
+        return Condition("Degraded", "True", incidents[0].reason, sentence(incidents[0].cause))
     if unready:
         planned = all(is_planned(observed, current_phase, m) for m in members if not m["ready"])
         reason = REASON_PLANNED if planned else "MembersNotReady"
@@ -352,6 +339,8 @@ def _quorum_text(observed: Observed) -> str:
     text = f"{conf.live_voters} of {len(conf.voters)} voters are reachable, and a quorum requires {conf.quorum}"
     if len(conf.voters) == 1:
         text = "The only voter is reachable"
+    if fragile := observed.irreplaceable_pods & observed.lasting_voters:
+        text += f". Voters that would not survive a restart: {len(fragile)}"
     terminating = conf.live_voters - len(observed.lasting_voters)
     return f"{text}. Terminating voters: {terminating}" if terminating else text
 

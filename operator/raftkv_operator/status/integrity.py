@@ -65,6 +65,8 @@ def _damage(reports: Mapping[str, Integrity]) -> Iterator[tuple[str, str]]:
             blocked.setdefault(report.repair_error, []).append(name)
         elif report.damage:
             yield "DataDamaged", f"{name} is repairing damaged data: {report.damage}"
+        elif report.missing_files or report.cannot_restart:
+            yield "DataDamaged", f"{name} has damaged or missing files: {report.missing_files or report.cannot_restart}"
         elif report.repeated_damage:
             plan = "It is replaced once the other members are healthy and hold a verified copy"
             yield "RepeatedDamage", f"{name} had damaged data repeatedly. {plan}"

@@ -25,6 +25,7 @@ from raftkv_operator.status.credentials import (
     unmanaged_auth,
 )
 from raftkv_operator.status.ignored import ignored_requests
+from raftkv_operator.status.risky_settings import risky_settings
 
 SPEC_APPLIED: Final = "SpecApplied"
 LOG_BUFFER_ALIGNED: Final = "LogBufferAligned"
@@ -38,8 +39,9 @@ def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[SecretSt
         return []
     found = list(integrity.conditions(observed))
     ignored = list(ignored_requests(spec, observed))
-    if messages := [*observed.invalid_references, *(item.message for item in ignored)]:
-        reason = _NOT_APPLICABLE if all(item.expected for item in ignored) else "RequestIgnored"
+    risky = dict(risky_settings(spec, observed))
+    if messages := [*observed.invalid_references, *(item.message for item in ignored), *risky.values()]:
+        reason = next(iter(risky), _NOT_APPLICABLE) if all(item.expected for item in ignored) else "RequestIgnored"
         reason = "InvalidName" if observed.invalid_references else reason
         found.append(Condition.listing(SPEC_APPLIED, reason, messages))
     found += filter(None, (unenforced_auth(spec, observed), unmanaged_auth(spec, observed)))

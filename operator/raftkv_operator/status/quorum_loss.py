@@ -10,8 +10,9 @@ without a leader.
 
 from __future__ import annotations
 
-import json
+import shlex
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final
 
@@ -21,22 +22,34 @@ from raftkv_operator.api.crd_status import (
     RecoveryMemberStatus,
     RecoveryStatus,
 )
+from raftkv_operator.api.remedy import Remedy, patch_spec, with_remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.member_problems import member_problem
+from raftkv_operator.status.remedies import RESTORE_BACKUP, SALVAGE, start_members
 
 REPORT_AFTER: Final = timedelta(minutes=1)
-_DECLINED: Final = (
-    ". An earlier spec.recovery was declined and is still set. The following command removes it, and the recovery "
-    "command is shown after that"
-)
 
 
-def recovery_report(
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """A lost quorum, and the safest step toward a new one."""
+
+    report: RecoveryStatus
+    """``status.recovery``. It also gives the last resort while ``remedy`` is to bring members back."""
+    cause: str
+    remedy: Remedy | None
+    can_resume: bool = False
+    """Whether the quorum can still return without a loss of data."""
+    stall_reason: str = ""
+
+
+def find_outage(
     spec: ClusterSpec | None, observed: Observed, members: Sequence[MemberStatus], old: ClusterStatus
-) -> RecoveryStatus | None:
-    """Returns ``status.recovery``, or None while the cluster has a leader or may soon elect one.
+) -> Outage | None:
+    """Returns the outage, or None while the cluster has a leader or may soon elect one.
 
     ``members`` is the new ``status.members``, which contains the members' exit messages.
     """
@@ -66,28 +79,76 @@ def recovery_report(
     remaining = [_member(observed, entry, messages, before) for entry in cluster_identity.members if entry.bound]
     if not remaining:
         return None
-    known = [member_status for member_status in remaining if member_status["disk"] == "there"]
-    lost_hosts = {f"{observed.name}-{n}": host for n in observed.disk_hosts if (host := observed.lost_buffer_host(n))}
-    # The last reported position of a member includes the entries in its log buffer, which may now be out of reach.
-    preferred = [member_status for member_status in known if member_status["name"] not in lost_hosts] or known
-    damaged = {f"{observed.name}-{number}" for number, report in observed.integrity.items() if report.damage}
-    preferred = [member_status for member_status in preferred if member_status["name"] not in damaged] or preferred
-    best = max(
-        preferred,
-        key=lambda found: (found.get("lastTerm", 0), found.get("lastIndex", 0), found.get("revision", 0)),
-        default=None,
-    )
-    without_buffer = {f"{observed.name}-{n}" for n in observed.pods if observed.permanent_loss(n) == "log buffer lost"}
-    outlook = _outlook(observed, voters, responding)
+    best = _best_disk(observed, remaining)
+    cause, awaited = _outlook(observed, voters, responding)
+    last_resort = _last_resort(spec, observed, cluster_identity, best)
     report: RecoveryStatus = {
         "clusterID": hex_id(cluster_identity.cluster_id),
         "members": remaining,
-        "message": _message(outlook, remaining, best, without_buffer, lost_hosts, _excluded_hosts(spec, observed))
-        + (_DECLINED if best and cluster_identity.declined else ""),
+        "message": with_remedy(cause, last_resort and replace(last_resort, command=())),
     }
-    if best:
-        report |= {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
-    return report
+    if best is not None and last_resort is not None:
+        report |= {"member": best["name"], "command": shlex.join(last_resort.command)}
+    if awaited:
+        remedy = _resume(spec, observed, awaited)
+        return Outage(report, f"{cause}. status.recovery has the last resort" if remedy else cause, remedy, True)
+    if absent := _unexamined(observed, voters - responding) if best is None else ():
+        return Outage(report, cause, start_members(observed, absent), True)
+    return Outage(report, cause, last_resort, stall_reason="NoUsableDisk" if best is None and last_resort else "")
+
+
+def _best_disk(observed: Observed, remaining: Sequence[RecoveryMemberStatus]) -> RecoveryMemberStatus | None:
+    """Returns the most advanced member from whose disk a recovery can succeed (J17)."""
+    if any(pod.preparation_error for pod in observed.pods.values()):
+        return None  # a recovery is failing on the only disk of the new cluster
+    usable = [item for item in remaining if item["disk"] == "there" and _number(item) not in observed.disk_problems]
+    # The last reported position of a member includes the entries in its log buffer, which may now be out of reach.
+    return max(
+        [item for item in usable if not observed.lost_buffer_host(_number(item))] or usable,
+        key=lambda item: (item.get("lastTerm", 0), item.get("lastIndex", 0), item.get("revision", 0)),
+        default=None,
+    )
+
+
+def _number(member: RecoveryMemberStatus) -> int:
+    return int(member["name"].rpartition("-")[2])
+
+
+def _unexamined(observed: Observed, numbers: Collection[int]) -> list[int]:
+    """Returns the members among ``numbers`` that are down for a reason other than their disks."""
+    return [n for n in numbers if observed.may_return(n) and not _obstacle(observed, n)]
+
+
+def _resume(spec: ClusterSpec | None, observed: Observed, awaited: Collection[int]) -> Remedy | None:
+    """Returns the step that brings back the awaited members. None if they only wait for space or for a repair."""
+    if spec is not None and (excluded := _excluded_hosts(spec, observed)):
+        request = {"scheduling": {"leaveHosts": sorted(spec.leave_hosts.difference(excluded))}}
+        instruction = f"To let members return to their volumes, remove {', '.join(excluded)} from scheduling.leaveHosts"
+        return Remedy("ReturnToHosts", instruction, patch_spec(observed.namespace, observed.name, request))
+    absent = _unexamined(observed, awaited)
+    return start_members(observed, absent) if absent else None
+
+
+def _last_resort(
+    spec: ClusterSpec | None, observed: Observed, identity: ClusterIdentity, best: RecoveryMemberStatus | None
+) -> Remedy | None:
+    """Returns the step for a failure that is permanent. None if a recovery is already failing, with its own remedy."""
+    if best is None:
+        if any(pod.preparation_error for pod in observed.pods.values()):
+            return None
+        return SALVAGE if observed.disk_problems or observed.deleted_claims else RESTORE_BACKUP
+    command = _command(spec, observed, identity, best["name"])
+    if identity.declined:
+        return Remedy("CancelRecovery", "An earlier spec.recovery was declined. Remove it first", command)
+    revision = f", revision {best['revision']}" if "revision" in best else ""
+    position = f"log index {best['lastIndex']}{revision}" if "lastIndex" in best else "log index unknown"
+    loss = "Acknowledged writes that this member did not receive are then lost" if len(identity.members) > 1 else ""
+    if observed.permanent_loss(_number(best)):
+        loss = "Its log buffer was lost, so the newest acknowledged writes may be missing"
+    if host := observed.lost_buffer_host(_number(best)):
+        loss = f"Its log buffer is on host {host}, so the newest acknowledged writes may be lost"
+    instruction = f"If the failure is permanent, re-create the cluster from the data of {best['name']} ({position})"
+    return Remedy("Recover", instruction, command, loss)
 
 
 def _successor_is_starting(observed: Observed, cluster_identity: ClusterIdentity) -> bool:
@@ -140,35 +201,37 @@ def _may_be_starting(observed: Observed, number: int) -> bool:
     return age < max(REPORT_AFTER, timedelta(0) if number in observed.nodes else observed.load_allowance(number))
 
 
-def _outlook(observed: Observed, voters: set[int], responding: set[int]) -> str:
-    """Returns which of the missing voters can restore the quorum, and which cannot."""
+def _outlook(observed: Observed, voters: set[int], responding: set[int]) -> tuple[str, list[int]]:
+    """Describes the missing voters, and lists those that may return. The list is empty if they are too few."""
     needed = len(voters) // 2 + 1 - len(responding)
     if not voters or needed <= 0:
-        return "No leader responds"
+        return "No leader responds", []
     lost: list[str] = []
     awaited: list[str] = []
     for number in sorted(voters - responding):
-        loss, host = observed.permanent_loss(number), observed.lost_buffer_host(number)
+        loss, host = _obstacle(observed, number), observed.lost_buffer_host(number)
         state = f"log buffer on host {host}, which does not answer" if host else _disk_text(_disk(observed, number))
         (lost if loss else awaited).append(f"{observed.name}-{number} ({loss or state})")
     if len(awaited) < needed:
-        return f"The quorum is lost. The cluster cannot resume automatically without {', '.join(lost)}"
+        return f"The quorum is lost. The cluster cannot resume automatically without {', '.join(lost)}", []
     who = ", ".join(awaited) if len(awaited) == needed else f"{needed} of {', '.join(awaited)}"
     text = f"The quorum is lost. The cluster resumes automatically on the return of {who}"
-    return f"{text}. {', '.join(lost)} cannot return" if lost else text
+    numbers = [number for number in voters - responding if not _obstacle(observed, number)]
+    return f"{text}. {', '.join(lost)} cannot return" if lost else text, numbers
 
 
-def advice(spec: ClusterSpec | None, observed: Observed, recovery: RecoveryStatus | None) -> str:
-    """Returns the text of ``status.recovery`` with its command, for the status message.
-
-    The text is empty once a recovery is requested.
-    """
-    cluster_identity, requested = observed.cluster_identity, spec.recovery if spec is not None else None
-    if recovery is None or cluster_identity is None:
-        return ""
-    if requested is not None and requested.cluster_id == cluster_identity.cluster_id and not cluster_identity.declined:
-        return ""
-    return ": ".join(filter(None, (recovery["message"], recovery.get("command"))))
+def _obstacle(observed: Observed, number: int) -> str:
+    """Returns in a few words why a member cannot return without a quorum. Empty if it may."""
+    report, claim = observed.integrity.get(number), observed.claims.get(number)
+    if loss := observed.permanent_loss(number):
+        return loss
+    if ExitReport.parse(member_problem(observed, number).message).copied_disk:
+        return "disk copied from another cluster"
+    if claim is not None and claim.denied_size and observed.is_out_of_space(number):
+        return "disk full"
+    others = (entry.number for entry in observed.current_members)
+    all_asked = all(other in observed.integrity or observed.permanent_loss(other) for other in others)
+    return "data damaged" if report is not None and report.repair_error and all_asked else ""
 
 
 def _member(
@@ -203,7 +266,9 @@ def _excluded_hosts(spec: ClusterSpec | None, observed: Observed) -> list[str]:
     return sorted(host for host in listed if host in observed.hosts and observed.hosts[host].usable)
 
 
-def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: ClusterIdentity, member: str) -> str:
+def _command(
+    spec: ClusterSpec | None, observed: Observed, cluster_identity: ClusterIdentity, member: str
+) -> tuple[str, ...]:
     """Returns the ``kubectl patch`` command that requests a recovery from ``member``.
 
     A merge patch keeps the fields that it does not mention, so stale fields are removed explicitly. If an earlier
@@ -216,36 +281,7 @@ def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: Clu
         group["backTo"] = None
     if before is not None and before.switched_off and before.cluster_id != cluster_identity.cluster_id:
         group["switchedOff"] = None
-    text = json.dumps({"spec": {"recovery": None if cluster_identity.declined else group}}, separators=(",", ":"))
-    return f"kubectl patch rkv {observed.name} -n {observed.namespace} --type merge -p '{text}'"
-
-
-def _message(
-    problem: str,
-    members: Sequence[RecoveryMemberStatus],
-    best: RecoveryMemberStatus | None,
-    without_buffer: Collection[str],
-    lost_hosts: Mapping[str, str],
-    excluded_hosts: Sequence[str],
-) -> str:
-    """Returns the report's message. ``lost_hosts`` has the lost host of each member's buffer claim, by member name."""
-    if excluded_hosts:
-        problem += (
-            f". To let members return to their volumes, remove {', '.join(excluded_hosts)} from scheduling.leaveHosts"
-        )
-    if best is None:
-        return f"{problem}. If none of the disks can be recovered, restore from a backup"
-    revision = f", revision {best['revision']}" if "revision" in best else ""
-    position = f"log index {best['lastIndex']}{revision}" if "lastIndex" in best else "log index unknown"
-    risk = ". Acknowledged writes that this member did not receive are then lost" if len(members) > 1 else ""
-    if best["name"] in without_buffer:
-        risk = ". Its log buffer was lost, so the newest acknowledged writes may be missing"
-    if best["name"] in lost_hosts:
-        risk = f". Its log buffer is on host {lost_hosts[best['name']]}, so the newest acknowledged writes may be lost"
-    return (
-        f"{problem}. If the failure is permanent, re-create the cluster from the data of {best['name']} "
-        f"({position}){risk}"
-    )
+    return patch_spec(observed.namespace, observed.name, {"recovery": None if cluster_identity.declined else group})
 
 
 def _disk_text(state: str) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from raftkv_operator.api.remedy import Remedy
+
 
 @dataclass(frozen=True, slots=True)
 class DecisionSummary:
@@ -18,6 +20,7 @@ class DecisionSummary:
     """Messages about the steps that failed and are backing off, each with the error that it received."""
     awaits_member: bool = False
     """Whether the member's own message can follow ``text`` as the cause."""
+    remedy: Remedy | None = None
 
     @property
     def reconciling(self) -> bool:

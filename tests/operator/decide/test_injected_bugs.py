@@ -94,7 +94,7 @@ def test_m2_a_latch_replaced_after_the_cluster_was_opened(monkeypatch: pytest.Mo
         cluster_identity = replace(
             view.cluster_identity, cluster_id=view.cluster_identity.cluster_id ^ 1, phase="Latched"
         )
-        return WriteIdentity("Form", cluster_identity, "forming the cluster anew")
+        return WriteIdentity("IssueIdentity", cluster_identity, "forming the cluster anew")
 
     world = settled(3)
     _with_rule(monkeypatch, anew)

@@ -143,7 +143,7 @@ def test_an_alarm_is_reported_until_it_is_disarmed(alarm, reason, remedy):
     ("alarms", "reason", "remedy", "stalled"),
     [
         (("ADR_DRAIN_NO_SPACE", "ADR_RING_FULL"), "VolumeFull", "spec.storage.size", "True"),
-        (("ADR_RING_FULL",), "LogBufferFull", "faster storage", "False"),
+        (("ADR_RING_FULL",), "LogBufferFull", "Reduce the write rate", "False"),
     ],
 )
 def test_a_log_alarm_is_reported_while_it_lasts(alarms, reason, remedy, stalled):
@@ -217,12 +217,12 @@ def test_a_permission_error_in_the_log_buffer_names_the_host_and_its_directory()
     )
 
 
-def test_the_status_message_has_the_recovery_command_while_the_quorum_is_lost():
+def test_the_recovery_command_is_only_the_last_resort_while_members_may_return():
     world = settled(3)
     world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}
     _run(world, 70)
     command = world.status["recovery"]["command"]
-    assert world.status["message"].endswith(command)
+    assert world.status["remedy"]["action"] == "StartMembers" and command not in world.status["message"]
     assert status_text.show(build_document(world.cluster), Screen(), world.now).count("kubectl patch") == 1
 
     recovery = {"clusterID": world.status["clusterID"], "member": "demo-1"}

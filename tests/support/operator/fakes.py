@@ -225,7 +225,7 @@ class FakeKube:
     async def evict(self, namespace: str, name: str, uid: str) -> None:
         def run() -> None:
             current = self.world.get(PODS, name)
-            if any(one["spec"]["maxUnavailable"] == 0 for one in self.world.of(DISRUPTION_BUDGETS)):
+            if any(one["spec"].get("maxUnavailable") == 0 for one in self.world.of(DISRUPTION_BUDGETS)):
                 raise KubeError(429, "TooManyRequests", "Cannot evict pod: it would violate its disruption budget.")
             if current is not None and current["metadata"]["uid"] == uid:
                 self.world.check_deletion(PODS, current)
@@ -396,6 +396,7 @@ class FakeMembers:
             oldest_release=FIRST_OF_LEVEL[raft.feature_level] if level else "",
             defragmentation=disk.defragmentation,
             integrity=integrity,
+            volume_full=disk.volume_full,
             log_buffer_risk=disk.log_buffer_risk,
         )
 

@@ -61,6 +61,7 @@ class Disk:
     log_buffer_risk: str = ""
     integrity: Integrity = field(default_factory=Integrity)
     diverged: bool = False
+    volume_full: bool = False
 
 
 class Machines:

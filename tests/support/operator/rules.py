@@ -277,6 +277,11 @@ class Rules:
         if bound and "deletionTimestamp" in claim["metadata"] and not removed:
             raise ViolationError(f"J8: {NAME}-{number} is stopped, and its disk goes with its pod")
         raft = world.clusters[disk.identity.cluster_id]
+        known = any(m["number"] == number and "cannotRestart" in m for m in world.status.get("members", ()))
+        approval = world.cluster["metadata"].get("annotations", {}).get(constants.ANNOTATION_RESTART, "")
+        requested = "recovery" in world.cluster["spec"] or approval.startswith(f"{NAME}-{number}-")
+        if known and number in world.running() and not (removed or requested):
+            raise ViolationError(f"J16: {NAME}-{number} is stopped, and could not start again")
         crashed = world.refusals.get(claim["metadata"]["uid"], (0, ""))[0] == KILLED
         reported = any("terminated" in one["state"] for one in pod["status"].get("containerStatuses", ()))
         if crashed and reported and disk.dirty_on == f"memory {pod['metadata']['uid']}" and raft.settings.opened:

@@ -59,7 +59,9 @@ class StatusClaims:
             if "mount it" in member.get("message", "") and self._lost_memory(member["number"]):
                 yield "a buffer in memory can be mounted"
         for number, disk in world.running().items():
-            if disk.identity and bool(disk.integrity.damage) != (f"{NAME}-{number} is repairing" in status["message"]):
+            if disk.identity and bool(disk.integrity.damage) != (
+                f"{NAME}-{number} is repairing" in str(status["conditions"])
+            ):
                 yield f"the data of member {number} is {'intact' if disk.integrity.damage else 'damaged'}"
         request = world.spec.recovery
         succeeded = request and f"{request.cluster_id:016x}" == status.get("identity", {}).get("givenUp")

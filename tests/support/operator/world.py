@@ -166,10 +166,10 @@ class World(Machines):
             self.touch(pod)
 
     def may_evict(self, pod: Object) -> bool:
-        """Returns whether the eviction API admits a pod. Like Kubernetes, it ignores members that have no pod."""
+        """Returns whether the eviction API admits a pod. ``maxUnavailable`` ignores members that have no pod."""
         (budget,) = (found["spec"] for found in self.of(DISRUPTION_BUDGETS))
         healthy = sum(map(_is_healthy, self.of(PODS)))
-        required = len(self.of(PODS)) - budget["maxUnavailable"]
+        required = budget.get("minAvailable") or len(self.of(PODS)) - budget["maxUnavailable"]
         if _is_healthy(pod):
             return healthy > required
         pending = not pod["status"].get("containerStatuses")

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Wait
 from raftkv_operator.decide.member_view import MemberView
@@ -81,47 +82,35 @@ def blocked_moves(view: ClusterView) -> Iterator[Wait]:
     for member in view.unmarked:
         if member.number in view.replaced:
             continue
-        text = _blocked_by_host(view, member) if member.node is None else _blocked_leave_request(view, member)
-        if text:
-            yield Wait("Move", text, member.name, awaits_member=member.node is None)
+        if member.node is None:
+            yield from _blocked_by_host(view, member)
+        elif text := _blocked_leave_request(view, member):
+            yield Wait("Move", text, member.name, awaits_member=False)
 
 
-def _blocked_by_host(view: ClusterView, member: MemberView) -> str:
+def _blocked_by_host(view: ClusterView, member: MemberView) -> Iterator[Wait]:
     observed, name = view.observed, member.name
     local = observed.disk_hosts.get(member.number, "")
     buffer_host = local or (member.set.host if member.set is not None else "")
     host_view = observed.hosts.get(buffer_host)
     why = host_view.closed(view.spec) if host_view is not None and host_view.usable else ""
     if host_view is None or not why:
-        return ""
+        return
     waits = f"waiting for host {buffer_host}, which {why}"
-    return_hint = (
-        f"To let the member return, run kubectl uncordon {buffer_host}"
-        if host_view.cordoned
-        else "The member returns when the host accepts its pod again"
-    )
-    # Suggest a replacement only if there is a leader. Without one it is impossible, and the quorum may need this disk.
-    replace_hint = ""
+    remedy = Remedy("ReturnToHosts", f"Make host {buffer_host} accept the member's pod again")
+    if host_view.cordoned:
+        remedy = Remedy("ReturnToHosts", "Let the member return", ("kubectl", "uncordon", buffer_host))
     if misses_buffer(member, buffer_host):
-        if view.configuration is not None:
-            claim = view.names.claim(member.number)
-            replace_hint = (
-                f". If that log buffer is lost, run kubectl delete pvc {claim} --namespace {observed.namespace} to "
-                "destroy its disk and replace the member"
-            )
-        return (
-            f"{waits}: the log buffer of {name} on that host holds entries that are not on its disk. "
-            f"{return_hint}{replace_hint}"
-        )
-    if local:
-        if view.configuration is not None:
-            replace_hint = f". To replace the member instead, add {buffer_host} to scheduling.leaveHosts"
-        return f"{waits}: the disk of {name} is on that host. {return_hint}{replace_hint}"
-    if recovery_preparation(view, member) is not None:
-        return (
-            f"{waits}: the log buffer of {name} on that host may hold entries that are not on its disk. {return_hint}"
-        )
-    return "" if observed.destinations.get(member.number) else f"{waits}, or for another host that can run {name}"
+        need = f"the log buffer of {name} on that host holds entries that are not on its disk"
+    elif local:
+        need = f"the disk of {name} is on that host"
+    elif recovery_preparation(view, member) is not None:
+        need = f"the log buffer of {name} on that host may hold entries that are not on its disk"
+    else:
+        if not observed.destinations.get(member.number):
+            yield Wait("Move", f"{waits}, or for another host that can run {name}", name)
+        return
+    yield Wait("Move", f"{waits}: {need}", name, awaits_member=False, remedy=remedy)
 
 
 def _blocked_leave_request(view: ClusterView, member: MemberView) -> str:

@@ -1,4 +1,4 @@
-"""The safety check before any member is stopped (J7, J8), and the choice of members to stop to free a host (J5).
+"""The safety check before any member is stopped (J7, J8, J16), and the choice of members that free a host (J5).
 
 The check applies to every kind of stop (restart, halt, replacement or hibernation), regardless of earlier decisions. A
 stop must not remove a vote that the quorum needs, and must not cause a disk to be deleted with its pod.
@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD, disk_being_deleted
@@ -36,11 +37,13 @@ def stop_objection(view: ClusterView, member: MemberView, *, pause: bool = False
     """
     if disk_being_deleted(member):
         return "its claim is being deleted, so stopping its pod would delete its disk"
+    if member.number in view.observed.restart_risks:
+        return "it could not start again"
     if holds_volatile_entries(view, member):
         may_recover = not restart_is_overdue(view, member)
-        why = "its container may still restart" if may_recover else _quorum_objection(view, member)
+        why = "its container may still restart" if may_recover else quorum_objection(view, member)
         return why and f"it crashed, and deleting its pod would delete its log buffer in memory, but {why}"
-    return "" if pause else _quorum_objection(view, member)
+    return "" if pause else quorum_objection(view, member)
 
 
 def restart_is_overdue(view: ClusterView, member: MemberView) -> bool:
@@ -85,21 +88,18 @@ def holds_volatile_entries(view: ClusterView, member: MemberView) -> bool:
     return view.cluster_identity.phase == "Opened" and pod.exit_code not in _WITHOUT_UNDRAINED_ENTRIES
 
 
-def crashed_pod_remedy(view: ClusterView, pod: PodView) -> str:
-    """Returns the remedies for the pod of a member that ``holds_volatile_entries``, with the safe remedy first."""
-    target = f"{pod.name} --namespace {view.observed.namespace}"
-    safe = (
-        f"raise the pod's memory limit in place (kubectl edit pod {target} --subresource resize)"
-        if pod.oom_killed
-        else f"fix the cause of the crash (kubectl logs {target} --previous)"
-    )
-    return (
-        f"To keep the buffer, {safe}. Deleting the pod destroys the buffer and can lose acknowledged writes. "
-        f"To accept that, run: kubectl delete pod {target}"
-    )
+def crashed_pod_remedy(view: ClusterView, pod: PodView) -> Remedy:
+    """Returns the remedy that keeps the log buffer of a member that ``holds_volatile_entries``."""
+    target = (pod.name, "--namespace", view.observed.namespace)
+    keep = "To keep the buffer (docs/troubleshoot.md has the last resort)"
+    if pod.oom_killed:
+        command = ("kubectl", "edit", "pod", *target, "--subresource", "resize")
+        return Remedy("FixCrash", f"{keep}, raise the pod's memory limit in place", command)
+    return Remedy("FixCrash", f"{keep}, fix the cause of the crash", ("kubectl", "logs", *target, "--previous"))
 
 
-def _quorum_objection(view: ClusterView, member: MemberView) -> str:
+def quorum_objection(view: ClusterView, member: MemberView) -> str:
+    """Returns why the quorum may need a member, as a clause. Empty if it does not (J7)."""
     if not view.may_vote(member):
         return ""
     conf = view.configuration

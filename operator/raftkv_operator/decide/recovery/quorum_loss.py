@@ -39,6 +39,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.recovery import Recovery
+from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import NoteRecovery, UpdateStatefulSet
@@ -203,7 +204,11 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
         return
     impossible = _unusable_source(view, request)
     if impossible:
-        yield Stall("RecoveryImpossible", f"the recovery has not started, and the cluster is unchanged: {impossible}")
+        command = patch_spec(view.observed.namespace, view.observed.name, {"recovery": None})
+        remedy = Remedy("CancelRecovery", "Withdraw the request", command) if has_served and _chosen(view) else None
+        yield Stall(
+            "RecoveryImpossible", f"the recovery has not started, and the cluster is unchanged: {impossible}", remedy
+        )
         return
     if not has_served:
         return
@@ -219,9 +224,9 @@ def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
     if chosen is not None and chosen.pod is not None and holds_volatile_entries(view, chosen):
         text = (
             f"waiting for {chosen.name} to restart, because its log buffer in memory may hold entries that are not on "
-            f"its disk. {crashed_pod_remedy(view, chosen.pod)}"
+            "its disk"
         )
-        yield Wait("Recovery", text, chosen.name)
+        yield Wait("Recovery", text, chosen.name, remedy=crashed_pod_remedy(view, chosen.pod))
 
 
 def _unusable_source(view: ClusterView, request: Recovery) -> str:
@@ -241,6 +246,8 @@ def _unusable_source(view: ClusterView, request: Recovery) -> str:
         return f"spec.recovery names {request.member}, which has no disk. Members that have a disk: {names or 'none'}"
     if claim.deleting:
         return f"the claim of {request.member} is being deleted, so stopping its pod would delete its disk"
+    if problem := view.observed.disk_problems.get(claim.number):
+        return f"the disk of {request.member} is {problem['reason'].lower()}, so no cluster could start from it"
     return ""
 
 
@@ -370,7 +377,7 @@ def recovery_preparation(view: ClusterView, member: MemberView) -> Preparation |
     quota = (f"--quota-backend-bytes={spec.quota_bytes}",) if spec.quota_bytes else ()
     return Preparation(
         title=f"the data of cluster {hex_id(cluster_identity.abandoned)}",
-        remedy="If the error cannot be fixed, name another member in spec.recovery",
+        remedy="If the error cannot be fixed, name another member in spec.recovery, or see docs/salvage.md",
         arguments=(
             "node",
             "--operated",

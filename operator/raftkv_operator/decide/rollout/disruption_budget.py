@@ -1,10 +1,12 @@
 """Rules for the PodDisruptionBudget, which limits how many members a node drain may evict at a time.
 
-Kubernetes compares the pods that a budget selects with the replica counts of those pods' StatefulSets. Each member has
-its own StatefulSet, so a member without a pod appears in neither number, and ``maxUnavailable: 1`` would let a drain
-evict a second voter. The operator therefore sets the budget to 0 before it stops a voter, and back to 1 when the voter
-has a pod again. The budget is also 0 while a voter's claim is being deleted, because evicting the pod would delete the
-disk.
+For ``maxUnavailable``, Kubernetes compares the selected pods with the replica counts of those pods' StatefulSets. Each
+member has its own StatefulSet, so a member without a pod appears in neither number, and a drain could evict a second
+voter. The budget therefore has an integer ``minAvailable`` of all members but one, which holds without the operator. It
+is raised before a pod is added, and lowered after a pod has gone (M19).
+
+The operator blocks all evictions with ``maxUnavailable: 0`` from before it stops a voter until the voter has a pod
+again. It also does so while a member would not survive the end of its pod (J8, J16).
 
 A single voter has the only complete copy of the data, and a drained node is often deleted next. Its budget therefore
 depends on whether the data can follow the pod to another node.
@@ -13,11 +15,12 @@ depends on whether the data can follow the pod to another node.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.pods import EvictionBudget
-from raftkv_operator.decide.actions.objects import AllowEvictions, UpdateStatefulSet
+from raftkv_operator.decide.actions.objects import AllowEvictions, CreateStatefulSet, UpdateStatefulSet
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult
 from raftkv_operator.decide.member_view import MemberView
@@ -30,7 +33,9 @@ POD_RECREATION_TIME: Final = timedelta(seconds=10)
 
 
 def voter_stopped(view: ClusterView) -> bool:
-    """Returns whether a possible voter is stopped, or would lose its disk if its pod terminated (J8)."""
+    """Returns whether a possible voter is stopped, or a member would not survive an eviction (J8, J16)."""
+    if view.observed.restart_risks:
+        return True
     return any(_may_be_in_quorum(view, m) and (_stopped(view, m) or disk_being_deleted(m)) for m in view.present)
 
 
@@ -42,6 +47,8 @@ def hold(view: ClusterView) -> Action | None:
     stricter = EvictionBudget(
         min(current.max_unavailable, desired.max_unavailable), current.unready_pods and desired.unready_pods
     )
+    if stricter.max_unavailable:
+        stricter = replace(stricter, min_available=max(current.min_available, desired.min_available))
     return AllowEvictions(stricter) if stricter != current else None
 
 
@@ -60,6 +67,20 @@ def guards_single_voter(view: ClusterView) -> bool:
 
 
 def _desired(view: ClusterView) -> EvictionBudget:
+    budget, current = _allowance(view), view.observed.evictions
+    denied = current is not None and current.min_available_denied
+    if budget == BLOCKED or denied or view.cluster_identity.phase != "Opened":
+        return budget
+    return replace(budget, min_available=max(0, len(_expected_pods(view)) - 1))
+
+
+def _expected_pods(view: ClusterView) -> set[int]:
+    """Returns the numbers of the members that have a pod or are about to get one."""
+    started = {number for number, workload in view.observed.sets.items() if workload.replicas and not workload.deleting}
+    return {*view.observed.pods, *started, *(member.number for member in view.unmarked if member.set is None)}
+
+
+def _allowance(view: ClusterView) -> EvictionBudget:
     if voter_stopped(view):
         return BLOCKED
     voters = [member for member in view.present if _may_be_in_quorum(view, member)]
@@ -88,7 +109,20 @@ def _is_portable(view: ClusterView, volume_name: str) -> bool:
 
 
 def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[RuleResult]:
-    """Yields ``result``. If it stops a voter, first yields an action that blocks evictions."""
+    """Yields ``result``. If it stops a voter, first yields an action that blocks evictions.
+
+    A result that adds a pod is withheld until ``minAvailable`` counts that pod.
+    """
+    current = view.observed.evictions
+    if isinstance(result, CreateStatefulSet | UpdateStatefulSet) and current is not None and current.min_available:
+        workload = view.observed.sets.get(result.number)
+        adds_pod = isinstance(result, CreateStatefulSet) or (
+            workload is not None and result.replicas > workload.replicas
+        )
+        needed = len(_expected_pods(view) | {result.number}) - 1
+        if adds_pod and needed > current.min_available and result.task not in view.observed.deferred_actions:
+            yield AllowEvictions(replace(current, min_available=needed))
+            return
     if isinstance(result, UpdateStatefulSet) and not result.replicas and view.observed.evictions not in (None, BLOCKED):
         member = next((m for m in view.present if m.number == result.number), None)
         if member is not None and member.set is not None and member.set.replicas and _may_be_in_quorum(view, member):

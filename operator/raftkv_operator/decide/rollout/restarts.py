@@ -7,18 +7,21 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.api.template import Template
 from raftkv_operator.decide.actions.admin import MoveLeader
 from raftkv_operator.decide.actions.objects import RestartMember, TicketRequest
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
+from raftkv_operator.decide.membership.evidence import disk_being_deleted
 from raftkv_operator.decide.membership.node_requests import await_capacity, await_host_check
 from raftkv_operator.decide.membership.relocation import must_move
 from raftkv_operator.decide.membership.stop_safety import (
     crashed_pod_remedy,
     holds_volatile_entries,
     is_returning,
+    quorum_objection,
     stop_objection,
 )
 from raftkv_operator.decide.rollout.disruption_budget import BLOCKED, guards_single_voter
@@ -108,13 +111,30 @@ def _is_reconfigured(view: ClusterView, member: MemberView) -> bool:
     return pod is not None and (view.observed.template.outdates(pod.template) or member.changes_buffer)
 
 
-def postponed(view: ClusterView) -> Iterator[Wait]:
-    """Explains why a crashed member keeps its outdated pod (J13)."""
+def _held_for_damage(view: ClusterView) -> Iterator[Action | Wait]:
+    """Keeps the outdated pod of a member that could not start again (J16), unless a user approves the restart (J10)."""
+    observed = view.observed
+    for member in view.unmarked:
+        pod, workload = member.pod, member.set
+        if member.number not in observed.restart_risks or pod is None or not _is_reconfigured(view, member):
+            continue
+        approved = observed.restart_approval == f"{member.name}-{observed.template.pod_hash}"
+        prepared = workload is not None and workload.template == observed.template
+        if approved and prepared and not pod.deleting and not disk_being_deleted(member):
+            why = f"the annotation {constants.ANNOTATION_RESTART} approves it, although the member may not start again"
+            yield RestartMember(member.number, member.name, pod.uid, why, pauses=bool(quorum_objection(view, member)))
+        else:
+            yield Wait("Restart", f"{member.name} keeps its outdated pod", member.name, awaits_member=False)
+
+
+def postponed(view: ClusterView) -> Iterator[Action | Wait]:
+    """Explains why a crashed (J13) or damaged (J16) member keeps its outdated pod."""
+    yield from _held_for_damage(view)
     for member in view.unmarked:
         why = stop_objection(view, member) if holds_volatile_entries(view, member) else ""
         if why and member.pod is not None and _is_reconfigured(view, member):
-            text = f"{member.name} keeps its outdated pod: {why}. {crashed_pod_remedy(view, member.pod)}"
-            yield Wait("Restart", text, member.name, awaits_member=False)
+            text = f"{member.name} keeps its outdated pod: {why}"
+            yield Wait("Restart", text, member.name, awaits_member=False, remedy=crashed_pod_remedy(view, member.pod))
 
 
 def _cannot_pull(view: ClusterView, pod: PodView) -> bool:
@@ -243,10 +263,8 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
     )
     if not approval:
         return None
-    command = (
-        f"kubectl annotate --overwrite -n {view.observed.namespace} raftkvcluster/{view.observed.name} "
-        f"{constants.ANNOTATION_RESTART}={approval}"
-    )
+    target = ("-n", view.observed.namespace, f"raftkvcluster/{view.observed.name}")
+    command = ("kubectl", "annotate", "--overwrite", *target, f"{constants.ANNOTATION_RESTART}={approval}")
     risk = (
         "which makes the cluster briefly unavailable"
         if stop_objection(view, by_approval[approval])
@@ -254,9 +272,9 @@ def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | S
     )
     text = (
         f"{by_approval[approval].name} still has the old anti-affinity, which keeps {blocked.name} from being "
-        f"scheduled. To restart it now, {risk}, run: {command} (scheduler message: {blocked.pod.blocked_reason})"
+        f"scheduled (scheduler message: {blocked.pod.blocked_reason})"
     )
-    return Stall("RestartBlocked", text)
+    return Stall("RestartBlocked", text, Remedy("ApproveRestart", f"Restart it now, {risk}", command))
 
 
 def _is_blocked_by_anti_affinity(member: MemberView, desired: Template) -> bool:

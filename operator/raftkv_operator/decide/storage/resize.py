@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from raftkv_operator.api.quantities import quantity
+from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.actions.objects import GrowDisk
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -69,7 +70,7 @@ def grow(view: ClusterView) -> Iterator[GrowDisk]:
             or member.number in view.needs_new_disk
         ):
             continue
-        if claim.needs_resize_to(desired):
+        if claim.needs_resize_to(desired) and claim.denied_size != desired:
             yield GrowDisk(member.number, member.name, claim.uid, claim.granted or claim.size, desired)
 
 
@@ -83,11 +84,9 @@ def shrinking(view: ClusterView) -> Stall | None:
     if not desired or not view.cluster_identity.defaults:
         return None
     name = view.names.member(min(claim.number for claim in _data_claims(view.observed) if claim.granted == size))
-    text = (
-        f"storage.size is {desired}, but the disk of {name} has {size}, and disks cannot shrink. "
-        f"Set storage.size to at least {size}"
-    )
-    return Stall("DisksOnlyGrow", text)
+    text = f"storage.size is {desired}, but the disk of {name} has {size}, and disks cannot shrink"
+    command = patch_spec(view.observed.namespace, view.observed.name, {"storage": {"size": size}})
+    return Stall("DisksOnlyGrow", text, Remedy("GrowVolumes", f"Set storage.size to at least {size}", command))
 
 
 def growing(view: ClusterView) -> Iterator[Wait]:

@@ -12,7 +12,7 @@ from raftkv_operator.clients.members import _integrity
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.kubectl.status_text import _operation
 from raftkv_operator.observe.admin_types import Integrity, NodePhase, NodeView
-from raftkv_operator.status.builder import _with_member_cause
+from raftkv_operator.status.message import _with_member_cause
 from raftkv_operator.status.summary import DecisionSummary
 
 from tests.support.fixed_seeds import choose_seed
@@ -42,7 +42,14 @@ def test_each_finding_has_a_condition_and_one_event() -> None:
         assert world.condition(condition)["reason"] == reason and "demo-2" in world.status["message"]
     world.running()[2].integrity, world.running()[3].diverged = Integrity(repairs=1), True
     run(world, 12)
-    assert _warnings(world) == ["DataDamaged", "RepairFailed", "ScrubOverdue", "DataRepaired", "MembersDiverged"]
+    assert _warnings(world) == [
+        "CannotRestart",
+        "DataDamaged",
+        "RepairFailed",
+        "ScrubOverdue",
+        "DataRepaired",
+        "MembersDiverged",
+    ]
     assert [c["type"] for c in world.status["conditions"] if c["type"].startswith("Data")] == ["DataConsistent"]
     world.end_pod(world.pod_of(2))
     world.settle()

@@ -73,10 +73,10 @@ def test_j7_without_a_leader_and_a_node_that_tells_who_votes_everybody_may() -> 
 def test_members_are_restarted_although_an_earlier_operator_has_left_no_eviction_allowed() -> None:
     world = settled(3)
     (budget,) = world.of(DISRUPTION_BUDGETS)
-    budget["spec"]["maxUnavailable"] = 0
+    budget["spec"] = {"maxUnavailable": 0, "selector": budget["spec"]["selector"]}
     world.touch(budget)
     world.apply({**sample(3), "consensus": {"heartbeatInterval": "200ms", "electionTimeout": "2s"}})
     world.settle()
     world.check_settled()
     (budget,) = world.of(DISRUPTION_BUDGETS)
-    assert budget["spec"]["maxUnavailable"] == 1
+    assert budget["spec"]["minAvailable"] == 2

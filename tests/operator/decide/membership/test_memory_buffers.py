@@ -146,7 +146,7 @@ def test_a_recovery_does_not_delete_the_buffer_of_the_crashed_member_that_it_nam
     edit(world, recovery={"clusterID": cluster_id, "member": f"{NAME}-3"})
     run(world, 10)
     assert pod_uids(world) == before
-    assert f"run: kubectl delete pod {NAME}-3-0" in world.status["message"]
+    assert f"kubectl logs {NAME}-3-0" in world.status["message"]
     if not restarts:
         world.end_pod(world.pod_of(3), clean=False)
     world.refusals.clear()

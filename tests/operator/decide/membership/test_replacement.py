@@ -21,6 +21,7 @@ from raftkv_operator.observe.interfaces import (
     Resource,
 )
 
+from tests.support.operator.advised_user import AdvisedUser
 from tests.support.operator.fakes import FakeKube
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import NAME, World, copy_of, raft_voters, sample, settled
@@ -378,7 +379,7 @@ def test_j8_no_drain_takes_a_pod_whose_claim_is_being_deleted() -> None:
     live(world, loop, timedelta(minutes=1))
     (budget,) = world.of(DISRUPTION_BUDGETS)
     assert budget["spec"]["maxUnavailable"] == 0
-    assert f"No host can run {NAME}-4" in world.status["message"]
+    assert f"Add a Kubernetes node with storage for {NAME}-4" in world.status["message"]
 
 
 def test_j8_a_member_is_not_put_to_sleep_while_its_claim_is_being_deleted() -> None:
@@ -389,6 +390,9 @@ def test_j8_a_member_is_not_put_to_sleep_while_its_claim_is_being_deleted() -> N
     for _ in range(20):
         world.step(loop)
     assert world.host_of(f"{NAME}-1")
+    assert world.status["remedy"]["action"] == "RetainVolumes"
+    AdvisedUser(world).run(world.status["remedy"]["command"])
+    world.step(world.operator())
     assert "Set spec.replicas above 0" in world.status["message"]
     world.scale(1)
     world.settle(loop)

@@ -128,7 +128,7 @@ def test_a_recovered_cluster_that_loses_its_only_host_is_reported() -> None:
     for _ in range(100):
         world.step(loop)
     assert world.status["recovery"]["clusterID"] == world.status["clusterID"] != hex_id(old)
-    assert world.status["recovery"]["message"].endswith("restore from a backup")
+    assert "restore from a backup" in world.status["recovery"]["message"]
 
 
 def test_no_member_is_shown_as_the_leader_without_a_quorum() -> None:
@@ -225,7 +225,7 @@ def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(n
     for _ in range(60):
         world.step(loop)
     assert world.status["clusterID"] != hex_id(old) and not world.host_of(f"{NAME}-3")
-    assert f"run kubectl uncordon {home}" in world.status["message"]
+    assert f"kubectl uncordon {home}" in world.status["message"]
     world.cordon(home, unschedulable=False)
     while not any(one != old for one in world.clusters):
         world.step(loop)
@@ -332,7 +332,7 @@ def test_m2_another_member_can_be_named_when_the_disk_of_the_first_cannot_be_rea
         world.step(loop)
     claim = world.get(CLAIMS, f"data-{NAME}-2")
     assert claim is not None
-    world.refusals[claim["metadata"]["uid"]] = (67, "its files are damaged")
+    world.refusals[claim["metadata"]["uid"]] = (70, "its files cannot be read")
     world.dead_hosts.remove(hosts[1])
     word(world, member=f"{NAME}-2", switchedOff=off(world))
     stuck(world, loop)

@@ -9,8 +9,9 @@ import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.decide.rollout import disruption_budget
 from raftkv_operator.loop import ClusterLoop
-from raftkv_operator.observe.interfaces import CLAIMS, DISRUPTION_BUDGETS, PODS
+from raftkv_operator.observe.interfaces import CLAIMS, DISRUPTION_BUDGETS, PODS, KubeError
 
+from tests.support.operator.incidents import running
 from tests.support.operator.world import NAME, World, quorum, settled
 
 
@@ -24,7 +25,7 @@ def allowed(world: World) -> int:
         if "deletionTimestamp" not in pod["metadata"]
         and any(c["type"] == "Ready" and c["status"] == "True" for c in pod["status"].get("conditions", ()))
     ]
-    found: int = len(healthy) - max(0, len(pods) - body["spec"]["maxUnavailable"])
+    found: int = len(healthy) - max(0, body["spec"].get("minAvailable") or len(pods) - body["spec"]["maxUnavailable"])
     return max(0, found)
 
 
@@ -69,7 +70,7 @@ def test_no_eviction_is_allowed_from_before_a_voter_is_stopped(stop: Callable[[W
     world.writes.clear()
     assert 0 in live(world, loop)
     writes = [write.split(" ")[1] for write in world.writes if write.startswith(("merge Pod", "replace StatefulSet"))]
-    assert writes[:2] == ["PodDisruptionBudget", "StatefulSet"]
+    assert writes[0] == "PodDisruptionBudget" and "StatefulSet" in writes
 
 
 def test_a_member_that_can_get_no_pod_is_as_good_as_stopped() -> None:
@@ -100,13 +101,68 @@ def test_a_budget_that_a_person_has_changed_is_put_right() -> None:
     body["spec"] = {"minAvailable": 1, "selector": body["spec"]["selector"]}
     world.settle()
     (body,) = world.of(DISRUPTION_BUDGETS)
-    assert body["spec"].keys() == {"maxUnavailable", "selector"}
+    assert body["spec"].keys() == {"minAvailable", "selector"} and body["spec"]["minAvailable"] == 2
 
 
 def test_planted_a_budget_that_never_changes_lets_a_drain_take_the_second_voter(monkeypatch: Any) -> None:
     monkeypatch.setattr(disruption_budget, "voter_stopped", lambda picture: False)
+    monkeypatch.setattr(disruption_budget, "_expected_pods", lambda view: set(view.observed.pods))
     monkeypatch.setattr(disruption_budget, "block_evictions_first", lambda picture, answer: iter([answer]))
     world = settled(3)
     halt(world)
     with pytest.raises(AssertionError, match="a drain may cost the quorum"):
         live(world, world.operator())
+
+
+def test_a_second_eviction_is_refused_while_no_pod_can_be_created_and_no_operator_runs() -> None:
+    world = running()
+    world.forbidden = "failed calling webhook"
+    assert world.evict_pods() == 1
+
+
+def test_no_step_of_scaling_allows_two_evictions() -> None:
+    world = settled(3)
+    loop = world.operator()
+    for replicas in (5, 3):
+        world.scale(replicas)
+        assert max(live(world, loop, 45)) == 1
+        world.check_settled()
+        assert world.of(DISRUPTION_BUDGETS)[0]["spec"]["minAvailable"] == replicas - 1
+
+
+def test_no_pod_is_added_until_the_budget_counts_it() -> None:
+    world = settled(3)
+    world.refused["merge PodDisruptionBudget"] = KubeError(500, "InternalError", "no")
+    world.scale(5)
+    live(world, world.operator(), 30)
+    assert len(world.of(PODS)) == 3
+
+
+@pytest.mark.parametrize("change", [{"version": "0.5.1"}, {"replicas": 2}])
+def test_a_policy_that_denies_stateful_sets_under_min_available_gets_max_unavailable(change: dict) -> None:
+    world = running()
+    world.gatekeeper = True
+    world.apply({**world.cluster["spec"], **change, "disruptionBudget": {"singleVoter": "Allow"}})
+    world.settle()
+    world.check_settled()
+    (budget,) = world.of(DISRUPTION_BUDGETS)
+    assert budget["spec"]["maxUnavailable"] == 1 and world.condition("SpecApplied")["reason"] == "BudgetDenied"
+    world.gatekeeper = False
+    del budget["metadata"]["annotations"][constants.ANNOTATION_BUDGET_DENIED]
+    world.settle()
+    assert "minAvailable" in budget["spec"]
+
+
+def test_a_policy_that_denies_the_budget_itself_gets_max_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = settled(3)
+    merge = world.kube.merge
+
+    async def admit(resource: Any, namespace: str, name: str, patch: Any, *more: str) -> Any:
+        if patch.get("spec", {}).get("minAvailable"):
+            raise KubeError(403, "Forbidden", "denied by a policy")
+        return await merge(resource, namespace, name, patch, *more)
+
+    monkeypatch.setattr(world.kube, "merge", admit)
+    world.scale(5)
+    world.settle()
+    assert allowed(world) == 1 and world.condition("SpecApplied")["reason"] == "BudgetDenied"

@@ -88,14 +88,13 @@ def test_a_voter_is_not_stopped_while_the_quorum_depends_on_a_terminating_voter(
     assert "deletionTimestamp" not in world.pod_of(2)["metadata"]
 
 
-def test_a_resize_in_place_is_suggested_before_the_deletion_of_a_buffer_in_memory() -> None:
+def test_a_resize_in_place_is_suggested_instead_of_the_deletion_of_a_buffer_in_memory() -> None:
     world = settled_on("memory")
     world.out_of_memory = {claim_uid(world, 1), claim_uid(world, 2)}
     edit(world, resources={"limits": {"memory": "4Gi"}})
     run(world, 8)
     message = world.status["message"]
-    steps = ("--subresource resize", "can lose acknowledged writes", "kubectl delete pod")
-    assert sorted(steps, key=message.index) == list(steps)
+    assert message.endswith("--subresource resize") and "kubectl delete pod" not in message
 
 
 @pytest.mark.parametrize("histories", [2, pytest.param(25, marks=pytest.mark.long)])

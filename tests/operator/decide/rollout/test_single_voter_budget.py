@@ -110,7 +110,7 @@ def test_three_voters_get_the_usual_budget(policy: str) -> None:
     world.scale(3)
     world.settle()
     (budget,) = world.of(DISRUPTION_BUDGETS)
-    assert (budget["spec"]["maxUnavailable"], budget["spec"].get("unhealthyPodEvictionPolicy")) == (1, None)
+    assert (budget["spec"]["minAvailable"], budget["spec"].get("unhealthyPodEvictionPolicy")) == (2, None)
 
 
 @pytest.fixture

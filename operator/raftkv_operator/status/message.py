@@ -1,0 +1,78 @@
+"""Renders ``status.message``: the state or the cause, followed by at most one remedy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv_operator.api.crd_status import (
+    MemberStatus,
+)
+from raftkv_operator.api.remedy import Remedy, with_remedy
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.api.wording import sentence
+from raftkv_operator.observe.spread import critical_host
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.notices import with_notices
+from raftkv_operator.status.remarks import ignored_restore, remarks
+from raftkv_operator.status.summary import DecisionSummary
+
+_QUOTED_NOTICES: Final = ("RequestIgnored", "RequestNotApplicable", "InvalidName")
+
+
+def describe_state(
+    spec: ClusterSpec | None,
+    observed: Observed,
+    summary: DecisionSummary,
+    quorum: str,
+    members: list[MemberStatus],
+    progress: str,
+) -> str:
+    """Returns the description of the decision, or of the reconciled cluster."""
+    errors = "; ".join(sentence(error) for error in summary.errors)
+    if summary.stalled:
+        return f"{sentence(summary.text)}; {errors}" if errors else sentence(summary.text)
+    if errors or not summary.rest:
+        detail = errors or _with_member_cause(summary, members)
+        return f"{progress}; {detail}" if progress and summary.kind != "Paused" else sentence(detail)
+    if observed.deleting_since is not None:
+        return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
+    if spec is not None and spec.hibernates:
+        return f"Hibernated: all members are stopped, and their disks are retained ({len(members)} in total)"
+    ready = "The only member is ready" if len(members) == 1 else f"All {len(members)} members are ready"
+    margin = {"Safe": "the quorum is safe", "Critical": "one more voter failure would lose the quorum"}.get(quorum, "")
+    if quorum == "Safe" and (host := critical_host(observed)):
+        margin = f"a failure of host {host} would lose the quorum"
+    parts = [ready, margin if len(members) > 1 else "", *remarks(spec, observed), ignored_restore(spec, observed)]
+    return "; ".join(part for part in parts if part)
+
+
+def _with_member_cause(summary: DecisionSummary, members: list[MemberStatus]) -> str:
+    """Returns the description of the current wait, followed by the message of a blocked member.
+
+    The message is that of the member being awaited. Otherwise it is that of the first blocked member, which is often
+    the underlying cause.
+    """
+    known = [m for m in members if m.get("message")]
+    if not known or any(m["message"] in summary.text for m in known):
+        return summary.text
+    awaited = next((m for m in known if m["name"] == summary.member), None)
+    if awaited is not None and summary.awaits_member:  # After an action, a colon would introduce its error.
+        return f"{summary.text}: {awaited['message']}"
+    blocked = awaited or known[0]
+    return f"{summary.text}; {blocked['name']}: {blocked['message']}"
+
+
+def full_message(cause: str, remedy: Remedy | None, found: Sequence[Condition]) -> str:
+    """Returns the cause with the notices and the remedy.
+
+    Notices contain remedies of their own. Beside a remedy, the message therefore only names their conditions. The
+    exception is an ignored request, which may be the user's attempt at that remedy.
+    """
+    if remedy is None:
+        return with_notices(cause, found)
+    cause = with_notices(cause, [notice for notice in found if notice.reason in _QUOTED_NOTICES])
+    if others := [notice.type for notice in found if notice.reason not in _QUOTED_NOTICES]:
+        cause = f"{cause.removesuffix('.')}. See also the condition{'s' if len(others) > 1 else ''} {', '.join(others)}"
+    return with_remedy(cause, remedy)

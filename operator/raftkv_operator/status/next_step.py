@@ -1,0 +1,83 @@
+"""Combines the operator's decision, the incidents and a lost quorum into one cause and one remedy (J18)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from raftkv_operator.api.remedy import Remedy, patch_spec
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.incidents import Incident
+from raftkv_operator.status.quorum_loss import Outage
+from raftkv_operator.status.remedies import add_node, admit_pods
+from raftkv_operator.status.summary import DecisionSummary
+
+_PREREQUISITES: Final = ("CancelHibernation", "CancelRecovery")
+"""Remedies that withdraw a request under which the operator would not carry out any other remedy."""
+_NEED_OPERATOR: Final = ("AddNode", "GrowVolumes", "Recover", "ReplaceMembers", "UndoEdit")
+
+
+@dataclass(frozen=True, slots=True)
+class NextStep:
+    """The remedy that the status offers."""
+
+    remedy: Remedy | None
+    cause: str = ""
+    """The cause to report. Empty if the operator's decision already describes it."""
+    stall_reason: str = ""
+    """If set, the cluster stalls with this reason, and ``cause`` replaces the description of the decision."""
+
+
+def next_step(
+    spec: ClusterSpec | None,
+    observed: Observed,
+    summary: DecisionSummary,
+    incidents: Sequence[Incident],
+    outage: Outage | None,
+) -> NextStep:
+    """Returns the safest step that makes progress."""
+    if summary.remedy is None and summary.reconciling and not summary.errors and observed.deleting_since is None:
+        node = add_node(observed, quote_scheduler=False) if observed.configuration is not None else None
+        summary = replace(summary, remedy=admit_pods(observed) or node)
+    step = _choose(summary, incidents, outage, recovering=_is_recovering(spec, observed))
+    if spec is None or not spec.paused or not step.cause:
+        return step
+    if step.remedy is not None and step.remedy.action not in _NEED_OPERATOR:
+        return NextStep(step.remedy, step.cause)
+    resume = Remedy("Resume", "Resume the operator", patch_spec(observed.namespace, observed.name, {"paused": False}))
+    return NextStep(resume, step.cause)
+
+
+def _choose(
+    summary: DecisionSummary, incidents: Sequence[Incident], outage: Outage | None, *, recovering: bool
+) -> NextStep:
+    own = summary.remedy
+    steps = [NextStep(item.remedy, item.cause, item.reason) for item in incidents if item.remedy is not None]
+    if steps and steps[0].remedy is not None and steps[0].remedy.action == "RetainVolumes":
+        return steps[0]
+    if recovering or (own is not None and own.action in _PREREQUISITES):
+        return NextStep(own)
+    if safe := [step for step in steps if step.remedy is not None and not step.remedy.data_loss]:
+        # The decision may know exactly what keeps a member down.
+        is_general = safe[0].remedy is not None and safe[0].remedy.action == "StartMembers"
+        return NextStep(own, safe[0].cause) if is_general and own is not None else safe[0]
+    if outage is not None and outage.can_resume:
+        return NextStep(own or outage.remedy, outage.cause)
+    if steps:
+        return steps[0]
+    if outage is not None:
+        return NextStep(outage.remedy, outage.cause, outage.stall_reason)
+    return NextStep(own, incidents[0].cause if incidents else "")
+
+
+def _is_recovering(spec: ClusterSpec | None, observed: Observed) -> bool:
+    """Returns whether the user has already chosen to abandon this cluster."""
+    identity, request = observed.cluster_identity, spec.recovery if spec is not None else None
+    return (
+        identity is not None
+        and request is not None
+        and request.cluster_id == identity.cluster_id
+        and not identity.declined
+    )

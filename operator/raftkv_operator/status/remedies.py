@@ -1,0 +1,55 @@
+"""The remedies that several incidents share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftkv_operator.api.remedy import Remedy
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.member_problems import REPORT_AFTER
+
+SALVAGE: Final = Remedy(
+    "Salvage",
+    "Copy the data to new volumes with raftkv salvage (docs/salvage.md#on-kubernetes)",
+    data_loss="The records that its report lists are lost",
+)
+RESTORE_BACKUP: Final = Remedy(
+    "RestoreBackup",
+    "If no disk or retained volume can be brought back, restore from a backup",
+    data_loss="All writes after the backup are lost",
+)
+
+
+def member_names(observed: Observed, numbers: Iterable[int]) -> str:
+    """Returns the names of members, in order."""
+    return ", ".join(f"{observed.name}-{number}" for number in sorted(numbers))
+
+
+def start_members(observed: Observed, numbers: Iterable[int]) -> Remedy:
+    """Returns the remedy for members that are down although their disks may be intact."""
+    return Remedy("StartMembers", f"Bring back {member_names(observed, numbers)}, which loses no data")
+
+
+def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | None:
+    """Returns the remedy for a replacement that cannot be scheduled, or None if no new member is in that state."""
+    for entry in observed.cluster_identity.members if observed.cluster_identity is not None else ():
+        pod = observed.pods.get(entry.number)
+        unschedulable = pod is not None and not pod.host and pod.blocked_reason
+        if not entry.bound and unschedulable and observed.unready_for(entry.number) >= REPORT_AFTER:
+            why = f" ({pod.blocked_reason.removesuffix('.')})" if quote_scheduler else ""
+            return Remedy("AddNode", f"Add a Kubernetes node with storage for {observed.name}-{entry.number}{why}")
+    return None
+
+
+def admit_pods(observed: Observed) -> Remedy | None:
+    """Returns the remedy for pods that Kubernetes refuses to create, or None if it refuses none."""
+    refused = [number for number in observed.warning_events if number not in observed.pods]
+    instruction = "Correct the webhook, quota or policy that rejects the pod"
+    return Remedy("AdmitPods", instruction) if refused else None
+
+
+def undo_edits(observed: Observed) -> Remedy:
+    """Returns the remedy for edited StatefulSets. A rolling restart rewrites them, and begins with stopped members."""
+    command = ("kubectl", "raftkv", "restart", observed.name, "-n", observed.namespace)
+    return Remedy("UndoEdit", "Undo the edit with a rolling restart", command)

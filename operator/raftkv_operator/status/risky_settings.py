@@ -1,0 +1,33 @@
+"""Settings that work today, but that would make an incident worse. ``SpecApplied`` reports them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftkv_operator.api.cluster_defaults import DEFAULT_QUOTA_BYTES, recommended_size
+from raftkv_operator.api.quantities import mebibytes, quantity
+from raftkv_operator.api.remedy import with_remedy
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.remedies import undo_edits
+
+
+def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[tuple[str, str]]:
+    """Yields the reason and the message of each such setting."""
+    if edited := [f"{item.name} ({item.edited_by})" for _, item in sorted(observed.sets.items()) if item.edited_by]:
+        cause = f"StatefulSets were edited directly, so their next pods differ from the spec: {', '.join(edited)}"
+        yield "StatefulSetEdited", with_remedy(cause, undo_edits(observed))
+    quota = spec.quota_bytes or DEFAULT_QUOTA_BYTES
+    smallest = min((claim.capacity for claim in observed.member_claims if claim.capacity), key=quantity, default="")
+    if smallest and max(quantity(smallest), quantity(spec.storage_size)) <= quota:
+        text = (
+            f"the volumes ({smallest}) fill up before the database reaches its quota ({mebibytes(quota)}). "
+            f"Raise spec.storage.size to {recommended_size(quota)}"
+        )
+        yield "QuotaExceedsVolume", text
+    if observed.evictions is not None and observed.evictions.min_available_denied:
+        text = (
+            "an admission policy denies minAvailable in the PodDisruptionBudget, so two quick evictions can lose the "
+            "quorum while pods cannot be created (docs/node-pools.md#the-disruption-budget)"
+        )
+        yield "BudgetDenied", text

@@ -1,0 +1,221 @@
+"""No step makes an incident worse, and following the status leads back to Ready (J16 to J18)."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+import yaml
+from raftkv_operator import metrics
+from raftkv_operator.api import constants
+from raftkv_operator.api.cluster_defaults import initial_defaults
+from raftkv_operator.api.quantities import quantity
+from raftkv_operator.kubectl import status_text
+from raftkv_operator.kubectl.status_document import build_document
+from raftkv_operator.kubectl.table import Screen
+from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS, MemberError
+
+from tests.support.fixed_seeds import choose_seed
+from tests.support.operator.advised_user import AdvisedUser
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.incidents import NO_SPACE, IncidentWorld, running
+from tests.support.operator.member_faults import claim_uid
+from tests.support.operator.world import NAME, NAMESPACE
+
+
+def _pods(world: IncidentWorld) -> list[str]:
+    return [pod["metadata"]["uid"] for pod in world.of(PODS)]
+
+
+def _reason(world: IncidentWorld, condition: str) -> str:
+    return world.condition(condition)["reason"]
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+@pytest.mark.parametrize(("version", "step"), [("0.4.0", "Salvage"), ("0.5.0", "OverwriteKeys")])
+def test_members_that_could_not_start_again_keep_their_pods(replicas: int, version: str, step: str) -> None:
+    world = running(replicas, version)
+    user, pods = AdvisedUser(world), _pods(world)
+    world.damage_record()
+    world.edit_annotation()
+    assert not user.watch()
+    assert (_reason(world, "Degraded"), world.status["quorum"]) == ("CannotRestart", "Critical")
+    assert world.evict_pods() == 0
+    world.scale(0)
+    user.watch(4)
+    assert _pods(world) == pods and _reason(world, "Degraded") == "CannotRestart"
+    assert user.reach_ready() == ["CancelHibernation", step]
+
+
+def test_a_member_that_misses_a_call_stays_protected(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def time_out(*_: object) -> None:
+        raise MemberError("DEADLINE_EXCEEDED", "no response")
+
+    world = running()
+    world.damage_record()
+    AdvisedUser(world).watch(3)
+    monkeypatch.setattr(FakeMembers, "describe", time_out)
+    AdvisedUser(world).watch(3)
+    assert world.evict_pods() == 0
+
+
+def test_the_annotation_restarts_a_damaged_member_and_a_deletion_completes() -> None:
+    world = running()
+    user, pods = AdvisedUser(world), _pods(world)
+    world.damage_record()
+    world.edit_annotation()
+    user.watch(6)
+    template = world.get(STATEFUL_SETS, f"{NAME}-3")["spec"]["template"]
+    approval = f"{NAME}-3-{template['metadata']['annotations'][constants.ANNOTATION_POD]}"
+    world.cluster["metadata"]["annotations"] = {constants.ANNOTATION_RESTART: approval}
+    user.watch(1)
+    assert [uid in _pods(world) for uid in pods] == [True, True, False]
+    world.delete_cluster()
+    world.settle()
+    assert not world.of(PODS)
+
+
+@pytest.mark.parametrize(
+    ("version", "expandable", "fault", "numbers", "steps"),
+    [
+        ("0.5.0", True, "fill_volumes", (), "GrowVolumes"),
+        ("0.4.0", True, "fill_volumes", (), "GrowVolumes"),
+        ("0.5.0", False, "fill_volumes", (), "GrowVolumes AddNode"),
+        ("0.4.0", False, "fill_volumes", (2,), "GrowVolumes AddNode"),
+        ("0.4.0", False, "fill_volumes", (), "GrowVolumes Salvage"),
+        ("0.5.0", True, "damage_log", (2,), "ReplaceMembers AddNode"),
+        ("0.5.0", True, "stop_hosts", (1, 2), "StartMembers"),
+    ],
+)
+def test_the_remedies_lead_to_ready(version: str, expandable: bool, fault: str, numbers: tuple, steps: str) -> None:
+    world = running(3, version, expandable=expandable)
+    getattr(world, fault)(*numbers)
+    assert AdvisedUser(world).reach_ready() == steps.split()
+
+
+def test_a_denied_expansion_is_not_repeated_for_a_member_that_is_marked_for_replacement() -> None:
+    world = running(expandable=False)
+    user = AdvisedUser(world)
+    world.refusals[claim_uid(world, 2)] = (constants.EXIT_PROVEN_LOST, "lost")
+    world.cordon(world.host_of(f"{NAME}-2"))
+    user.patch({"storage": {"size": "10Gi"}})
+    user.watch(25)
+    assert [event["reason"] for event in world.events].count("DiskGrows") == 3
+    assert world.status["remedy"]["action"] == "AddNode"
+
+
+def test_the_plugin_prints_the_command_of_a_remedy_on_one_line() -> None:
+    world = running()
+    world.fill_volumes()
+    AdvisedUser(world).watch(3)
+    shown = status_text.show(build_document(world.cluster), Screen(), world.now)
+    assert f"  {world.status['remedy']['command']}" in shown.splitlines() and shown.count("kubectl patch") == 1
+
+
+def test_a_volume_that_has_grown_is_not_doubled_again_while_its_member_backs_off() -> None:
+    world = running(1, "0.4.0")
+    user = AdvisedUser(world)
+    world.refusals[claim_uid(world, 1)] = (70, NO_SPACE[1])
+    user.watch(2)
+    user.run(world.status["remedy"]["command"])
+    user.watch()
+    assert "remedy" not in world.status
+
+
+@pytest.mark.parametrize(("fault", "step"), [("fill_volumes", "GrowVolumes"), ("damage_record", "Salvage")])
+def test_no_cluster_is_abandoned_for_an_unusable_disk(fault: str, step: str) -> None:
+    world = running(3, "0.4.0")
+    user, cluster_id = AdvisedUser(world), world.status["clusterID"]
+    getattr(world, fault)()
+    world.delete_pods()
+    user.watch()
+    assert "command" not in world.status["recovery"] and world.condition("Stalled")["status"] == "True"
+    user.patch({"recovery": {"clusterID": cluster_id, "member": f"{NAME}-1"}})
+    user.watch()
+    assert (_reason(world, "Stalled"), world.status["clusterID"]) == ("RecoveryImpossible", cluster_id)
+    assert user.reach_ready() == ["CancelRecovery", step]
+
+
+def test_a_damaged_log_buffer_leaves_the_disk_fit_for_a_recovery() -> None:
+    world = running(1)
+    world.refusals[claim_uid(world, 1)] = (67, f"the log buffer {constants.LOG_BUFFER_DIR}/1.ring is damaged: CRC")
+    AdvisedUser(world).watch()
+    assert world.status["remedy"]["action"] == "Recover" and "may be missing" in world.status["remedy"]["dataLoss"]
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_deleted_claims_are_named_and_saved(replicas: int) -> None:
+    world = running(replicas)
+    user, labels = AdvisedUser(world), {"namespace": NAMESPACE, "cluster": NAME}
+    world.delete_claims()
+    user.watch(3)
+    assert all(f"data-{NAME}-{number + 1}" in world.status["message"] for number in range(replicas))
+    assert (_reason(world, "Degraded"), world.status["quorum"]) == ("ClaimsDeleted", "Critical")
+    assert metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_deleted_claims", labels) == replicas
+    assert user.reach_ready() == ["RetainVolumes", "AddNode"]
+    assert metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_deleted_claims", labels) == 0
+
+
+def test_an_edited_stateful_set_is_reported_before_and_after_the_restart() -> None:
+    world = running()
+    user = AdvisedUser(world)
+    world.set_resources(2)
+    assert user.watch(2) and _reason(world, "SpecApplied") == "StatefulSetEdited"
+    world.delete_pods(2)
+    user.watch(3)
+    assert "kubectl-set" in world.status["message"] and "spec.resources" not in str(world.status)
+    assert user.reach_ready() == ["UndoEdit"]
+    assert "edited" not in str(world.status)
+
+
+def test_a_mutating_webhook_and_a_restore_tool_are_not_mistaken_for_edits() -> None:
+    world = running()
+    workload = world.get(STATEFUL_SETS, f"{NAME}-2")
+    workload["spec"]["template"]["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "1"}}
+    created = {"f:spec": {"f:selector": {}, "f:template": {"f:spec": {}}}}
+    workload["metadata"]["managedFields"] = [{"manager": "velero", "fieldsV1": created}]
+    world.writes.clear()
+    assert AdvisedUser(world).watch(2) and not world.writes
+
+
+def test_a_quota_that_the_volumes_cannot_hold_causes_one_warning() -> None:
+    world = running(1)
+    user = AdvisedUser(world)
+    user.patch({"options": {"quotaBackendBytes": "8Gi"}})
+    user.reach_ready()
+    assert "Raise spec.storage.size to 17Gi" in world.status["message"]
+    assert [event["type"] for event in world.events if event["reason"] == "QuotaExceedsVolume"] == ["Warning"]
+    user.patch({"storage": {"size": "17Gi"}})
+    user.reach_ready()
+    assert "quota" not in world.status["message"]
+
+
+def test_every_sample_has_room_for_its_quota() -> None:
+    paths = list((Path(__file__).parents[3] / "deploy" / "samples").glob("*.yaml"))
+    assert paths
+    for path in paths:
+        for spec in (item["spec"] for item in yaml.safe_load_all(path.read_text()) if item["kind"] == constants.KIND):
+            needed = initial_defaults(spec, "")["storageSize"]
+            assert quantity(spec.get("storage", {}).get("size", needed)) >= quantity(needed), path.name
+
+
+MISTAKES = """
+    fill_volumes damage_record damage_log delete_claims delete_pods evict_pods break_webhook stop_hosts drain_hosts
+    set_resources edit_annotation
+""".split()  # noqa: SIM905
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("history", [*range(20), *(pytest.param(n, marks=pytest.mark.long) for n in range(20, 300))])
+def test_following_the_advice_reaches_ready_after_random_mistakes(history: int) -> None:
+    chance = random.Random(choose_seed() + history)
+    world = running(chance.choice((1, 3, 3)), chance.choice(("0.4.0", "0.5.0")), expandable=chance.random() < 0.6)
+    user = AdvisedUser(world)
+    for mistake in chance.choices(MISTAKES, k=3):
+        numbers = chance.sample((1, 2, 3), chance.randint(1, 3))
+        print(world.spec.replicas, world.spec.version, world.fixed_classes, mistake, numbers)
+        getattr(world, mistake)(*numbers)
+        world.tick()
+        user.watch(chance.randint(1, 8))
+    user.reach_ready()
