@@ -79,6 +79,9 @@ def test_release_0_1_0_put_back_restarts_nobody_and_writes_nothing(spec: dict[st
     world = World(spec)
     world.settle()
     before, made_from = pods(world), templates(world)
+    if spec["version"] != "0.1.0":  # the rollback step in docs/upgrade.md
+        del world.objects["poddisruptionbudgets", "demo"]
+        turns(world, first_operator(world), 2)
     world.writes.clear()
     turns(world, first_operator(world))
     assert pods(world) == before

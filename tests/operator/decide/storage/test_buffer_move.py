@@ -87,6 +87,7 @@ def test_the_report_names_the_listed_host_that_the_quorum_needs() -> None:
     host = world.host_of(f"{NAME}-1")
     world.end_pod(world.pod_of(1), clean=False)
     edit(world, scheduling={"leaveHosts": [host]})
+    _run_until_reported(world)
     assert f"remove {host} from scheduling.leaveHosts" in world.status["message"]
     edit(world, scheduling={})
     world.settle()
