@@ -9,8 +9,10 @@ from __future__ import annotations
 import heapq
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
+from operator import add
 from pathlib import Path
 from typing import NamedTuple
 
@@ -44,11 +46,11 @@ class _Record(NamedTuple):
 class _File:
     """A segment or a log buffer. It is open only while it is read, because a log may have thousands of segments."""
 
-    def __init__(self, path: Path, generation: int, seeds: set[int]) -> None:
+    def __init__(self, path: Path, generation: int, seeds: set[int], offset_of: Callable[[int], int]) -> None:
         self.path, self.generation, self.seeds = path, generation, seeds
         self.unreadable: set[int] = set()
-        self.invalid_lsns: set[int] = set()
-        """The LSNs in the headers of records that fail their checksum."""
+        self.offset_of = offset_of
+        """Returns the position of an LSN in the file."""
 
     def scan(self, offset: int) -> Iterator[_Record]:
         marker = self.generation.to_bytes(8, "little")
@@ -69,6 +71,21 @@ class _File:
                 raise Unusable(f"{self.path} changed while it was read: copy the member's files to a healthy disk")
         return found[1]
 
+    def has_remains(self, lsn: int) -> bool:
+        """Returns whether a record may have been written at `lsn`, where no valid one was found."""
+        if (offset := self.offset_of(lsn)) < 0:
+            return False
+        with self.path.open("rb") as file:
+            data = read_blocks(file.fileno(), offset, 2 * BLOCK_BYTES, self.unreadable)
+            if offset // BLOCK_BYTES in self.unreadable:
+                return True
+            if self.path.suffix == SEGMENT_SUFFIX:
+                return any(data)
+            # A log buffer has older records there, or a part of one.
+            _, _, version, _, _, generation, found_lsn, _, _ = _HEADER.unpack_from(data)
+            is_header = found_lsn == lsn or (version, generation) == (1, self.generation)
+            return is_header and self._decode(file.fileno(), offset) is None
+
     def _decode(self, fd: int, offset: int) -> tuple[_Record, bytes] | None:
         header = read_blocks(fd, offset, _HEADER.size, self.unreadable)
         crc, length, version, record_type, kind, generation, lsn, term, index = _HEADER.unpack(header)
@@ -76,8 +93,6 @@ class _File:
         if generation == self.generation and record_type != _PAD and 0 < length <= MAX_VALUE_BYTES:
             payload = read_blocks(fd, offset + _HEADER.size, length, self.unreadable)
         if generation != self.generation or all(crc32c(header[4:] + payload, seed) != crc for seed in self.seeds):
-            if generation == self.generation:
-                self.invalid_lsns.add(lsn)
             return None
         if version != 1 or record_type > _PAD:
             raise Newer(self.path, f"a record of version {version} and type {record_type}")
@@ -102,30 +117,28 @@ class SalvagedLog:
             is_dirty = manifest.state == State.DIRTY
             if end_lsn < manifest.drained_lsn + (is_dirty and manifest.mode == Mode.DISK):
                 self.open_end = f"the end of the log in {segments} is missing or damaged (see --adr-drain-dir)"
-            elif is_dirty and any(self._hides_end(file, end_lsn, manifest) for file in self._files):
+            elif is_dirty and any(file.has_remains(end_lsn) for file in self._files):
                 self.open_end = "the last write to the log is damaged, or was never completed"
 
     @property
     def is_sole_voter(self) -> bool:
         return self._voters == {self.member_id}
 
-    @staticmethod
-    def _hides_end(file: _File, end_lsn: int, manifest: Manifest) -> bool:
-        return file.generation == manifest.generation and (bool(file.unreadable) or end_lsn in file.invalid_lsns)
-
     def _scan_buffer(self, adr_path: Path | None) -> list[_Record]:
         manifest = self._manifest
         if manifest is None or manifest.mode != Mode.RING:
             return []
         directory = ring_directory(adr_path or Path(manifest.adr_path), int(manifest.cluster_id, 16), manifest.number)
-        file = _File(directory / manifest.ring_file, manifest.generation, {manifest.seed})
-        self._files.append(file)
+        path, data_bytes = directory / manifest.ring_file, manifest.ring_size_bytes - DATA_OFFSET_BYTES
+        file = _File(path, manifest.generation, {manifest.seed}, lambda lsn: DATA_OFFSET_BYTES + lsn % data_bytes)
         try:
-            return sorted(file.scan(DATA_OFFSET_BYTES), key=lambda record: record.lsn)
+            found = sorted(file.scan(DATA_OFFSET_BYTES), key=lambda record: record.lsn)
         except OSError as error:
             if manifest.state == State.DIRTY:  # Otherwise the segments have all records.
                 self.open_end = f"the log buffer {file.path} cannot be read: {error.strerror} (see --adr-path)"
             return []
+        self._files.append(file)
+        return found
 
     def _scan_segments(self, directory: Path) -> Iterator[_Record]:
         manifest, named = self._manifest, []
@@ -136,7 +149,9 @@ class SalvagedLog:
         for number, (start, generation, path) in enumerate(named, 1):
             with path.open("rb") as opened:
                 header = read_blocks(opened.fileno(), 0, SEGMENT_HEADER_BYTES, set())
-            file = _File(path, generation, {seed_of(header[_SEGMENT_SECRET])})
+            file = _File(
+                path, generation, {seed_of(header[_SEGMENT_SECRET])}, partial(add, SEGMENT_HEADER_BYTES - start)
+            )
             decoded = decode_header(header, path)
             if manifest is not None:
                 if decoded is not None and decoded[0].disk_uuid.hex() != manifest.disk_uuid:
@@ -144,7 +159,7 @@ class SalvagedLog:
                 file.seeds.add(manifest.seed)
             self._files.append(file)
             for record in file.scan(SEGMENT_HEADER_BYTES):
-                is_in_place = record.lsn == start + record.offset - SEGMENT_HEADER_BYTES
+                is_in_place = record.offset == file.offset_of(record.lsn)
                 if is_in_place and (number == len(named) or record.lsn < named[number][0]):
                     yield record
 

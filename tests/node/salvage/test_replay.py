@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.adr import records
+from raftkv_node.adr.environment import Medium
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.rpc_pb2 import Compare
@@ -94,6 +95,32 @@ def test_replay_ends_where_it_needs_a_lost_value(tmp_path: Path, request_: Reque
     files.damage(b"newer")
     assert set(files.salvage()) == {b"a", b"b", b"before", *(b"then", b"after") * is_replayed}
     assert ((Kind.NOT_REPLAYED, b"after") in files.losses) != is_replayed
+
+
+@pytest.mark.parametrize("ring", [False, True])
+def test_damage_to_any_header_field_of_the_last_entry_is_reported(tmp_path: Path, ring: bool) -> None:
+    files = MemberFiles(tmp_path, ring=ring)
+    files.store(put(b"a", b"1"))
+    files.append(put(b"b", b"final"), is_committed=False)
+    files.kill()
+    path = files.member.rings()[0].path if ring else files.member.segments()[-1]
+    intact, size = path.read_bytes(), records.RECORD_HEADER_BYTES
+    end = intact.index(b"final") // size * size
+    for at in range(end - size, end, 8):
+        path.write_bytes(intact[:at] + bytes([intact[at] ^ 4]) + intact[at + 1 :])
+        assert (files.salvage(), files.losses) == ({b"a": b"1"}, {LATER_WRITES}), at % size
+
+
+@pytest.mark.parametrize("medium", [None, Medium.LOCAL_DISK])
+def test_log_buffer_that_has_wrapped_is_replayed_in_order(tmp_path: Path, medium: Medium | None) -> None:
+    files = MemberFiles(tmp_path, ring=True, medium=medium)
+    files.store(put(b"a", b"1"))
+    for number in range(23):
+        if number % 5 == 3:
+            files.log.drain()
+        files.append(put(b"a", bytes([number]) * 100_000))
+    files.kill()
+    assert (files.salvage(), files.losses, files.report.replayed_entries) == ({b"a": bytes([22]) * 100_000}, set(), 23)
 
 
 def test_member_with_peers_lists_uncommitted_writes(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftkv_node.adr import Level, records
-from raftkv_node.adr.environment import Environment
+from raftkv_node.adr.environment import Environment, Medium
 from raftkv_node.pb.rpc_pb2 import PutRequest
 from raftkv_node.raft import Configuration
 from raftkv_node.salvage.procedure import salvage
@@ -25,10 +25,12 @@ def put(key: bytes, value: bytes, lease: int = 0) -> PutRequest:
 class MemberFiles:
     """The files of one member. `store` and `append` write them, and `kill` closes them."""
 
-    def __init__(self, root: Path, *, ring: bool = False, voters: int = 1, checksums: bool = True) -> None:
+    def __init__(
+        self, root: Path, *, ring: bool = False, voters: int = 1, checksums: bool = True, medium: Medium | None = None
+    ) -> None:
         self.member = Member(root, Machine(), ring).make()
         self.log, _ = self.member.open(
-            environment=Environment(), minimum_durability=Level.PROCESS, adr_size_bytes=1 << 20
+            environment=Environment(), minimum_durability=Level.PROCESS, adr_size_bytes=1 << 20, adr_medium=medium
         )
         ids = frozenset(range(MEMBER, MEMBER + voters))
         configuration = Configuration(voters=ids, members=dict.fromkeys(ids, b""))
