@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.chart.helm import helm
 from tests.cluster import hosts, setup
@@ -24,9 +25,11 @@ from tests.cluster.workloads import S3_CREDENTIALS, load_previous_release, start
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
 from tests.e2e.load import Load, under_load
+from tests.e2e.secure_clients import as_user, by_tls, client_of
 from tests.e2e.trials import Trial
 from tests.e2e.writer import History, Writer, check_writes
 from tests.support import procedures
+from tests.support.backup.s3_server import only_tests_credentials
 from tools.releases import PREVIOUS
 
 _HOSTS = 5
@@ -187,6 +190,63 @@ def test_the_procedure_backs_up_to_s3_and_restores(demo: Trial, tmp_path: Path) 
         restored.remove()
     finally:
         KUBECTL.run("delete", "statefulset,service", "minio")
+
+
+def _start_archive(trial: Trial) -> str:
+    """Archives the cluster to a new MinIO server. Returns that server's URL for clients outside Kubernetes."""
+    kubectl = trial.kubectl
+    s3 = {"bucket": "backups", "path": "prod", "endpoint": start_minio(kubectl, "backups"), "secretName": "backups"}
+    kubectl.apply(
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "backups"}, "stringData": S3_CREDENTIALS},
+        {
+            "apiVersion": "raftkv.dev/v1alpha1",
+            "kind": "RaftKVBackupSchedule",
+            "metadata": {"name": "continuous"},
+            "spec": {"cluster": trial.name, "to": {"s3": s3}, "archive": {}},
+        },
+    )
+    ready = '--output=jsonpath={.status.conditions[?(@.type=="Archiving")].status}'
+    wait_until("the archive", lambda: "True" in kubectl.run("get", "rkvbs/continuous", ready), START_SECONDS)
+    return f"http://{kubectl.get('pod', 'minio-0')['status']['podIP']}:9000"
+
+
+@pytest.mark.usefixtures("installed")
+def test_the_procedure_brings_back_a_compacted_prefix_while_a_neighbour_writes(
+    kubectl: Kubectl, tmp_path: Path
+) -> None:
+    get_ca, get_password, set_cluster, set_archive, history, plan, apply, compare = procedures.REVERT.steps()
+    role = {"name": "shop", "permissions": [{"prefix": "/tenants/shop/"}]}
+    auth = {"roles": [role], "users": [{"name": "shop", "roles": ["shop"]}]}
+    trial = _create(kubectl, "demo", {"replicas": 3, "tls": {}, "auth": auth})
+    _wait_for(trial, 3)
+    kubectl.run("wait", "rkv/demo", "--for=condition=AuthManaged", "--timeout=120s")
+    location = {"https://s3.example.com": _start_archive(trial), "9d8d8e4d6b5a3c21": trial.status()["clusterID"]}
+    service = kubectl.get("service", "demo")["spec"]["clusterIP"]
+    (tmp_path / "hosts").write_text(f"{service} localhost\n")  # This replaces the reader's port forwarding.
+
+    def run(command: str, placeholders: dict[str, str] | None = None) -> str:
+        script = f"cd {tmp_path}; export RAFTKV_RESOLVER=hosts-file:hosts; {set_cluster}; {set_archive}; {command}"
+        with only_tests_credentials(tmp_path):
+            return shell(script, location | (placeholders or {}))
+
+    run(f"{get_ca}; {get_password}", {"kubectl": f"kubectl --namespace={kubectl.namespace}"})
+    as_root, as_shop = client_of(kubectl, "demo"), as_user(kubectl, "demo", "shop", by_tls(kubectl, "demo"))
+    root, shop = (rpc_pb2_grpc.KVStub(connect(f"{service}:2379")) for connect in (as_root, as_shop))
+    keys = {"key": b"/tenants/shop/", "range_end": b"/tenants/shop0"}
+    values = {b"/tenants/shop/%d" % number: b"value %d" % number for number in range(200)}
+    with under_load(kubectl, "demo", prefix="/tenants/neighbour/", connect=as_root):
+        for key, value in values.items():
+            shop.Put(rpc_pb2.PutRequest(key=key, value=value), timeout=START_SECONDS)
+        deleted = shop.DeleteRange(rpc_pb2.DeleteRangeRequest(**keys), timeout=START_SECONDS).header.revision
+        root.Compact(rpc_pb2.CompactionRequest(revision=deleted, physical=True), timeout=START_SECONDS)
+        row = re.compile(rf" {deleted} +\S+Z +shop +delete ")
+        wait_until("the deletion in the archive", lambda: bool(row.search(run(history))), START_SECONDS)
+        revision = {"=51846": f"={deleted - 1}"}
+        assert "create: 200" in run(plan, revision)
+        assert "created: 200" in run(apply)
+        assert "No keys differ." in run(compare, revision)
+        found = shop.Range(rpc_pb2.RangeRequest(**keys), timeout=START_SECONDS).kvs
+        assert {item.key: item.value for item in found} == values
 
 
 def test_the_procedure_names_the_slowest_stage(demo: Trial) -> None:

@@ -74,6 +74,12 @@ SALVAGE = Procedure(
     "## On Kubernetes",
     *(_PATCH, "kubectl scale", _WAIT, _MANIFEST, _APPLY, _WAIT, "kubectl logs", "kubectl delete pod", _PATCH, _WAIT),
 )
+REVERT = Procedure(
+    "undo.md",
+    "## Bring back a deleted prefix",
+    *("kubectl get secret", "(umask", "cluster=", "archive="),
+    *("raftkv history", "raftkv revert", "raftkv revert", "raftkv diff"),
+)
 LEAVE_HOST = Procedure("node-pools.md", "## Host maintenance", "kubectl raftkv leave-hosts")
 REPLACE_HOST = Procedure("scale.md", "## When a member is replaced", "kubectl raftkv replace", "kubectl delete node")
 FIND_SLOW_STAGE = Procedure("troubleshoot.md", "## Requests are slow or fail", "kubectl raftkv top")
