@@ -18,6 +18,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from tests.alerts.harness import Stage, listen
 from tests.support.engine.certificates import Authority
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
+from tests.support.server.volumes import on_volumes
 from tests.support.store.divergence import diverge
 from tests.support.values import incompressible
 
@@ -184,6 +185,18 @@ def full(stage: Stage) -> None:
             stub.Compact(rpc_pb2.CompactionRequest(revision=deleted.header.revision), timeout=30)
 
 
+def volume_full(stage: Stage) -> None:
+    """Another process takes the free space of a member's volume, and then frees it."""
+    with (
+        on_volumes(stage.folder / "volume", [96 << 20], "disk") as (_, (member,)),
+        stage.scraped(member.endpoint, job="volume"),
+    ):
+        with stage.provokes("another process fills the volume", "RaftKVVolumeNearlyFull", job="volume"):
+            member.take_free_space()
+        with stage.ends("RaftKVVolumeNearlyFull", job="volume"):
+            member.filler.unlink()
+
+
 def prefix_full(stage: Stage) -> None:
     """A prefix grows to 90% of its quota, which is then raised."""
     with members(stage, "prefix", 1) as made, channel(made.members[0].endpoint) as connection:
@@ -326,6 +339,7 @@ BY_HAND = (
     stalled,
     slow,
     full,
+    volume_full,
     prefix_full,
     memory_full,
     audit_full,

@@ -169,7 +169,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} rejects writes because its database
-            has reached the quota.
+            has reached the quota, or because too many volumes are full.
           runbook: docs/alerts.md#raftkvnospace
 
       - alert: RaftKVDatabaseNearlyFull
@@ -183,6 +183,19 @@ groups:
             {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} uses {{ $value | humanizePercentage }}
             of its database quota.
           runbook: docs/alerts.md#raftkvdatabasenearlyfull
+
+      - alert: RaftKVVolumeNearlyFull
+        # The second condition keeps a large shared disk from alerting while the whole quota still fits.
+        expr: >-
+          raftkv_volume_headroom_bytes < 0.15 * raftkv_volume_size_bytes
+          and raftkv_volume_headroom_bytes < 2 * etcd_server_quota_backend_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
+            has room for only {{ $value | humanize1024 }}B of new data on its volume.
+          runbook: docs/alerts.md#raftkvvolumenearlyfull
 
       - alert: RaftKVPrefixQuotaNearlyFull
         expr: >-
