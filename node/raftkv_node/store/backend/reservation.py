@@ -17,7 +17,6 @@ from raftkv_node.adr.files import may_retry
 from raftkv_node.adr.volume import Volume, allocate
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.environment import Database
-from raftkv_node.store.backend.schema import DATA_FILE
 
 RECORD_OVERHEAD_BYTES: Final = 64
 """Space for a record's id, its node in the tree and its checksum."""
@@ -83,11 +82,9 @@ class Reservation:
         """Allocates the file up to `end_bytes`. Returns False only if space is known to be lacking."""
         try:
             with contextlib.ExitStack() as stack:
-                fd = os.open(database.directory / DATA_FILE, os.O_WRONLY)
+                fd = os.open(f"/proc/self/fd/{database.file.fd}", os.O_WRONLY)  # The file may have lost its name.
                 stack.callback(os.close, fd)
                 status = os.fstat(fd)
-                if not os.path.samestat(status, database.file_status):
-                    return True
                 start_bytes = max(self.end_bytes, file_bytes)
                 end_bytes += STEP_BYTES
                 # An earlier process may have allocated some of the blocks.
