@@ -25,7 +25,7 @@ class Quota:
         self._refused_bytes = 0
         self._is_over_quota = False
         self.volumes_full = False
-        """Whether this member, as the leader, has found that no quorum has room on its volumes (D26)."""
+        """Whether this member has found that no quorum has room on its volumes (D26)."""
         self.max_copy_bytes: int | None = None
         """The stored values that proposals may copy without overflowing the volume, or None if that is unknown."""
 

@@ -467,7 +467,8 @@ class Member:
         if self.storage.volatile:
             self.storage.adjust_drain(self.raft, self.peers.connected)
         self._tracker.level_file.write()
-        self.space.tick(now)
+        leader = self.admission.runs.get(self.leader_id)
+        self.space.tick(now, FEATURE_LEVEL if leader is None else leader.level)
         self._proposer.gate = self.space.gate
         self.quota.check()
         if self.leader_id:

@@ -1,7 +1,8 @@
 """Decides whether this member's volume is full, whether the member pauses, and whether a quorum lacks space (D26).
 
 Followers report a full volume in their heartbeat responses. Only the leader therefore knows whether a quorum has room,
-and it raises the NOSPACE alarm under its own ID.
+and it raises the NOSPACE alarm under its own ID. A leader of an earlier release does not. Its full followers
+withhold their acknowledgements instead, and raise the alarm themselves if the leader then cannot commit.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from raftkv_node.store.store import Store
 
 LOW_BYTES: Final = 512 << 20
 """With more spare space than this, writes bypass the gate."""
+ALARM_LEVEL: Final = 4
+"""A leader that supports this feature level raises the alarm for its followers."""
 SETTLE_TICKS: Final = 3
 """Heartbeat intervals in which the ballast is released, and in which the other members report their volumes."""
 RELEASE_TICKS: Final = 50
@@ -56,8 +59,8 @@ class SpaceMonitor:
         """Whether a leader should transfer leadership to a member that has room."""
         return self._full_ticks >= SETTLE_TICKS and not self._quota.volumes_full
 
-    def tick(self, now: float) -> None:
-        """Updates the budget and all decisions that depend on it."""
+    def tick(self, now: float, leader_level: int) -> None:
+        """Updates the budget and all decisions that depend on it. The leader supports up to `leader_level`."""
         log, reservation = self._replica.log, self._store.backend.reservation
         is_waiting = reservation.is_waiting or log.lacks_space
         self._meter.tick(now, is_waiting or self.gate is not None)
@@ -68,6 +71,7 @@ class SpaceMonitor:
             self.is_full = self.is_paused = self._raft.volume_full = self._quota.volumes_full = False
             self._full_ticks = 0
             return
+        gate.awaits_commits = self.is_full and leader_level < ALARM_LEVEL
         gate.renew(budget)
         is_blocked = is_waiting or budget.spare_bytes <= 0 or gate.refused_bytes > 0
         self._blocked_ticks = self._blocked_ticks + 1 if is_blocked else 0
@@ -75,7 +79,7 @@ class SpaceMonitor:
         is_lasting = self.is_paused or budget.eventual_spare_bytes <= gate.refused_bytes
         is_paused = self._blocked_ticks > (SETTLE_TICKS if is_lasting else RELEASE_TICKS)
         self._set_state(reading, is_paused or budget.growth_bytes <= (unit // 4 if self.is_full else 0), is_paused)
-        gate.refuses_growth = self._quota.volumes_full = self._quorum_lacks_space()
+        gate.refuses_growth = self._quota.volumes_full = self._quorum_lacks_space() or gate.is_needed
         is_low = self.is_full or gate.refuses_growth or budget.spare_bytes < LOW_BYTES
         self.gate, self._replica.admit = (gate, gate.admit) if is_low else (None, None)
         self._quota.max_copy_bytes = max(budget.growth_bytes // 2, unit // 2)

@@ -1,0 +1,62 @@
+"""The entries that a follower accepts while its volume is low on space (D26)."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft import Entry, Message
+from raftkv_node.raft.messages import APPEND, EntryBlock
+from raftkv_node.server.consensus.compression import Compressor
+from raftkv_node.server.space.budget import Space, budget_of
+from raftkv_node.server.space.gate import SpaceGate
+from raftkv_node.store import commands
+from raftkv_node.store.apply.alarms import Alarms
+
+from tests.support.store.driver import batch_of
+
+MIB = 1 << 20
+ELECTION_TICKS = 10
+FULL = budget_of(Space(unit_bytes=32 * MIB, available_bytes=100 * MIB))
+
+
+@pytest.fixture
+def gate() -> SpaceGate:
+    follower: Any = SimpleNamespace(id=2, is_leader=False, commit_index=0, last_index=0, term_at=lambda _: -1)
+    follower.config, follower.alarms = SimpleNamespace(election_ticks=ELECTION_TICKS), Alarms()
+    return SpaceGate(follower, follower, follower)
+
+
+def admitted(gate: SpaceGate, entries: int, value_bytes: int, commit: int = 0) -> int:
+    payloads = batch_of(rpc_pb2.PutRequest(key=b"k", value=bytes(value_bytes))).payloads
+    data = Compressor().encode_batch(1, 1, bytes([commands.PUT]), payloads)
+    block = EntryBlock([Entry(1, index + 1, 0, data) for index in range(entries)])
+    message = gate.admit(Message(APPEND, 1, 2, 1, commit=commit, entries=block))
+    return 0 if message is None else len(message.entries.items)
+
+
+def test_d26_an_append_is_admitted_in_parts_by_its_uncompressed_size(gate: SpaceGate) -> None:
+    gate.renew(FULL)
+    assert admitted(gate, 200, MIB) == 8
+
+
+def test_d26_a_member_without_spare_space_accepts_only_a_few_small_entries(gate: SpaceGate) -> None:
+    budget = budget_of(Space(unit_bytes=32 * MIB, available_bytes=4 * MIB))
+    gate.renew(budget)
+    assert admitted(gate, 1, MIB) == 0
+    assert 0 < admitted(gate, 1000, 100) < 1000
+    gate.renew(budget)
+    assert admitted(gate, 1, 100) == 0
+
+
+@pytest.mark.parametrize("others_commit", [True, False])
+def test_d26_a_follower_of_an_older_leader_learns_whether_it_is_needed(gate: SpaceGate, others_commit: bool) -> None:
+    gate.awaits_commits = True
+    for tick in range(ELECTION_TICKS + 2):
+        gate.renew(FULL)
+        commit = tick if others_commit else 0
+        assert admitted(gate, 20, 1, commit) == commit
+    assert gate.is_needed != others_commit
+    assert admitted(gate, 20, 1, commit) == (commit if others_commit else 20)
