@@ -35,8 +35,9 @@ def add_node(observed: Observed, *, quote_scheduler: bool = True) -> Remedy | No
     """Returns the remedy for a replacement that cannot be scheduled, or None if no new member is in that state."""
     for entry in observed.cluster_identity.members if observed.cluster_identity is not None else ():
         pod = observed.pods.get(entry.number)
-        unschedulable = pod is not None and not pod.host and pod.blocked_reason
-        if not entry.bound and unschedulable and observed.unready_for(entry.number) >= REPORT_AFTER:
+        if entry.bound or pod is None or pod.host:
+            continue
+        if pod.blocked_reason and observed.unready_for(entry.number) >= REPORT_AFTER:
             why = f" ({pod.blocked_reason.removesuffix('.')})" if quote_scheduler else ""
             return Remedy("AddNode", f"Add a Kubernetes node with storage for {observed.name}-{entry.number}{why}")
     return None
