@@ -45,6 +45,8 @@ from raftkv_node.store.errors import (
 if TYPE_CHECKING:
     from raftkv_node.server.auth.signed_tokens import SignedTokens
 
+MAX_LOGIN_ATTEMPTS = 10
+"""A login is checked again if the password was set while it ran, because the new hash may be of the same password."""
 TOKEN_BYTES = 16
 LARGE_REQUEST_BYTES = 4096
 MAX_CALLS_AHEAD_OF_LARGE_REQUEST = 100
@@ -150,12 +152,14 @@ class AuthService(MemberService):
         name, password = request.name, request.password[: MAX_PASSWORD_BYTES + 1]
         self._member.reads.add(partial(self._queue_login, call, name, password), now)
 
-    def _queue_login(self, call: ClientCall, name: str, password: str, error: EtcdError | None) -> None:
+    def _queue_login(
+        self, call: ClientCall, name: str, password: str, error: EtcdError | None, attempt: int = 1
+    ) -> None:
         user = error or self._user_with_password(name)
         if isinstance(user, EtcdError):
             call.error(user)
         else:
-            self._passwords.submit(call, name, partial(self._password_check, call, name, password))
+            self._passwords.submit(call, name, partial(self._password_check, call, name, password, attempt))
 
     def _user_with_password(self, name: str) -> auth_pb2.User | EtcdError:
         """Returns the user `name`, or the error if no password can log in as that user."""
@@ -167,7 +171,7 @@ class AuthService(MemberService):
             return AUTH_FAILED
         return NO_PASSWORD_USER if user.options.no_password else user
 
-    def _password_check(self, call: ClientCall, name: str, password: str) -> Job | EtcdError:
+    def _password_check(self, call: ClientCall, name: str, password: str, attempt: int) -> Job | EtcdError:
         """Returns the job that checks a login against the user's current password, which may have changed by now."""
         user, revision = self._user_with_password(name), self._member.store.accounts.revision
         if isinstance(user, EtcdError):
@@ -177,7 +181,7 @@ class AuthService(MemberService):
             if not password_matches(password, user.password):
                 return partial(call.error, AUTH_FAILED)
             if self._signed_tokens is None:
-                return partial(self._log_in, call, user)
+                return partial(self._log_in, call, user, password, attempt)
             return partial(self._sign, call, name, revision)
 
         return job
@@ -190,7 +194,7 @@ class AuthService(MemberService):
         else:
             call.ok(self.respond(rpc_pb2.AuthenticateResponse(token=self._signed_tokens.sign(user, revision))))
 
-    def _log_in(self, call: ClientCall, user: auth_pb2.User) -> None:
+    def _log_in(self, call: ClientCall, user: auth_pb2.User, password: str, attempt: int) -> None:
         """Generates a token, replicates its hash to all members through the log, and then responds with the token.
 
         The request timeout starts now. The wait for bcrypt may take longer, and only the client's deadline limits it.
@@ -198,7 +202,9 @@ class AuthService(MemberService):
         token = token_hex(TOKEN_BYTES).encode()
 
         def replicated(result: bytes | EtcdError) -> None:
-            if isinstance(result, EtcdError):
+            if result == AUTH_FAILED and attempt < MAX_LOGIN_ATTEMPTS:
+                self._queue_login(call, user.name.decode(), password, None, attempt + 1)
+            elif isinstance(result, EtcdError):
                 call.error(result)
             else:
                 call.ok(result + field(b"\x12", token))

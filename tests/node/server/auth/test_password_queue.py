@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -149,3 +150,15 @@ def test_wrong_passwords_do_not_lock_another_user_out(tmp_path: Path) -> None:
             login.cancel()
         wait_until("empty queue", lambda: member.metric("raftkv_password_queue_calls") == 0)
         assert Client(member).log_in("root").token
+
+
+def test_logins_succeed_while_the_same_password_is_set_again(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk", ("--bcrypt-cost", "4")) as single:
+        root = enable(single.members[0])
+        add_user(root, "ann")
+        change = rpc_pb2.AuthUserChangePasswordRequest(name="ann", password="pw")
+        for _ in range(5):
+            with ThreadPoolExecutor(1) as pool:
+                changed = pool.submit(root.auth.UserChangePassword, change)
+                assert all(login.result().token for login in start_logins(root, 30, "ann", "pw"))
+                changed.result()
