@@ -51,17 +51,28 @@ class WatchCheck:
     def require_delivered(self, revision: int) -> None:
         """Raises `Violation` if an event up to `revision` is missing."""
         self._expect_through(revision)
+        self._skip_compacted_put(None)
         is_complete = not self._expected or self._expected[0].kv.mod_revision > revision
         self._require(is_complete, f"lacks events up to revision {revision}:", self._expected)
 
     def _receive_event(self, event: Event) -> None:
         self.reported_revision = revision = event.kv.mod_revision
         self._expect_through(revision)
+        self._skip_compacted_put(event)
         self._require(bool(self._expected), "received the unexpected event", event)
         expected = self._expected.popleft()
         if revision <= self._model.compacted and not event.HasField("prev_kv"):
             expected.ClearField("prev_kv")  # As in etcd, a compaction removes the previous value.
         self._require(event == expected, "received the first event instead of the second:", (event, expected))
+
+    def _skip_compacted_put(self, received: Event | None) -> None:
+        """As in etcd, a compaction keeps only the last change of each key in the compact revision."""
+        while self._expected and self._expected[0].type == Event.PUT:
+            kv = self._expected[0].kv
+            is_removed = kv.mod_revision <= self._model.compacted and kv.key not in self._model.history[kv.mod_revision]
+            if not is_removed or (received is not None and received.kv == kv):
+                return
+            self._expected.popleft()
 
     def _expect_through(self, revision: int) -> None:
         request = self._request
