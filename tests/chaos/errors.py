@@ -41,10 +41,10 @@ MIN_WAIT_SECONDS = 1.0
 _NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Watch")
 """Streams, which clients reopen after any error."""
 _LOCAL_CAUSES = {
-    DAMAGED.message: {Kind.DAMAGE},
-    WRITE_NOT_ACCEPTED.message: {Kind.DAMAGE},
+    DAMAGED.message: {Kind.DAMAGE, Kind.DISPUTE},
+    WRITE_NOT_ACCEPTED.message: {Kind.DAMAGE, Kind.DISPUTE},
     "raftkv: defragmentation needs": SPACE_KINDS,
-    "raftkv: cannot write the defragmented database": DISK_KINDS | {Kind.DAMAGE},
+    "raftkv: cannot write the defragmented database": DISK_KINDS | {Kind.DAMAGE, Kind.FILES_DELETED},
 }
 """Beginnings of the errors that require one of these faults on the member that returns them."""
 CLIENT_CODES = ("Canceled", "DeadlineExceeded")

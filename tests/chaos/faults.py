@@ -31,9 +31,10 @@ from raftkv_node.pb.rpc_pb2 import DefragmentRequest
 from raftkv_node.pb.rpc_pb2_grpc import MaintenanceStub
 from raftkv_node.store.verify import CRASH_SIGNALS
 
+from tests.chaos import data_faults
 from tests.chaos.client_faults import LargeValues, idle_connections, stalled_senders
 from tests.chaos.copies import Copies
-from tests.chaos.disks import Trouble
+from tests.chaos.disks import LATELY_SECONDS, Trouble
 from tests.chaos.links import FREE, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
 from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
@@ -127,6 +128,8 @@ class Injector:
         self._lock = threading.Lock()
         self._ring = threading.Lock()
         self.struck: list[Struck] = []
+        self._must_not_exit: set[str] = set()
+        """The members whose processes hold the last copy of a file. Failing flushes spare them."""
         self.skipped = 0
         self.ended = 0
         """Number of times that a member exited because of a disk fault."""
@@ -152,6 +155,8 @@ class Injector:
             Kind.LINK_LOSSY: self._hamper,
             Kind.RING_LOST: self._lose_ring,
             Kind.DAMAGE: self._damage,
+            Kind.FILES_DELETED: self._delete_files,
+            Kind.DISPUTE: self._dispute,
             Kind.CLOCK: self._shift_clock,
             Kind.IDLE_CONNECTIONS: self._hold_connections,
             Kind.STALLED_SENDERS: self._hold_connections,
@@ -377,7 +382,7 @@ class Injector:
             detail = f"{' '.join(one.name for one in members)} {trouble}"
             stack.enter_context(self._standing(planned.kind, detail, *members))
             for member in members:
-                if member.disk is not None:
+                if member.disk is not None and not (trouble.fail_flushes and member.name in self._must_not_exit):
                     stack.enter_context(member.disk.trouble(trouble))
             self._stand(planned)
 
@@ -437,6 +442,53 @@ class Injector:
             token = log_in(line, "root", CALL_SECONDS) if self._cluster.epoch.auth else ()
             MaintenanceStub(line).Defragment(DefragmentRequest(), metadata=token, timeout=HEAL_SECONDS)
         return True
+
+    def _dispute(self, planned: Planned, rng: random.Random) -> None:
+        """Makes one member's data differ, and ends the dispute as a person would. No member is damaged meanwhile."""
+        if not self._ring.acquire(blocking=False):
+            self._skip()
+            return
+        members = self._shuffled(rng)
+        with ExitStack() as stack, ExitStack() as taken:
+            stack.callback(self._ring.release)
+            for diverged in self._take(taken, members, 1):
+                stack.enter_context(self._standing(planned.kind, diverged.name, *members))
+                for member in members:  # Any of them may restart to replace its data.
+                    member.is_damaged = True
+                diverged.kill()
+                data_faults.diverge(diverged, planned.seed.encode())
+                diverged.start()
+                taken.close()
+                self._stand(planned)
+                Patience("end of the dispute").until(partial(data_faults.settle_dispute, self._cluster), 0.5)
+                for member in members:
+                    member.life, member.is_damaged = member.life + 1, False
+
+    def _delete_files(self, planned: Planned, rng: random.Random) -> None:
+        """Deletes files under one or all members, and kills the members once they have saved them."""
+        if not self._ring.acquire(blocking=False):  # A repair or a dispute would restart a member.
+            self._skip()
+            return
+        with ExitStack() as stack:
+            stack.callback(self._ring.release)
+            stack.callback(self._must_not_exit.clear)
+            members = self._take(stack, self._shuffled(rng), rng.choice((1, len(self._cluster.members))))
+            self._must_not_exit.update(member.name for member in members)
+            recent = [one for one in self.struck if not 0 < one.ended < time.monotonic() - LATELY_SECONDS]
+            failing = {name for one in recent if one.kind is Kind.DISK_FAILING for name in one.members}
+            members = [one for one in members if one.name not in failing and data_faults.has_all_files(one)]
+            if not members:
+                return
+            struck = stack.enter_context(self._standing(planned.kind, "", *members))
+            before = [data_faults.deletions(member) for member in members]
+            struck.detail = " ".join(data_faults.delete_files(member, rng) for member in members)
+            for member, count in zip(members, before, strict=True):
+                Patience(f"saved files on {member.name}").until(partial(data_faults.has_saved, member, count))
+            self._stand(planned)
+            for member in members:
+                member.kill()
+            for member in members:
+                member.start()
 
     def _expect_refusal(self, member: ChaosMember, how: str, right: int) -> None:
         """Checks that the member refuses to start with exit code `right`.

@@ -39,6 +39,8 @@ class Kind(StrEnum):
     LINK_LOSSY = "lossy links"
     RING_LOST = "ring lost, member replaced"
     DAMAGE = "damaged database"
+    FILES_DELETED = "files deleted under running members"
+    DISPUTE = "members hold different data"
     CLOCK = "wall clock shifted"
     IDLE_CONNECTIONS = "descriptors used up"
     STALLED_SENDERS = "clients stall while sending"
@@ -54,7 +56,7 @@ DISK_KINDS = frozenset({*SPACE_KINDS, Kind.DISK_SLOW, Kind.DISK_FAILING, Kind.DI
 LARGE_VALUE_KINDS = frozenset({Kind.LARGE_VALUES, Kind.WATCHERS_STOPPED})
 """The faults that write up to 75 MB. The other load is too small to fill a queue or a memory limit."""
 PEER_KINDS = frozenset(
-    {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DAMAGE}
+    {Kind.KILL_SEVERAL, Kind.STOP_FOLLOWERS, Kind.RING_LOST, Kind.DAMAGE, Kind.DISPUTE}
     | {Kind.LINK_CUT, Kind.LINK_ONE_WAY, Kind.LINK_RESET, Kind.LINK_SLOW, Kind.LINK_LOSSY}
 )
 """The faults that require a peer, as their target or for their repair. `make damage` damages single members."""
@@ -76,6 +78,8 @@ SECONDS: dict[Kind, tuple[float, float]] = {
     Kind.LINK_LOSSY: (2.0, 8.0),
     Kind.RING_LOST: (0.2, 1.0),
     Kind.DAMAGE: (0.2, 1.0),
+    Kind.FILES_DELETED: (0.0, 1.0),
+    Kind.DISPUTE: (2.0, 8.0),
     Kind.CLOCK: (2.0, 8.0),
     Kind.IDLE_CONNECTIONS: (1.0, 5.0),
     Kind.STALLED_SENDERS: (1.0, 5.0),
@@ -133,7 +137,10 @@ def usable_kinds(epoch: Epoch, only: frozenset[Kind], disks: bool) -> list[Kind]
         and (disks or kind not in DISK_KINDS)
         and (any(one.medium is not Medium.DISK for one in epoch.members) or kind is not Kind.RING_LOST)
         and (epoch.archive or epoch.replica or kind is not Kind.KILL_COPIERS)
-        and not (any(one.previous_release for one in epoch.members) and kind in (Kind.DAMAGE, Kind.STALLED_SENDERS))
+        and not (
+            any(one.previous_release for one in epoch.members)
+            and kind in (Kind.DAMAGE, Kind.STALLED_SENDERS, Kind.DISPUTE)
+        )
         and (epoch.tls or kind is not Kind.CERTIFICATES)
     ]
 

@@ -48,6 +48,10 @@ class Faults:
     """A disk does nothing for a while."""
     damage: float = 0.0
     """A bit flips in a stored record of a running member."""
+    deletion: float = 0.0
+    """Files are deleted under running members."""
+    dispute: float = 0.0
+    """A member's data differs from the others', with valid checksums."""
     clock: float = 0.0
     """A member's clock jumps."""
     disk_error: float = 0.0

@@ -54,7 +54,13 @@ def combined(rng: random.Random) -> Setup:
         latencies={(here, there): 1 if here == there else delay for here in ZONES for there in ZONES},
         features_seed=rng.getrandbits(32),
     )
-    return dataclasses.replace(setup, faults=dataclasses.replace(faults, damage=sometimes(0.7)))
+    faults = dataclasses.replace(faults, damage=sometimes(0.7))
+    # Two of these faults together can destroy the last copy that a member may use.
+    if not faults.damage and rng.random() < 0.4:
+        faults = dataclasses.replace(faults, deletion=0.7)
+    elif not (faults.damage or faults.change) and setup.members > 1 and rng.random() < 0.5:
+        faults = dataclasses.replace(faults, dispute=1.0, away=0.7, fault_every=400 * pace)
+    return dataclasses.replace(setup, faults=faults)
 
 
 class Features:

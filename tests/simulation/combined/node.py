@@ -17,6 +17,7 @@ from raftkv_node.adr.segments import SEGMENT_SUFFIX
 from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Message
+from raftkv_node.server.integrity.disputes import DataRejected
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
 from raftkv_node.server.node import node as node_module
@@ -186,7 +187,9 @@ class CombinedNode(LeaseNode):
     def work(self, job: Callable[[], None]) -> None:
         def run() -> None:
             try:
-                self._run_measured(job) if self._config.memory_limit else job()
+                # The disk model holds whole files in memory while the member saves them.
+                is_measured = self._config.memory_limit and self.id not in self.world.deletions.pending
+                self._run_measured(job) if is_measured else job()
             except RequestFault as fault:
                 self.node.log_fault(fault.error, fault.method)
 
@@ -234,6 +237,8 @@ class CombinedNode(LeaseNode):
         self._is_in_pass = False
 
     def disk_complained(self, error: Exception) -> None:
+        if isinstance(error, FileNotFoundError) and self.id in self.world.deletions.pending:
+            return
         if self._errors.tied(error) is None:
             raise error
         self._errors.given.clear()
@@ -256,6 +261,9 @@ class CombinedNode(LeaseNode):
         """Runs an action. A restart in repair mode becomes a crash."""
         try:
             action(*arguments)
+        except DataRejected:
+            self.world.disputes.replace_data(self)
+            raise CrashError from None
         except (Failure, StoreDamaged):
             if not (self.up and self._has_found_damage()):
                 raise

@@ -7,7 +7,7 @@ excuses errors at healthy members only for `SETTLE_TIMEOUTS` after it begins or 
 - `LEASES_EXPIRE`: a lease that no client renews expires.
 - `WATCH_EVENTS`: a watch that lacks events advances.
 
-`NO_FALSE_ALARM`: the digests always match, and a member reports only injected damage. Its repair counts as a fault.
+`NO_FALSE_ALARM`: a member reports only injected damage and injected disputes. A repair counts as a fault.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ from raftkv_node.store.backend.scrub import find_damage
 
 from tests.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call
 from tests.simulation.combined.configuration import MEDIA, Features
+from tests.simulation.combined.deletions import DeletionFault
+from tests.simulation.combined.disputes import DisputeFault
 from tests.simulation.combined.load import Load, Steps
 from tests.simulation.combined.model import CombinedChecks
 from tests.simulation.combined.node import CombinedNode
@@ -65,6 +67,7 @@ CLOCK_STEP_SECONDS = 0.00002
 COMBINED_RUNS = "combined runs"
 MECHANISMS = (
     *coverage.PROBES,
+    *("deleted files", "dispute", "rejected data"),
     *(f"medium {medium}" for medium in MEDIA),
     *("backpressure", "lock", "prefix quota", "stalled client", "stalled volume", "full volume", "long round trip"),
 )
@@ -88,6 +91,7 @@ class CombinedWorld(LeaseWorld):
         self.coverage = coverage.Coverage()
         self.election_timeout = setup.timing.election_ticks * SECOND // 10
         self.was_near_quota = False
+        self.deletions, self.disputes = DeletionFault(self), DisputeFault(self)
         self._load = Load(self)
         self._responses = ResponseChecks(self)
         self._is_loading = True
@@ -225,7 +229,20 @@ class CombinedWorld(LeaseWorld):
         running = [node for node in self.nodes.values() if node.up]
         if len(running) > 2 and self.strikes("damage", self.setup.faults.damage):
             self.rng.choice(running).damage_record()
+        if running and self.strikes("dispute", self.setup.faults.dispute):
+            self.disputes.inject(self.rng.choice(running))
+        if running and self.strikes("deletion", self.setup.faults.deletion):
+            for node in self.rng.sample(running, self.rng.choice((1, len(running)))):
+                self.deletions.inject(node)
         super().faults()
+
+    def reach(self, node: Any, point: str) -> None:
+        if node.id not in self.deletions.pending:
+            super().reach(node, point)
+
+    def crash(self, node: Any, restart_after: int | None = None) -> None:
+        if node.id not in self.deletions.pending:
+            super().crash(node, restart_after)
 
     def guard(self, node: Any, action: Callable[..., None], *arguments: Any) -> None:
         super().guard(node, node.run_or_restart, action, *arguments)
@@ -276,6 +293,8 @@ class CombinedWorld(LeaseWorld):
 
     def _each_second(self) -> None:
         self.at(SECOND, self._each_second)
+        self.deletions.each_second()
+        self.disputes.each_second()
         running = [node for node in self.nodes.values() if node.up]
         is_lossy = self.faulty and (self.setup.faults.lose or self.setup.faults.late)
         is_bridged = self.groups and set.intersection(*self.groups)
@@ -290,7 +309,7 @@ class CombinedWorld(LeaseWorld):
             self._probe_watch(self._open_calls[number])
         for node in running:
             divergence = node.node.integrity.describe().divergence
-            self.checks.demand("NO_FALSE_ALARM", not divergence, divergence)
+            self.checks.demand("NO_FALSE_ALARM", not divergence or self.disputes.was_injected, divergence)
             self.coverage.ran(f"medium {node.medium}")
             self.coverage.ran("stalled volume", node.is_stalled)
         self.coverage.ran("long round trip", len(running) > 1 and max(self.setup.latencies.values()) > 1)

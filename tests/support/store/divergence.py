@@ -1,11 +1,17 @@
-"""Changes the backend of a stopped member in ways that its checksums do not detect."""
+"""Changes the backend of a member in ways that its checksums do not detect."""
 
 from pathlib import Path
 
 import lmdb
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.defragment import stable_files
+from raftkv_node.store.backend.environment import read_commit
 from raftkv_node.store.backend.schema import CHECKSUMS_TABLE, CHECKSUMS_VERSION, META_TABLE, VERSION, VERSION_KEY
+
+MARK_KEY = b"mark"
+"""An item that digests and snapshots include, but that no client can read. An empty one counts as absent."""
 
 
 def open_without_checksums(backend: Path) -> lmdb.Environment:
@@ -25,3 +31,20 @@ def diverge(backend: Path) -> None:
     store.apply(index, store.applied_term, Batch(1, 1, bytes([commands.PUT]), [wrong]))
     store.set_durable_index(index)
     store.close()
+
+
+def set_mark(backend: Backend, mark: bytes) -> None:
+    """Commits a mark with valid checksums. The backend's thread must not be running."""
+    with backend.env.begin(write=True) as txn:
+        backend._write_items(txn, META_TABLE, {MARK_KEY: mark})
+        backend._write_checksums(txn)
+
+
+def mark_of(backend: Backend) -> bytes:
+    return backend.checksums.meta.get(MARK_KEY, b"")
+
+
+def stored_mark(directory: Path) -> bytes:
+    """Returns the mark of a backend that another process may have open."""
+    with stable_files(directory), read_commit(directory, lock=True) as commit:
+        return dict(commit.read(META_TABLE)).get(MARK_KEY, b"")
