@@ -26,6 +26,7 @@ from raftkv_node._engine import Ring
 from raftkv_node.adr.files import decode_document
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.segments import REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX
+from raftkv_node.server.datadir import dispute
 from raftkv_node.store.backend import install
 
 from tests.simulation.checks import Violation
@@ -39,8 +40,12 @@ BACKEND = "data/backend"
 SNAPSHOTS = tuple(f"data/{name}" for name in (install.PARTIAL, install.COMPLETE, install.REPLACED))
 
 
+DISPUTE = f"data/{dispute.FILE_NAME}"
+"""Replaced atomically and outside the model, like a commit of the store."""
+
+
 def _is_backend(name: str) -> bool:
-    return any(name == one or name.startswith(one + "/") for one in (BACKEND, *SNAPSHOTS))
+    return any(name == one or name.startswith(one + "/") for one in (BACKEND, DISPUTE, *SNAPSHOTS))
 
 
 class SimFiles(Traced):
