@@ -97,6 +97,16 @@ def damaged(stage: Stage) -> None:
             second.start()
 
 
+def deleted(stage: Stage) -> None:
+    """The log of a running member is moved away."""
+    with members(stage, "deleted", 1) as made:
+        log = made.members[0].data_dir / "wal"
+        with stage.provokes("the log is moved away", "RaftKVFilesDeleted", job="deleted"):
+            moved = log.rename(log.with_name("moved"))
+        with stage.ends("RaftKVFilesDeleted", job="deleted"):
+            moved.rename(log)
+
+
 def diverged(stage: Stage) -> None:
     """A member has an additional key, until it rebuilds its database from the log."""
     with members(stage, "diverged", 2) as made:
@@ -334,6 +344,7 @@ def followed(stage: Stage) -> None:
 BY_HAND = (
     killed,
     damaged,
+    deleted,
     diverged,
     unscrubbed,
     stalled,

@@ -144,6 +144,15 @@ groups:
             cannot repair its damaged database.
           runbook: docs/alerts.md#raftkvrepairblocked
 
+      - alert: RaftKVFilesDeleted
+        expr: raftkv_files_missing == 1 or increase(raftkv_file_deletions_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.pod $labels.instance }}
+            has had files deleted while it was running. Do not kill it before it has saved them.
+          runbook: docs/alerts.md#raftkvfilesdeleted
+
       - alert: RaftKVDataDiverged
         expr: max by (job, namespace, cluster) (max_over_time(raftkv_digest_mismatch[2m])) == 1
         labels: {severity: critical}
