@@ -314,7 +314,7 @@ class Log(ABC):
 
     def resume(self) -> None:
         """Ends `is_paused`. Requires that no file is missing."""
-        self.is_paused = False
+        self.is_paused, self._drain_failure = False, None
         self._wake.set()
 
     def _may_retry(self, error: OSError) -> bool:

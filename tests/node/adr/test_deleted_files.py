@@ -75,7 +75,7 @@ def test_d32_a_drain_into_a_deleted_directory_does_not_fail_the_log(member: Memb
         assert isinstance(log.background_pass(), FileNotFoundError)
     assert log.failed is None and not save(log)
     log.resume()
-    assert log.background_pass() is None
+    assert not log.alarms() and log.background_pass() is None
     assert indexes_after_a_crash(member, log) == list(range(1, 10))
 
 

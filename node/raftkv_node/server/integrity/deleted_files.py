@@ -24,7 +24,7 @@ from raftkv_node.server.metrics.collector import Values
 from raftkv_node.server.peers import generations
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.space.meter import volumes_of
-from raftkv_node.store.backend.defragment import LOCK_FILE, stable_files
+from raftkv_node.store.backend.defragment import LOCK_FILE, NotEnoughSpace, require_space, stable_files
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.backend.schema import DATA_FILE
 
@@ -190,3 +190,10 @@ class DeletedFiles:
         make_directory(Files(), self._backend_dir)
         if (data := self._backend_dir / DATA_FILE) in missing and data.exists():
             raise name_taken(data)
+        backend = self._member.store.backend
+        try:
+            require_space(Files(), self._backend_dir, backend.size_in_use_bytes, backend.reservation.volume)
+        except NotEnoughSpace as error:  # Its advice is a compaction, which this member cannot accept now.
+            raise OSError(
+                f"no space for a database of {backend.size_in_use_bytes} bytes: free space or enlarge the volume"
+            ) from error
