@@ -1851,10 +1851,10 @@ spec:
                       repairs: {description: Number of times that the member has repaired damaged data on its disk., type: integer}
                       cannotRestart: {description: "Why this running member could not start again. While it is set, the member is not restarted, hibernated or evicted.", type: string}
                       diskProblem:
-                        description: Present while the member's volume is known to be full or damaged. A recovery from this member is then rejected.
+                        description: Present while the member's volume is known to be full, damaged or empty. A recovery from this member is then rejected.
                         type: object
                         properties:
-                          reason: {description: Full or Damaged., type: string}
+                          reason: {description: "Full, Damaged or Empty.", type: string}
                           capacity: {description: Capacity of the volume when it was found full., type: string}
                           restarts: {description: Restart count of the member's container at that time., type: integer}
                       missingSince:

@@ -113,7 +113,7 @@ def test_the_procedure_salvages_a_disk_and_its_undrained_buffer(
     _run(trial, finished)
     assert "keys at revision" in _run(trial, report)
     _run(trial, release)
-    _run(trial, restore, {"CLUSTER-ID": cluster_id})
+    _run(trial, restore, {"0372fc26fdc53975": cluster_id})
     _run(trial, wait)
     trial.wait("the new cluster", lambda: trial.status()["clusterID"] != cluster_id and settled(trial.kubectl, 1))
     check_writes(member_pods(trial.kubectl), load.writer.history)

@@ -14,7 +14,8 @@ _PROCEDURES = {name: value for name, value in vars(procedures).items() if isinst
 @pytest.mark.parametrize("name", _PROCEDURES)
 def test_every_procedure_is_on_its_page_and_has_a_cluster_test(name: str) -> None:
     assert _PROCEDURES[name].steps()
-    assert f"procedures.{name}.steps()" in (ROOT / "tests/cluster/test_tasks.py").read_text()
+    tests = [*ROOT.glob("tests/cluster/test_*.py"), *ROOT.glob("tests/e2e/test_*.py")]
+    assert any(f"procedures.{name}.steps()" in path.read_text() for path in tests)
 
 
 @pytest.mark.parametrize(

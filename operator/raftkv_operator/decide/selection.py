@@ -11,6 +11,8 @@ from raftkv_operator.observe.state import Observed
 def select_decision(observed: Observed, found: Iterable[RuleResult]) -> Decision:
     """Returns the first action that is not backing off, else the first stall, else the first wait, else ``Rest``.
 
+    A wait that has a remedy precedes other waits, because they may last until a person applies it.
+
     An action that is backing off after a failure (``observed.deferred_actions``) is still pending and counts as a wait.
     The cluster is therefore not reported as reconciled, and its deletion does not complete. If later steps depend on
     that action (``founding``), the search ends there.
@@ -21,7 +23,7 @@ def select_decision(observed: Observed, found: Iterable[RuleResult]) -> Decision
         if isinstance(result, Stall):
             stall = stall or result
         elif isinstance(result, Wait):
-            wait = wait or result
+            wait = result if wait is None or (result.remedy and not wait.remedy) else wait
         elif result.task not in observed.deferred_actions:
             return result
         elif result.founding:

@@ -11,9 +11,10 @@ from dataclasses import replace
 from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import ClusterStatus, MemberDiskProblemStatus, MemberStatus
 from raftkv_operator.api.types import MemberIdentity
+from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
 from raftkv_operator.observe.object_views import one_line
-from raftkv_operator.observe.state import DISK_DAMAGED, DISK_FULL, Observed
+from raftkv_operator.observe.state import DISK_DAMAGED, DISK_EMPTY, DISK_FULL, Observed
 
 
 def with_disk_health(observed: Observed, status: ClusterStatus) -> Observed:
@@ -57,6 +58,9 @@ def _disk_problem(
 def _reported_problem(observed: Observed, entry: MemberIdentity) -> str | None:
     """Returns the problem that a member reports now. Empty if it reports none, and None if it reports nothing."""
     pod, node = observed.pods.get(entry.number), observed.nodes.get(entry.number)
+    is_open = observed.cluster_identity is not None and observed.cluster_identity.phase == "Opened"
+    if node is not None and node.phase is NodePhase.WAITING and is_open and observed.configuration is None:
+        return DISK_EMPTY  # only a leader could still fill this disk
     if node is not None and (node.volume_full or ("ADR_DRAIN_NO_SPACE", entry.member_id) in node.alarms):
         return DISK_FULL
     if (report := observed.integrity.get(entry.number)) is not None:

@@ -35,6 +35,7 @@ from raftkv_operator.observe.replication import Following
 from raftkv_operator.observe.secrets import SecretView
 
 DISK_FULL: Final = "Full"
+DISK_EMPTY: Final = "Empty"
 DISK_DAMAGED: Final = "Damaged"
 LOAD_BYTES_PER_SECOND: Final = 25 << 20
 """The rate at which a member on a slow volume receives a snapshot, indexes it and catches up from the log."""
@@ -72,7 +73,7 @@ class Observed:
     restart_risks: Mapping[int, str] = field(default_factory=dict)
     """Why each of these running members could not start again, by member number (J16)."""
     disk_problems: Mapping[int, MemberDiskProblemStatus] = field(default_factory=dict)
-    """The disks that are known to be full or damaged, by member number (J17)."""
+    """The disks that are known to be full, damaged or empty, by member number (J17)."""
     rejecting_token: frozenset[int] = frozenset()
     """Numbers of running members that reject the operator's calls until they have read the Secret's current token."""
     configuration: Configuration | None = None
@@ -199,7 +200,7 @@ class Observed:
         return not (number in self.integrity or self.is_out_of_space(number) or self.permanent_loss(number))
 
     def disks_that_are(self, reason: str) -> list[int]:
-        """Returns the numbers of the members whose disks are ``DISK_FULL`` or ``DISK_DAMAGED``."""
+        """Returns the numbers of the members whose disks have this problem, such as ``DISK_FULL``."""
         return [number for number, problem in self.disk_problems.items() if problem.get("reason") == reason]
 
     @property

@@ -11,7 +11,7 @@ from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.incidents import Incident
 from raftkv_operator.status.quorum_loss import Outage
-from raftkv_operator.status.remedies import add_node, admit_pods
+from raftkv_operator.status.remedies import add_node, admit_pods, delete_stuck_pod
 from raftkv_operator.status.summary import DecisionSummary
 
 _PREREQUISITES: Final = ("CancelHibernation", "CancelRecovery")
@@ -39,8 +39,7 @@ def next_step(
 ) -> NextStep:
     """Returns the safest step that makes progress."""
     if summary.remedy is None and summary.reconciling and not summary.errors and observed.deleting_since is None:
-        node = add_node(observed, quote_scheduler=False) if observed.configuration is not None else None
-        summary = replace(summary, remedy=admit_pods(observed) or node)
+        summary = replace(summary, remedy=_unblock(observed, summary))
     step = _choose(summary, incidents, outage, recovering=_is_recovering(spec, observed))
     if spec is None or not spec.paused or not step.cause:
         return step
@@ -48,6 +47,16 @@ def next_step(
         return NextStep(step.remedy, step.cause)
     resume = Remedy("Resume", "Resume the operator", patch_spec(observed.namespace, observed.name, {"paused": False}))
     return NextStep(resume, step.cause)
+
+
+def _unblock(observed: Observed, summary: DecisionSummary) -> Remedy | None:
+    """Returns the remedy for an obstacle in Kubernetes, which can prolong any kind of wait."""
+    identity = observed.cluster_identity
+    # A new member is of no use without a leader, unless it is the first member of a recovered cluster.
+    restores = identity is not None and identity.abandoned and not observed.current_members
+    needs_members = (observed.configuration is not None or restores) and summary.kind != "Preparing"
+    node = add_node(observed, quote_scheduler=False) if needs_members else None
+    return admit_pods(observed) or node or delete_stuck_pod(observed)
 
 
 def _choose(

@@ -26,7 +26,7 @@ from raftkv_operator.api.remedy import Remedy, patch_spec, with_remedy
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.exit_reports import ExitReport
-from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.state import DISK_EMPTY, Observed
 from raftkv_operator.status.member_problems import member_problem
 from raftkv_operator.status.remedies import RESTORE_BACKUP, SALVAGE, start_members
 
@@ -136,7 +136,8 @@ def _last_resort(
     if best is None:
         if any(pod.preparation_error for pod in observed.pods.values()):
             return None
-        return SALVAGE if observed.disk_problems or observed.deleted_claims else RESTORE_BACKUP
+        with_data = observed.disk_problems.keys() - observed.disks_that_are(DISK_EMPTY)
+        return SALVAGE if with_data or observed.deleted_claims else RESTORE_BACKUP
     command = _command(spec, observed, identity, best["name"])
     if identity.declined:
         return Remedy("CancelRecovery", "An earlier spec.recovery was declined. Remove it first", command)

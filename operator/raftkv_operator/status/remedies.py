@@ -50,6 +50,16 @@ def admit_pods(observed: Observed) -> Remedy | None:
     return Remedy("AdmitPods", instruction) if refused else None
 
 
+def delete_stuck_pod(observed: Observed) -> Remedy | None:
+    """Returns the remedy for a removed member whose pod is stuck on a lost host. Its peers reject it for good (M4)."""
+    for number in sorted(observed.removed_since):
+        pod = observed.pods.get(number)
+        if pod is not None and pod.deletion_deadline is not None and observed.now > pod.deletion_deadline:
+            command = ("kubectl", "delete", "pod", pod.name, "-n", observed.namespace, "--force")
+            return Remedy("DeletePod", f"Delete the removed member's pod, which is stuck on host {pod.host}", command)
+    return None
+
+
 def undo_edits(observed: Observed) -> Remedy:
     """Returns the remedy for edited StatefulSets. A rolling restart rewrites them, and begins with stopped members."""
     command = ("kubectl", "raftkv", "restart", observed.name, "-n", observed.namespace)

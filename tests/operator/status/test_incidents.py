@@ -204,10 +204,12 @@ MISTAKES = """
     fill_volumes damage_record damage_log delete_claims delete_pods evict_pods break_webhook stop_hosts drain_hosts
     set_resources edit_annotation
 """.split()  # noqa: SIM905
+QUICK = (*range(10), 48, 102, 108, 142, 171)
+"""The histories that CI runs. With the fixed seed, the last ones need rare remedies."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("history", [*range(20), *(pytest.param(n, marks=pytest.mark.long) for n in range(20, 300))])
+@pytest.mark.parametrize("history", [pytest.param(n, marks=() if n in QUICK else pytest.mark.long) for n in range(300)])
 def test_following_the_advice_reaches_ready_after_random_mistakes(history: int) -> None:
     chance = random.Random(choose_seed() + history)
     world = running(chance.choice((1, 3, 3)), chance.choice(("0.4.0", "0.5.0")), expandable=chance.random() < 0.6)

@@ -100,6 +100,8 @@ class AdvisedUser:
                     _merge(world.get(PERSISTENT_VOLUMES, name), json.loads(patch))
             case ["kubectl", "raftkv", "restart", name] if name == NAME:
                 world.edit_annotation()
+            case ["kubectl", "delete", "pod", name, "--force"]:
+                del world.objects[PODS.plural, name]
             case ["kubectl", "uncordon", host]:
                 world.cordon(host, unschedulable=False)
             case _:

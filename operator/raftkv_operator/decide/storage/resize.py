@@ -64,7 +64,7 @@ def grow(view: ClusterView) -> Iterator[GrowDisk]:
         claim = member.claim
         if (
             claim is None
-            or claim.deleting
+            or (claim.deleting and not view.observed.is_out_of_space(member.number))
             or not claim.volume
             or not claim.size
             or member.number in view.needs_new_disk
