@@ -7,10 +7,7 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.auth import ROOT, Auth
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-    SecretStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus, SecretStatus
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.certificates.plan import OLD_CA_TRUSTED_FOR
 from raftkv_operator.certificates.users import shared_names

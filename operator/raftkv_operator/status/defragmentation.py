@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-    MemberDefragmentationStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus, MemberDefragmentationStatus
 from raftkv_operator.observe.admin_types import NodeView
 from raftkv_operator.observe.timestamps import format_time
 

@@ -15,10 +15,7 @@ from datetime import datetime
 from typing import Final
 
 from raftkv_operator.api import constants, reasons
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-    ConditionStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.replication import MISSED_WRITES
 from raftkv_operator.observe.state import Observed

@@ -80,8 +80,9 @@ def _deleted_claims(observed: Observed) -> Incident | None:
 
 
 def _broken_by_edit(observed: Observed) -> Incident | None:
-    for number, workload in sorted(observed.sets.items()):
-        if not workload.edited_by or not observed.may_return(number):
+    for number in (entry.number for entry in observed.current_members):
+        workload = observed.sets.get(number)
+        if workload is None or not workload.edited_by or not observed.may_return(number):
             continue
         if problem := member_problem(observed, number).message:
             cause = f"StatefulSet {workload.name} was edited by {workload.edited_by}, and its member is down: {problem}"

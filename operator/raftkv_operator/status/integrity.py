@@ -6,9 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftkv_operator.api.constants import ANNOTATION_RESOLVE_DISPUTE
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.remedy import Remedy, with_remedy
 from raftkv_operator.api.wording import count
 from raftkv_operator.observe.admin_types import Integrity

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raftkv_operator.api.crd_status import (
-    MemberStatus,
-)
+from raftkv_operator.api.crd_status import MemberStatus
 from raftkv_operator.api.remedy import Remedy, with_remedy
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence

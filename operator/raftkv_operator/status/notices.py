@@ -10,10 +10,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-    SecretStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus, SecretStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import integrity

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.types import ClusterSpec, MemberIdentity
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import replication

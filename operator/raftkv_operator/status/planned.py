@@ -9,10 +9,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-    MemberStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus, MemberStatus
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import find_condition
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.api.quotas import quota_changes
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.admin_types import QUOTAS_LEVEL, Configuration

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-    FollowStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus, FollowStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.observe.replication import FollowPhase, stage

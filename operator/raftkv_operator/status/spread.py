@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus
 from raftkv_operator.observe.spread import critical_host, critical_zone, voter_hosts, voter_zones
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition

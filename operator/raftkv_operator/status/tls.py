@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv_operator.api.crd_status import (
-    TlsStatus,
-)
+from raftkv_operator.api.crd_status import TlsStatus
 from raftkv_operator.api.tls import Mode, Stage
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.observe.object_views import PodView

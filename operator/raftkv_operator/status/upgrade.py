@@ -10,10 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.crd_status import (
-    ClusterStatus,
-    ConditionStatus,
-)
+from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
 from raftkv_operator.api.wording import count
