@@ -51,6 +51,8 @@ class Volume:
     def __init__(self, directory: Path, max_request_bytes: int = 0) -> None:
         self.directory = directory
         self._max_request_bytes = max_request_bytes
+        self.has_refused_snapshot = False
+        """Set when a received snapshot does not fit, and cleared by the reader."""
         self._lock = threading.RLock()
         self._regrow_at = 0.0
 

@@ -192,7 +192,7 @@ class LogRetention:
             for peer, status in raft.status().members.items():
                 silent_ticks, needed = status.answered_ticks_ago, self._needed.get(peer, status.match + 1)
                 is_responding = silent_ticks is not None and silent_ticks <= self._config.election_ticks
-                if is_responding and needed >= log.first_index:
+                if is_responding and not status.storage_stalled and needed >= log.first_index:
                     first = min(first, needed)
         return max(first, log.tail_index(budget.replication_bytes))
 

@@ -75,6 +75,6 @@ def budget_of(space: Space) -> Budget:
         tick_bytes=max(tick // 2, 1),
         deletion_bytes=capacity - unit // 2,
         retention_bytes=retention,
-        replication_bytes=max(capacity - unit // 2, retention) if retention else 0,
+        replication_bytes=max(capacity - unit // 2, retention),
         segment_bytes=min(max(retention // 8, unit // 8), 2 * unit),
     )

@@ -45,6 +45,9 @@ class SpaceMonitor:
         self._logger = logger
         self._gate = SpaceGate(replica.raft, store, writes)
         self._full_ticks = self._blocked_ticks = self._quorum_ticks = self._follower_ticks = 0
+        self._awaited_match = self._awaited_ticks = 0
+        self._stranded_index = -1
+        """The end of the log when a snapshot last did not fit."""
         self.gate: SpaceGate | None = None
         """The gate that writes must pass, or None while space is plentiful."""
         self.budget: Budget | None = None
@@ -72,18 +75,40 @@ class SpaceMonitor:
             self._full_ticks = 0
             return
         gate.awaits_commits = self.is_full and leader_level < ALARM_LEVEL
-        gate.renew(budget)
+        gate.renew(budget._replace(tick_bytes=0) if self._awaits_follower(budget) else budget)
         is_blocked = is_waiting or budget.spare_bytes <= 0 or gate.refused_bytes > 0
         self._blocked_ticks = self._blocked_ticks + 1 if is_blocked else 0
         unit = reading.volume.unit_bytes(reading.usage)
         is_lasting = self.is_paused or budget.eventual_spare_bytes <= gate.refused_bytes
-        is_paused = self._blocked_ticks > (SETTLE_TICKS if is_lasting else RELEASE_TICKS)
+        is_paused = self._is_stranded() or self._blocked_ticks > (SETTLE_TICKS if is_lasting else RELEASE_TICKS)
         self._set_state(reading, is_paused or budget.growth_bytes <= (unit // 4 if self.is_full else 0), is_paused)
         gate.refuses_growth = self._quota.volumes_full = self._quorum_lacks_space() or gate.is_needed
         is_low = self.is_full or gate.refuses_growth or budget.spare_bytes < LOW_BYTES
         self.gate, self._replica.admit = (gate, gate.admit) if is_low else (None, None)
         self._quota.max_copy_bytes = max(budget.growth_bytes // 2, unit // 2)
         log.limit_segment_size(budget.segment_bytes)
+
+    def _awaits_follower(self, budget: Budget) -> bool:
+        """Returns whether this leader's writes wait for a slower member, which would otherwise require a snapshot.
+
+        That applies only while a snapshot would not fit on a volume like this one, and while the member advances.
+        """
+        raft, log = self._raft, self._replica.log
+        if self.gate is None or not raft.is_leader or budget.eventual_spare_bytes > self._store.db_size_bytes:
+            return False
+        at_risk = range(log.first_index - 1, log.tail_index(budget.retention_bytes) - 1)
+        members = raft.status().members.values()
+        match = min((one.match for one in members if one.match in at_risk and not one.storage_stalled), default=0)
+        self._awaited_ticks = self._awaited_ticks + 1 if match == self._awaited_match else 0
+        self._awaited_match = match
+        return match > 0 and self._awaited_ticks <= raft.config.election_ticks
+
+    def _is_stranded(self) -> bool:
+        """Returns whether this member requires a snapshot that does not fit."""
+        volume = self._store.backend.reservation.volume
+        if volume is not None and volume.has_refused_snapshot:
+            volume.has_refused_snapshot, self._stranded_index = False, self._raft.last_index
+        return self._stranded_index == self._raft.last_index
 
     def _update_budget(self) -> None:
         readings, unapplied_bytes = self._meter.readings, self._gate.unapplied_bytes()

@@ -347,6 +347,7 @@ class SnapshotSink:
         self._wait_for_write()
         volume = self._volume
         if volume is not None and not volume.make_room(self._buffered_bytes + volume.copy_margin_bytes()):
+            volume.has_refused_snapshot = True
             raise OSError(
                 f"the volume of {volume.directory} has no space for a second copy of the database: enlarge it, "
                 "or replace this member"

@@ -97,8 +97,8 @@ def starve(*members: VolumeMember) -> None:
     [
         (1, "disk", os.urandom),
         (1, "buffer on the volume", bytes),
-        (3, "buffer", os.urandom),
-        pytest.param(3, "disk", bytes, marks=pytest.mark.long),
+        (3, "buffer", bytes),
+        pytest.param(3, "disk", os.urandom, marks=pytest.mark.long),
         pytest.param(3, "local disk", os.urandom, marks=pytest.mark.long),
     ],
 )
@@ -141,6 +141,19 @@ def test_d26_a_full_minority_hands_over_pauses_and_catches_up(tmp_path: Path, mo
         full.filler.unlink()
         cluster.wait_healthy()
         assert count(full) == 20
+
+
+@pytest.mark.long
+def test_d25_a_member_whose_snapshot_does_not_fit_is_paused_until_keys_are_deleted(tmp_path: Path) -> None:
+    with on_volumes(tmp_path, [VOLUME_BYTES] * 3, "disk") as (cluster, (absent, *others)):
+        assert all(put(absent, os.urandom(VALUE_BYTES)) for _ in range(100))
+        absent.kill()
+        fill(others)
+        absent.start()
+        wait_until("pause", lambda: "raftkv_volume_paused 1" in absent.get("/metrics")[1])
+        delete_and_compact(others[0], **ALL_KEYS)
+        cluster.wait_healthy()
+        assert count(absent) == 0
 
 
 @pytest.mark.parametrize("mode", ["disk", "only the log"])
