@@ -63,19 +63,21 @@ spec:
                       message: spec.to cannot be changed
                   properties:
                     encryption:
-                      description: Encrypts the files with age. If unset, they are plaintext. Requires members of 0.5.0 or later.
+                      description: Keys that encrypt and decrypt the files. If unset, new files are plaintext.
                       type: object
                       required: [secretName]
                       properties:
                         secretName:
                           description: >-
-                            Name of a Secret whose keys.txt key holds age private keys, one per line.
-                            The first key encrypts, and all keys decrypt. Keep a copy outside the cluster.
+                            Name of a Secret whose keys.txt key holds age private keys, one per line. The first
+                            key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
                           type: string
                           minLength: 1
                           maxLength: 253
                     compress:
-                      description: If true, snapshots are compressed with zstd. Requires members of 0.5.0 or later.
+                      description: >-
+                        If true, new snapshots are compressed with zstd. A restore detects compression
+                        without this field. Requires members of 0.5.0 or later.
                       type: boolean
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.
@@ -331,19 +333,21 @@ spec:
                       message: 'exactly one of s3 and volume must be set'
                   properties:
                     encryption:
-                      description: Encrypts the files with age. If unset, they are plaintext. Requires members of 0.5.0 or later.
+                      description: Keys that encrypt and decrypt the files. If unset, new files are plaintext.
                       type: object
                       required: [secretName]
                       properties:
                         secretName:
                           description: >-
-                            Name of a Secret whose keys.txt key holds age private keys, one per line.
-                            The first key encrypts, and all keys decrypt. Keep a copy outside the cluster.
+                            Name of a Secret whose keys.txt key holds age private keys, one per line. The first
+                            key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
                           type: string
                           minLength: 1
                           maxLength: 253
                     compress:
-                      description: If true, snapshots are compressed with zstd. Requires members of 0.5.0 or later.
+                      description: >-
+                        If true, new snapshots are compressed with zstd. A restore detects compression
+                        without this field. Requires members of 0.5.0 or later.
                       type: boolean
                     volume:
                       description: Directory on a PersistentVolumeClaim in the same namespace.

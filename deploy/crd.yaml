@@ -181,17 +181,22 @@ spec:
                               message: "exactly one of s3 and volume must be set"
                           properties:
                             encryption:
-                              description: Keys for an encrypted snapshot or archive. Requires version 0.5.0 or later.
+                              description: Keys that encrypt and decrypt the files. If unset, new files are plaintext.
                               type: object
                               required: [secretName]
                               properties:
                                 secretName:
                                   description: >-
-                                    Name of a Secret whose keys.txt key holds age private keys, one per line.
-                                    All keys are tried.
+                                    Name of a Secret whose keys.txt key holds age private keys, one per line. The first
+                                    key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
                                   type: string
                                   minLength: 1
                                   maxLength: 253
+                            compress:
+                              description: >-
+                                If true, new snapshots are compressed with zstd. A restore detects compression
+                                without this field. Requires members of 0.5.0 or later.
+                              type: boolean
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
                               type: object
@@ -392,17 +397,22 @@ spec:
                               message: "exactly one of s3 and volume must be set"
                           properties:
                             encryption:
-                              description: Keys for an encrypted snapshot or archive. Requires version 0.5.0 or later.
+                              description: Keys that encrypt and decrypt the files. If unset, new files are plaintext.
                               type: object
                               required: [secretName]
                               properties:
                                 secretName:
                                   description: >-
-                                    Name of a Secret whose keys.txt key holds age private keys, one per line.
-                                    All keys are tried.
+                                    Name of a Secret whose keys.txt key holds age private keys, one per line. The first
+                                    key encrypts, and all keys decrypt. Requires members of 0.5.0 or later.
                                   type: string
                                   minLength: 1
                                   maxLength: 253
+                            compress:
+                              description: >-
+                                If true, new snapshots are compressed with zstd. A restore detects compression
+                                without this field. Requires members of 0.5.0 or later.
+                              type: boolean
                             volume:
                               description: Directory on a PersistentVolumeClaim in the same namespace.
                               type: object
