@@ -47,7 +47,7 @@ class Faults:
     stall: float = 0.0
     """A disk does nothing for a while."""
     damage: float = 0.0
-    """A bit flips in a stored record of a running member."""
+    """The databases of one or all running members get a flipped bit or an unreadable page."""
     deletion: float = 0.0
     """Files are deleted under running members."""
     dispute: float = 0.0

@@ -17,6 +17,7 @@ from raftkv_node.adr.segments import SEGMENT_SUFFIX
 from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Message
+from raftkv_node.server.datadir.damage import DamageMarker, read_marker, write_marker
 from raftkv_node.server.integrity.disputes import DataRejected
 from raftkv_node.server.member.environment import MemberEnvironment
 from raftkv_node.server.member.failure import Failure
@@ -24,15 +25,15 @@ from raftkv_node.server.node import node as node_module
 from raftkv_node.server.peers.links import ForwardedRequest
 from raftkv_node.server.runtime.faults import RequestFault
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.store.backend.checksums import FIRST_ID
+from raftkv_node.store.backend.damage import Damage
 from raftkv_node.store.backend.install import BACKEND
-from raftkv_node.store.backend.schema import AFTER_LAST_ID, DATA_FILE
-from raftkv_node.store.encoding import main_of
+from raftkv_node.store.backend.schema import DATA_FILE
 from raftkv_node.store.errors import StoreDamaged
 
 from tests.simulation.checks import Violation
 from tests.simulation.combined.calls import SECOND, Call
 from tests.simulation.combined.engine import AuditOutput, LoopEngine, LoopWorkers
+from tests.simulation.combined.repair_mode import SimulatedRepair
 from tests.simulation.combined.scale import INTERPRETER_BYTES, MIB, peak_bytes, reachable_bytes
 from tests.simulation.disk import Place, SimFiles
 from tests.simulation.environment import SimEnvironment
@@ -40,7 +41,6 @@ from tests.simulation.faulty_disk import DiskErrors, FailingFiles
 from tests.simulation.leases import LeaseNode
 from tests.simulation.node import CrashError
 from tests.simulation.world import World
-from tests.support.store.page_faults import replace_bytes
 
 if TYPE_CHECKING:
     from tests.simulation.combined.world import CombinedWorld
@@ -48,10 +48,6 @@ if TYPE_CHECKING:
 MEASURED_TICK_SHARE = 0.02
 """Share of the ticks at which the memory is measured without a sign that it is high."""
 UNIX_EPOCH_SECONDS = 1_800_000_000
-
-
-def _flipped(record: bytes) -> bytes:
-    return bytes([record[0] ^ 0x80]) + record[1:]
 
 
 class StrictNode(node_module.Node):
@@ -68,7 +64,11 @@ class CombinedNode(LeaseNode):
     world: CombinedWorld
     is_stalled = False
     is_full = False
-    damaged_record = b""
+    damaged_file: Damage | None = None
+    """Identifies the last file that was damaged. It is reset by a start on a file that verifies."""
+    repair: SimulatedRepair | None = None
+    _marker: DamageMarker | None = None
+    """The damage that the last start has found."""
     crowded_at = 0
     """The latest time at which open calls may have filled a queue that the memory limit bounds."""
     reloaded_at = 0
@@ -134,7 +134,7 @@ class CombinedNode(LeaseNode):
 
     def _defragmentations(self) -> int:
         stats = self.member.metrics.defragmentation
-        return sum(stats.seconds.counts) + (stats.failures if self.damaged_record else 0)
+        return sum(stats.seconds.counts) + (stats.failures if self.damaged_file else 0)
 
     def _note_crowding(self, until: int) -> None:
         if self.engine.request_bytes() > self.member.memory.write_queue_bytes // 2:
@@ -246,16 +246,41 @@ class CombinedNode(LeaseNode):
 
     # -- damage --------------------------------------------------------------------------------------------------------
 
-    def damage_record(self) -> None:
-        """Flips a bit in one of the newest stored records, at most once in each run of the process."""
-        backend = self.member.store.backend
-        ids = backend.checksums.records.ids(FIRST_ID, AFTER_LAST_ID, 100_000)[-20:]
-        # Each member has its own share of the revisions, so that an intact copy remains.
-        ids = [rid for rid in ids if main_of(rid) % 5 == self.id - 1]
-        if ids and not self.damaged_record and not self.member.snapshot_receiver.in_progress:
-            self.damaged_record = record = backend.read(self.rng.choice(ids)) or b""
-            self.world.note(f"{self.id} has a damaged record")
-            replace_bytes(self._config.data_dir / BACKEND / DATA_FILE, record, _flipped(record))
+    @property
+    def data_file(self) -> Path:
+        return self._config.data_dir / BACKEND / DATA_FILE
+
+    def start(self) -> None:
+        """Starts in repair mode if the database is damaged, as `lifecycle` does."""
+        marker, self._marker = self._marker or read_marker(self._config.data_dir), None
+        if marker is not None:
+            self.incarnation += 1
+            self.world.starting, self.files = self, self.make_files()
+            self.repair = SimulatedRepair(self, self._config, self._identity(), marker)
+            return
+        try:
+            super().start()
+        except StoreDamaged as error:
+            self.world.checks.demand("NO_FALSE_ALARM", self.damaged_file is not None, str(error))
+            self._marker = DamageMarker(str(error), error.needs_snapshot)
+            raise CrashError from None
+        if not self.world.damage.read_errors.affects(self.data_file):
+            self.damaged_file = None
+
+    def serve_repair(self, call: Any, sender: int, message: bytes) -> None:
+        self.node.integrity.handle(call, sender, message, self.now_seconds())
+        self.turn()
+
+    def close_at_crash(self, *closers: Callable[[], None]) -> None:
+        self._open += closers
+
+    def make_durable(self, log: Any) -> None:
+        """Runs the log's threads in repair mode."""
+        if self.medium == "local-disk":
+            log.sync()
+            self.place.durable_lsn = log.durable_lsn
+        self._pass(log)
+        self.log.fenced(log.durable_lsn)
 
     def run_or_restart(self, action: Callable[..., None], *arguments: Any) -> None:
         """Runs an action. A restart in repair mode becomes a crash."""
@@ -267,20 +292,18 @@ class CombinedNode(LeaseNode):
         except (Failure, StoreDamaged):
             if not (self.up and self._has_found_damage()):
                 raise
+            write_marker(self._config.data_dir, DamageMarker(str(self.member.store.backend.damage)))
             raise CrashError from None
 
     def _has_found_damage(self) -> bool:
         damage = self.member.store.backend.damage
-        if damage is not None and not self.damaged_record:
+        if damage is not None and self.damaged_file is None:
             raise Violation("NO_FALSE_ALARM", str(damage))
         return damage is not None
 
     def crash(self) -> None:
-        """Also undoes the damage, because repair mode runs only in real processes."""
+        self.repair = None
         super().crash()
-        record, self.damaged_record = self.damaged_record, b""
-        for file in self._config.data_dir.glob(f"{BACKEND}/{DATA_FILE}") if record else ():
-            replace_bytes(file, _flipped(record), record)
 
     # -- memory --------------------------------------------------------------------------------------------------------
 

@@ -13,7 +13,7 @@ from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.fairness.rate_limits import RATE_LIMITED, WRITE_LIMITED
 from raftkv_node.server.member.member import WAS_REMOVED
 from raftkv_node.server.node.state import INITIAL_CHECK_PENDING
-from raftkv_node.server.runtime.faults import DAMAGED
+from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
@@ -38,10 +38,11 @@ def _texts(*known: EtcdError) -> set[str]:
 TIMEOUTS = {CONNECTION_LOST, DEADLINE_EXCEEDED} | _texts(
     api.TIMEOUT, api.TIMEOUT_LEADER_FAILURE, api.TIMEOUT_CONNECTION_LOST, api.TIMEOUT_WAITING_FOR_APPLIED_INDEX
 )
-MAY_HAVE_APPLIED = TIMEOUTS | _texts(APPLIED_BUT_EXCEEDS_MEMORY, DAMAGED)
+MAY_HAVE_APPLIED = TIMEOUTS | _texts(APPLIED_BUT_EXCEEDS_MEMORY, APPLIED_BUT_DAMAGED, DAMAGED)
 """Every other error is a definite refusal."""
 UNAVAILABLE = TIMEOUTS | _texts(api.NO_LEADER, api.LEADER_CHANGED, api.STOPPED, api.NOT_SUPPORTED_FOR_LEARNER)
 """The errors that any fault explains."""
+DAMAGE_ERRORS = _texts(DAMAGED, APPLIED_BUT_DAMAGED, REQUIRES_DAMAGED_VALUE)
 ALREADY_DONE = _texts(errors.USER_EXISTS, errors.ROLE_EXISTS, errors.PERMISSION_NOT_GRANTED)
 ALWAYS_FITS_SHARE = 1 / 64
 """A memory limit does not explain the refusal of a call that touches less than this share of it."""
@@ -171,7 +172,7 @@ class ResponseChecks:
         requirements = {
             # A call must wait while its member starts.
             INITIAL_CHECK_PENDING.message: world.now - call.sent_at >= STARTUP_WAIT_SECONDS * SECOND,
-            DAMAGED.message: bool(world.nodes[call.member].damaged_record),
+            **dict.fromkeys(DAMAGE_ERRORS, world.nodes[call.member].damaged_file is not None),
             WAS_REMOVED.message: world.has_removed(call.member),
         }
         return requirements.get(call.error or "", call.error in UNAVAILABLE)

@@ -33,11 +33,13 @@ from raftkv_node.store.backend.scrub import find_damage
 
 from tests.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call
 from tests.simulation.combined.configuration import MEDIA, Features
+from tests.simulation.combined.damage import DAMAGE_MECHANISMS, DamageInjector
 from tests.simulation.combined.deletions import DeletionFault
 from tests.simulation.combined.disputes import DisputeFault
 from tests.simulation.combined.load import Load, Steps
 from tests.simulation.combined.model import CombinedChecks
 from tests.simulation.combined.node import CombinedNode
+from tests.simulation.combined.repair_mode import simulated_repairs
 from tests.simulation.combined.responses import ResponseChecks, is_read
 from tests.simulation.combined.scale import MIB, scaled
 from tests.simulation.combined.watches import WatchCheck
@@ -68,6 +70,7 @@ COMBINED_RUNS = "combined runs"
 MECHANISMS = (
     *coverage.PROBES,
     *("deleted files", "dispute", "rejected data"),
+    *DAMAGE_MECHANISMS,
     *(f"medium {medium}" for medium in MEDIA),
     *("backpressure", "lock", "prefix quota", "stalled client", "stalled volume", "full volume", "long round trip"),
 )
@@ -93,6 +96,7 @@ class CombinedWorld(LeaseWorld):
         self.was_near_quota = False
         self.deletions, self.disputes = DeletionFault(self), DisputeFault(self)
         self._load = Load(self)
+        self.damage = DamageInjector(self)
         self._responses = ResponseChecks(self)
         self._is_loading = True
         self._clock_seconds = 0.0
@@ -109,6 +113,8 @@ class CombinedWorld(LeaseWorld):
             scaled(self.clock, lambda: self.starting.used_bytes),
             patch.object(DEFAULT_BUDGET, "value_cache_bytes", self.features.value_cache_bytes),
             patch.object(scrubber, "time", SimpleNamespace(time=self.seconds, monotonic=self.seconds)),
+            simulated_repairs(self),
+            self.damage.read_errors.installed(),
             coverage.probed(self.coverage.ran),
             contextlib.closing(Store.open(self.folder / "reference", start_thread=False)) as self.checks.reference,
         ):
@@ -228,7 +234,7 @@ class CombinedWorld(LeaseWorld):
                 )
         running = [node for node in self.nodes.values() if node.up]
         if len(running) > 2 and self.strikes("damage", self.setup.faults.damage):
-            self.rng.choice(running).damage_record()
+            self.damage.strike(running)
         if running and self.strikes("dispute", self.setup.faults.dispute):
             self.disputes.inject(self.rng.choice(running))
         if running and self.strikes("deletion", self.setup.faults.deletion):
@@ -243,6 +249,10 @@ class CombinedWorld(LeaseWorld):
     def crash(self, node: Any, restart_after: int | None = None) -> None:
         if node.id not in self.deletions.pending:
             super().crash(node, restart_after)
+
+    def start(self, node: Any) -> None:
+        if node.repair is None:
+            super().start(node)
 
     def guard(self, node: Any, action: Callable[..., None], *arguments: Any) -> None:
         super().guard(node, node.run_or_restart, action, *arguments)
@@ -360,6 +370,9 @@ class CombinedWorld(LeaseWorld):
             node.is_stalled = node.is_full = False
             if node.up:
                 find_damage(node.member.store.backend)  # The final comparison reads every record.
+        self.wait_for(
+            "repair", lambda: all(self.nodes[one].up or self.has_removed(one) for one in self.nodes.keys() - self.gone)
+        )
         self.wait_for("recovery from the faults", lambda: self.now >= self._settled_at + 3 * self.election_timeout)
         self._is_loading = False
         self.wait_for("end of the calls", lambda: all(call.timeout for call in self._open_calls.values()))
@@ -368,7 +381,7 @@ class CombinedWorld(LeaseWorld):
         self.wait_for("end of the defragmentations", lambda: not any(map(self._is_defragmenting, self.nodes)))
         super().liveness()
         for node in self.nodes.values():
-            if node.up and self.has_removed(node.id) and node.member.store.backend.damage is not None:
+            if node.repair or (node.up and self.has_removed(node.id) and node.member.store.backend.damage is not None):
                 node.crash()
 
     def _is_defragmenting(self, member: int) -> bool:

@@ -27,6 +27,9 @@ class ReadErrors:
         self._descriptors.append(os.open(path, os.O_RDONLY))  # No other file may get the inode number.
         self._pages[path.stat().st_ino] = page, is_cached
 
+    def affects(self, path: Path) -> bool:
+        return path.stat().st_ino in self._pages
+
     def clear(self) -> None:
         self._pages.clear()
         while self._descriptors:

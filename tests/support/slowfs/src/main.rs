@@ -11,6 +11,8 @@
 //! - `fail_flushes N`: the next N fail with EIO, counted from the moment the line changes
 //! - `room_bytes N`: files may grow by so many bytes more, then writes fail with ENOSPC; -1: no bound
 //!
+//! A read fails with EIO if it covers a sector that starts with `BAD SECTOR` in BACKING. A write heals the sector.
+//!
 //! Every program is treated alike, whatever it was written in. Reads, maps (shared ones too) and writes without a flush
 //! go through the kernel's page cache as on any disk. Flushes reach the disk below before they are delayed or failed.
 //! Locks are the kernel's own.
@@ -130,7 +132,7 @@ impl SlowFs {
     fn open_node(&self, ino: INodeNo, flags: i32) -> io::Result<u64> {
         let flags = OFlags::from_bits_retain(flags as u32) - OFlags::NOFOLLOW - OFlags::CREATE;
         // Writes arrive with their place; an appending file below would ignore it.
-        let flags = flags - OFlags::APPEND - OFlags::DSYNC - OFlags::SYNC;
+        let flags = flags - OFlags::APPEND - OFlags::DSYNC - OFlags::SYNC - OFlags::DIRECT;
         let path = nodes::path_of(&*self.nodes.get(ino)?);
         let file = File::from(fs::open(&path, flags | OFlags::CLOEXEC, Mode::empty())?);
         Ok(self.files.add(Arc::new(file)))
@@ -170,6 +172,9 @@ impl SlowFs {
             }
         }
         data.truncate(filled);
+        if data.chunks(512).any(|sector| sector.starts_with(b"BAD SECTOR")) {
+            return Err(rustix::io::Errno::IO.into());
+        }
         Ok(data)
     }
 }
