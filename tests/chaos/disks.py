@@ -93,6 +93,10 @@ class Disk:
         subprocess.run(["umount", "--lazy", str(self.mount)], check=False, stderr=subprocess.DEVNULL)
         self._process = None
 
+    def backing_of(self, path: Path) -> Path:
+        """Returns the file that plays the device for a file under `mount`."""
+        return self._backing / path.relative_to(self.mount)
+
     def troubled_lately(self) -> bool:
         """Whether an active or recent disk fault can explain an exit of the member's process."""
         with self._lock:

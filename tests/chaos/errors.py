@@ -9,7 +9,7 @@ from grpc import StatusCode
 from raftkv_node.server.consensus.copy_limits import COPIES_EXCEED_MEMORY
 from raftkv_node.server.metrics.counters import GRPC_CODES
 from raftkv_node.server.node.repair_mode import WRITE_NOT_ACCEPTED
-from raftkv_node.server.runtime.faults import DAMAGED
+from raftkv_node.server.runtime.faults import APPLIED_BUT_DAMAGED, DAMAGED, REQUIRES_DAMAGED_VALUE
 from raftkv_node.server.services.locks import SESSION_EXPIRED
 from raftkv_node.server.services.worker_reads import APPLIED_BUT_EXCEEDS_MEMORY, EXCEEDS_MEMORY
 from raftkv_node.server.space.gate import DELETION_TOO_LARGE
@@ -32,6 +32,7 @@ REFUSALS = (
     NEVER_SENT,
     PARTIAL_REQUEST_CANCELLED,
     WRITE_NOT_ACCEPTED.message,
+    REQUIRES_DAMAGED_VALUE.message,
     COPIES_EXCEED_MEMORY.message,
     DELETION_TOO_LARGE.message,
 )
@@ -43,6 +44,8 @@ _NEED_NO_WAIT = ("RangeStream", "LeaseKeepAlive", "Watch")
 _LOCAL_CAUSES = {
     DAMAGED.message: {Kind.DAMAGE, Kind.DISPUTE},
     WRITE_NOT_ACCEPTED.message: {Kind.DAMAGE, Kind.DISPUTE},
+    APPLIED_BUT_DAMAGED.message: {Kind.DAMAGE},
+    REQUIRES_DAMAGED_VALUE.message: {Kind.DAMAGE},
     "raftkv: defragmentation needs": SPACE_KINDS,
     "raftkv: cannot write the defragmented database": DISK_KINDS | {Kind.DAMAGE, Kind.FILES_DELETED},
 }

@@ -34,13 +34,13 @@ from raftkv_node.store.verify import CRASH_SIGNALS
 from tests.chaos import data_faults
 from tests.chaos.client_faults import LargeValues, idle_connections, stalled_senders
 from tests.chaos.copies import Copies
+from tests.chaos.damage import damage_page, data_file, flip_shared_record
 from tests.chaos.disks import LATELY_SECONDS, Trouble
 from tests.chaos.links import FREE, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
 from tests.chaos.members import CALL_SECONDS, HEAL_SECONDS, ChaosCluster, ChaosMember, Patience, host_name, log_in
 from tests.chaos.schedule import Kind, Planned, Struck
 from tests.support.server.processes import wait_until
-from tests.support.store import page_faults
 
 EXIT_FAILED = 72
 LEADER_WAIT_SECONDS = 3.0
@@ -412,32 +412,41 @@ class Injector:
                         member.start()
 
     def _damage(self, planned: Planned, rng: random.Random) -> None:
-        """Damages a page of a running or killed member. One member at a time is damaged, so that a copy is left."""
+        """Damages a page of a running or killed member. Meanwhile, all others but one may get a damaged record."""
         if not self._ring.acquire(blocking=False):
             self._skip()
             return
         with ExitStack() as stack:
             stack.callback(self._ring.release)
             protected = [one for one in self._shuffled(rng) if "checksums_stored 1.0" in one.get("/metrics")[1]]
-            for member in self._take(stack, protected, 1):
-                file, kind = member.data_dir / "backend" / "data.mdb", rng.choice(page_faults.KINDS)
-                with self._standing(planned.kind, member.name, member) as struck:
-                    with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
-                        earlier = file.read_bytes()
-                        self._stand(planned)
+            victims = self._take(stack, protected, rng.randint(1, max(len(protected) - 1, 1)))
+            if not victims:
+                return
+            with self._standing(planned.kind, ", ".join(one.name for one in victims), *victims) as struck:
+                with suppress(OSError, IndexError):  # The disk has another fault, or no page has changed.
+                    earlier = data_file(victims[0]).read_bytes()
+                    self._stand(planned)
+                    for member in victims:
                         member.is_damaged = True
                         rng.choice((member.kill, member.freeze))()
-                        struck.detail += f", {kind} in {page_faults.inject(file, kind, rng, earlier)}"
+                    for member in victims[1:]:
+                        intact = next(one for one in protected if one not in victims)
+                        flip_shared_record(data_file(member), data_file(intact), rng)
+                    struck.detail += f", {damage_page(victims[0], rng, earlier)}"
+                for member in victims:
                     (member.thaw if member.running else member.start)()
-                    Patience(f"repair of {member.name}").until(partial(self._is_rewritten, member), 0.5)
+                for member in reversed(victims):  # The first may need a snapshot from the others.
+                    Patience(f"repair of {member.name}").until(partial(self._is_rewritten, member, victims), 0.5)
+                for member in victims:
                     member.life, member.is_damaged = member.life + 1, False
 
-    def _is_rewritten(self, member: ChaosMember) -> bool:
-        """Defragments a member, which succeeds only once all of its data is intact."""
-        if not member.running:
-            if -member.wait() not in CRASH_SIGNALS:
-                self._judge_end(member)
-            member.start()
+    def _is_rewritten(self, member: ChaosMember, victims: list[ChaosMember]) -> bool:
+        """Defragments a member, which succeeds only once all of its data is intact. Restarts crashed `victims`."""
+        for victim in victims:
+            if not victim.running:
+                if -victim.wait() not in CRASH_SIGNALS:
+                    self._judge_end(victim)
+                victim.start()
         with member.line() as line:
             token = log_in(line, "root", CALL_SECONDS) if self._cluster.epoch.auth else ()
             MaintenanceStub(line).Defragment(DefragmentRequest(), metadata=token, timeout=HEAL_SECONDS)

@@ -18,6 +18,7 @@ from unittest.mock import patch
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb.peer_pb2 import RecordsRequest, RecordsResponse
 from raftkv_node.server.datadir.damage import DamageMarker
+from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.integrity import offline_repair, report
 from raftkv_node.server.integrity.records import RecordExchange
@@ -72,7 +73,8 @@ class SimulatedRepair:
         stand_in: Any = self
         self._requests = PendingRequests(stand_in)
         self._runner = Runner(stand_in, self._requests, stand_in)
-        self._exchange = RecordExchange(self._runner, lambda: sorted(self.connected), is_offline=True)
+        dispute = StoredDispute(config.data_dir, identity.member_id)
+        self._exchange = RecordExchange(self._runner, lambda: sorted(self.connected), dispute, is_offline=True)
         repair = offline_repair.OfflineRepair(
             config,
             identity.cluster_id,
@@ -118,11 +120,8 @@ class SimulatedRepair:
 
     def forward(self, to: int, request_id: int, method: int, message: bytes, _user: str) -> bool:
         link: Any = self
-        call, peer, delay = (
-            PeerCall(link, request_id, method, link),
-            self._world.nodes[to],
-            self._world.delay(self._node.id, to),
-        )
+        call = PeerCall(link, request_id, method, link)
+        peer, delay = self._world.nodes[to], self._world.delay(self._node.id, to)
         if peer.up:
             self._world.later(peer, delay, delay, peer.serve_repair, call, self._node.id, message)
         elif peer.repair and method == RECORDS:
