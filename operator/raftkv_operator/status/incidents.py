@@ -12,6 +12,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
+from raftkv_operator.api.cluster_defaults import DEFAULT_QUOTA_BYTES, recommended_size
 from raftkv_operator.api.quantities import quantity, whole_bytes
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, hex_id
@@ -98,7 +99,8 @@ def _full_volumes(spec: ClusterSpec, observed: Observed) -> Incident | None:
     # A volume can be larger than its claim requests, so its capacity is the size that has proved too small.
     too_small = max(whole_bytes(observed.disk_problems[n].get("capacity") or full[n].size) for n in full)
     if quantity(spec.storage_size) <= too_small:
-        size = f"{-(-2 * too_small // _GIBIBYTE)}Gi"
+        doubled = f"{-(-2 * too_small // _GIBIBYTE)}Gi"
+        size = max(doubled, recommended_size(spec.quota_bytes or DEFAULT_QUOTA_BYTES), key=quantity)
         command = patch_spec(observed.namespace, observed.name, {"storage": {"size": size}})
         return replace(incident, remedy=Remedy("GrowVolumes", "Raise spec.storage.size", command))
     fixed = {

@@ -19,7 +19,7 @@ from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS, MemberError
 from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.advised_user import AdvisedUser
 from tests.support.operator.fakes import FakeMembers
-from tests.support.operator.incidents import NO_SPACE, IncidentWorld, running
+from tests.support.operator.incidents import IncidentWorld, running
 from tests.support.operator.member_faults import claim_uid
 from tests.support.operator.world import NAME, NAMESPACE
 
@@ -116,7 +116,7 @@ def test_the_plugin_prints_the_command_of_a_remedy_on_one_line() -> None:
 def test_a_volume_that_has_grown_is_not_doubled_again_while_its_member_backs_off() -> None:
     world = running(1, "0.4.0")
     user = AdvisedUser(world)
-    world.refusals[claim_uid(world, 1)] = (70, NO_SPACE[1])
+    world.refusals[claim_uid(world, 1)] = (72, "mdb_txn_commit: Input/output error (its disk has 0 bytes free)")
     user.watch(2)
     user.run(world.status["remedy"]["command"])
     user.watch()
@@ -186,7 +186,7 @@ def test_a_quota_that_the_volumes_cannot_hold_causes_one_warning() -> None:
     user.reach_ready()
     assert "Raise spec.storage.size to 17Gi" in world.status["message"]
     assert [event["type"] for event in world.events if event["reason"] == "QuotaExceedsVolume"] == ["Warning"]
-    user.patch({"storage": {"size": "17Gi"}})
+    world.fill_volumes()
     user.reach_ready()
     assert "quota" not in world.status["message"]
 
