@@ -36,7 +36,7 @@ def test_no_query_or_legend_keeps_the_default_label(release: Release) -> None:
     texts = [rule["expr"] for rule in rules]
     assert "$labels.cluster" not in json.dumps(rules)
     for dashboard in (json.loads(text) for config in release.of("ConfigMap") for text in config["data"].values()):
-        texts += [variable["query"]["query"] for variable in dashboard["templating"]["list"][1:]]
+        texts += [variable["query"] for variable in dashboard["templating"]["list"][1:]]
         texts += [json.dumps(panel.get("targets")) for panel in dashboard["panels"]]
     assert [text for text in texts if re.search(r"(?<!\$)\bcluster\b|\$rkv", text)] == []
     assert any('rkv=\\"$cluster' in text for text in texts)

@@ -37,8 +37,9 @@ ALLOWED_SKIPS = (
     "this system collapses nothing",
     "this system has no (transparent huge pages|huge page to spare)",
     "these tests run at a high nice value themselves",
-    # The recording is not part of the repository.
+    # The recording and the schemas are not part of the repository.
     "no recording: set RECORDING",
+    "no schemas: set GRAFANA_SCHEMAS",
 )
 """Patterns for the reasons that may skip a test in CI."""
 
