@@ -60,7 +60,7 @@ def test_the_procedure_recovers_a_deleted_namespace_with_undrained_log_buffers(k
         run(stalled)
         assert f"Adopt {cluster_id}" in run(show)
         assert inside.run("logs", "-l", "app.kubernetes.io/name=raftkv-disk-inspection").count("undrained") == 3
-        run(adopt, {"CLUSTER-ID": cluster_id})
+        run(adopt, {"0372fc26fdc53975": cluster_id})
         run(ready)
 
         members = member_pods(inside, "demo")

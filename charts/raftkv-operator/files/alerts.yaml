@@ -321,6 +321,9 @@ groups:
         expr: >-
           max by (job, namespace, cluster) (max_over_time(raftkv_archive_newest_age_seconds[1d]))
           unless max by (job, namespace, cluster) (raftkv_archive_newest_age_seconds)
+          unless on (namespace, cluster) (max by (job, namespace, cluster) (max_over_time(timestamp(
+          label_replace(raftkv_operator_cluster_spec_replicas, "namespace", "$1", "exported_namespace", "(.+)"))[1d:1m])) + 60
+          < on (job) group_left () max by (job) (max_over_time(timestamp(raftkv_operator_leader == 1)[1d:1m])))
         for: 5m
         labels: {severity: warning}
         annotations:
