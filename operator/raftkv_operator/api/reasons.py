@@ -456,14 +456,17 @@ _BACKUP_REASONS: Final = "Pending Running Completed Failed FileMissing FileChang
 BACKUP_CONDITIONS: Final[Mapping[str, ConditionType]] = {
     "Complete": ConditionType("The file is saved and verified.", _BACKUP_REASONS),
     "Failed": ConditionType("The operator has stopped retrying.", _BACKUP_REASONS),
+    "Reconciling": ConditionType("The backup is pending or running. Otherwise it is absent.", _BACKUP_REASONS),
+    "Stalled": ConditionType("The backup has failed. Otherwise it is absent.", _BACKUP_REASONS),
 }
 
 SCHEDULE_CONDITIONS: Final[Mapping[str, ConditionType]] = {
     "Ready": ConditionType(
-        "Backups and the archive are making progress.",
+        "Backups and the archive are making progress, or are stopped by `suspend` or by hibernation.",
         "Scheduled BackupRunning BackupFailed NotArchiving RestoreNotVerified ReconcileError ClusterMissing "
         "ClusterHibernates Suspended InvalidSchedule",
     ),
+    "Stalled": ConditionType("The spec is invalid. Otherwise it is absent.", "InvalidSchedule"),
     "Archiving": ConditionType(
         "The age of the newest archived revision is at most one minute plus twice `archive.every`.",
         "Running NotRunning NothingRestorable Behind Unreachable",

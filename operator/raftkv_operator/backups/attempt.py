@@ -121,6 +121,10 @@ def report(
         )
         for kind, terminal_phase in (("Complete", "Completed"), ("Failed", "Failed"))
     ]
+    if phase != "Completed":
+        # Helm and Flux read only these two conditions (kstatus).
+        abnormal = Condition("Stalled" if phase == "Failed" else "Reconciling", "True", reason or phase, message)
+        conditions.append(with_transition_time(abnormal, observed.status, generation, observed.now))
     kept: BackupStatusPatch = {} if phase == "Deleting" else {"conditions": conditions}
     return {"observedGeneration": generation, "phase": phase, "message": message, **kept, **more}
 

@@ -45,6 +45,7 @@ _ARCHIVE_POLL_SECONDS: Final = 30.0
 _POLL_SECONDS_BY_STATE: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": POLL_SECONDS}
 """Time between two passes in the states that need polling. Clusters and Deployments are not watched."""
 _ACTIVE: Final = ("Scheduled", "BackupRunning")
+_STOPPED: Final = ("Suspended", "ClusterHibernates")
 _BACKUP_FAILED: Final = "BackupFailed"
 MAX_PENDING: Final = timedelta(minutes=5)
 """A backup that waits or retries for longer than this makes the schedule not Ready."""
@@ -99,7 +100,8 @@ def decide(observed: ObservedSchedule) -> Decision:
         spec = ScheduleSpec.parse(observed.raw["spec"])
         times = CronSchedule(spec.schedule, spec.time_zone) if spec.schedule else None
     except (KeyError, TypeError, ValueError) as error:
-        return Decision(_status(observed, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
+        ready = Condition("Ready", "False", "InvalidSchedule", str(error))
+        return Decision(_status(observed, [ready, Condition("Stalled", "True", ready.reason, ready.message)]))
     due = _due(observed, spec, times) if times else None
     state, message = _state(observed, spec, due)
     next_run = times.after(observed.now) if times and not spec.suspend else None
@@ -196,7 +198,8 @@ def _archive_conditions(
 
 def _ready(observed: ObservedSchedule, state: str, message: str, archive_conditions: Sequence[Condition]) -> Condition:
     if state not in _ACTIVE:
-        return Condition("Ready", "False", state, message)
+        # Helm and Flux wait for Ready, and a schedule that is stopped on purpose matches its spec.
+        return Condition("Ready", "True" if state in _STOPPED else "False", state, message)
     if observed.last_error:
         return Condition("Ready", "False", "ReconcileError", observed.last_error)
     if observed.raw["spec"].get("schedule") and (failure := _backup_failure(observed)):
