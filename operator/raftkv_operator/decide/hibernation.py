@@ -120,11 +120,13 @@ HIBERNATED_RULES: Final = (
     mark,
     replica_cluster.stop_for_hibernation,
     stop,
+    disruption_budget.release_while_hibernated,
 )
 WAKING_RULES: Final = (
     maintenance.shared_objects,
     network_policy.sync,
     maintenance.token,
+    disruption_budget.hold,
     surviving_disks.reclaim,
     deletion_protection.sync,
     tls_modes.certificates,

@@ -62,6 +62,13 @@ def release(view: ClusterView) -> Action | None:
     return AllowEvictions(desired) if view.observed.evictions not in (None, desired) else None
 
 
+def release_while_hibernated(view: ClusterView) -> Action | None:
+    """Lifts the block once no member can have a pod. AKS refuses upgrades even for a block that selects no pod."""
+    observed, allowed = view.observed, EvictionBudget(1)
+    stopped = not observed.pods and all(not s.replicas and s.generation_observed for s in observed.sets.values())
+    return AllowEvictions(allowed) if stopped and observed.evictions not in (None, allowed) else None
+
+
 def guards_single_voter(view: ClusterView) -> bool:
     """Returns whether evictions are blocked only to keep a single voter on its host, which permits restarts."""
     return not voter_stopped(view) and _desired(view) == BLOCKED

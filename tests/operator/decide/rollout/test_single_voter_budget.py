@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, NODES, PERSISTENT_VOLUMES, KubeError, Resource
+from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, NODES, PERSISTENT_VOLUMES, PODS, KubeError, Resource
 
 from tests.support.operator.fakes import FakeKube
 from tests.support.operator.hosts import HOST_BUDGETS, HOSTS, NODE_REQUESTS
@@ -194,3 +194,20 @@ def test_a_drain_that_starts_during_a_restart_does_not_complete(
     world.cordon(HOSTS[0], False)
     world.settle()
     assert pod_uids(world) != before and not world.of(NODE_REQUESTS) and not world.of(HOST_BUDGETS)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_hibernation_lifts_the_block_only_while_no_pod_exists(replicas: int) -> None:
+    world = settled(replicas, local_disks=True)
+    world.stop_time = timedelta(seconds=5)
+    loop, (budget,) = world.operator(), world.of(DISRUPTION_BUDGETS)
+    world.scale(0)
+    for _ in range(20):
+        world.step(loop)
+        stopping = any("deletionTimestamp" in pod["metadata"] for pod in world.of(PODS))
+        assert not stopping or budget["spec"]["maxUnavailable"] == 0
+    assert not world.of(PODS) and budget["spec"]["maxUnavailable"] == 1
+    world.scale(replicas)
+    while not world.of(PODS):
+        world.step(loop)
+    assert budget["spec"]["maxUnavailable"] == 0
