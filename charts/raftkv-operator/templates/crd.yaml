@@ -1683,7 +1683,7 @@ spec:
                       description: >-
                         Constraints that spread the members across failure domains such as zones, as in a pod. They
                         count the pods of this cluster's members. Changing them restarts the members one at a time.
-                        Unless one has the key topology.kubernetes.io/zone, pods prefer the zone with the fewest members.
+                        Unless one has ScheduleAnyway or the key topology.kubernetes.io/zone, pods prefer the zone with the fewest members.
                       type: array
                       maxItems: 8
                       x-kubernetes-list-type: atomic

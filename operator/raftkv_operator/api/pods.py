@@ -83,7 +83,12 @@ class PodSettings:
             found["serviceAccountName"] = self.service_account
         if self.priority_class:
             found["priorityClassName"] = self.priority_class
-        default = () if any(entry["topologyKey"] == LABEL_ZONE for entry in self.spread) else (_ZONE_SPREAD,)
+        # The scheduler scores only nodes that have the keys of all soft constraints. On nodes without zones, the
+        # default would therefore disable the user's own.
+        replaced = any(
+            e["topologyKey"] == LABEL_ZONE or e["whenUnsatisfiable"] == "ScheduleAnyway" for e in self.spread
+        )
+        default = () if replaced else (_ZONE_SPREAD,)
         counted = {"labelSelector": {"matchLabels": dict(selector)}}
         found["topologySpreadConstraints"] = [{**entry, **counted} for entry in (*self.spread, *default)]
         return found
