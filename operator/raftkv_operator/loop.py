@@ -373,6 +373,8 @@ class ClusterLoop:
         observed = replace(observed, warning_events=await self._warning_events.of(observed))
         if spec is None:
             return None, observed
+        at_risk = frozenset(n for n, pod in observed.pods.items() if pod.host in self._zones.consolidated)
+        observed = replace(observed, on_consolidated_hosts=at_risk)
         observed = await self._destinations.observe(spec, observed)
         spec = replace(spec, closed_hosts=closed_hosts(spec, observed))
         observed = await self._access_modes.observe(spec, observed)

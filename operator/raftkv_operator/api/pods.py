@@ -11,6 +11,7 @@ from raftkv_operator.api.objects import Object
 PULL_SECRETS: Final = "pullSecrets"
 REQUIRED_AFFINITY: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 LABEL_ZONE: Final = "topology.kubernetes.io/zone"
+DO_NOT_DISRUPT: Final = "karpenter.sh/do-not-disrupt"
 _ZONE_SPREAD: Final = {"maxSkew": 1, "topologyKey": LABEL_ZONE, "whenUnsatisfiable": "ScheduleAnyway"}
 """The default constraint for zones. It is a preference, because a cluster may have few zones or no zone labels."""
 

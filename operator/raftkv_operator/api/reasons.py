@@ -129,6 +129,7 @@ CONDITIONS: Final[Mapping[str, ConditionType]] = {
     ),
     "SpecApplied": ConditionType(
         explained={
+            "NodeMayBeConsolidated": "[Karpenter](../node-pools.md#autoscalers) may delete a node with a local volume.",
             "BudgetDenied": "An admission policy forces a [weaker budget](../node-pools.md#the-disruption-budget).",
             "QuotaExceedsVolume": "The volumes are too small for the database quota. Raise `storage.size`.",
             "StatefulSetEdited": "A member's StatefulSet was [edited directly](../troubleshoot.md#statefulsetedited).",

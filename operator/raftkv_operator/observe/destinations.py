@@ -63,7 +63,12 @@ class Destinations:
             self._reread_at = observed.now + RECLAIM_POLICY_TTL
         self._volumes = {name: volume for name, volume in self._volumes.items() if name in in_use}
         observed = await self._observe_moves(spec, observed)
-        if spec.desired_voters == 1 or len(voter_hosts(observed)) == 1 or observed.deleted_claims:
+        if (
+            spec.desired_voters == 1
+            or len(voter_hosts(observed)) == 1
+            or observed.deleted_claims
+            or observed.on_consolidated_hosts
+        ):
             await self._read_volumes(observed)
         may_check_host = observed.evictions is not None and not observed.evictions.max_unavailable
         if observed.destinations or may_check_host or self._may_have_requests:

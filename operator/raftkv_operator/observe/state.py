@@ -88,6 +88,8 @@ class Observed:
     """Keys of the cluster's shared objects that exist. They are looked up only while the cluster is being deleted."""
     zones: Mapping[str, str] = field(default_factory=dict)
     """The zone of each host whose zone is known, by host name."""
+    on_consolidated_hosts: frozenset[int] = frozenset()
+    """Numbers of the members whose hosts Karpenter may delete."""
     hosts: Mapping[str, HostView] = field(default_factory=dict)
     """Hosts of members that are not running, by name. A host that is not listed is unknown, which is no evidence
     (J2)."""

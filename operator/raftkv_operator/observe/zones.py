@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from raftkv_operator.api.pods import LABEL_ZONE
+from raftkv_operator.api.pods import DO_NOT_DISRUPT, LABEL_ZONE
 from raftkv_operator.observe.interfaces import NODES, Kube, KubeError
 
 CACHE_SECONDS: Final = 600.0
@@ -28,6 +28,8 @@ class Zones:
         self._kube = kube
         self._clock = clock
         self._cache: dict[str, tuple[str, float]] = {}
+        self.consolidated: set[str] = set()
+        """The hosts, among those that were looked up, that Karpenter may delete to save costs."""
 
     async def of(self, hosts: Iterable[str]) -> Mapping[str, str]:
         """Returns the zones by host name. Zones are optional, so a host that is unlabeled or unreadable is omitted."""
@@ -46,10 +48,16 @@ class Zones:
         ttl = CACHE_SECONDS
         try:
             node = await self._kube.get(NODES, "", host)
-            zone = ((node or {}).get("metadata", {}).get("labels") or {}).get(LABEL_ZONE, "")
+            metadata = (node or {}).get("metadata", {})
+            labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
+            zone = labels.get(LABEL_ZONE, "")
+            self.consolidated.discard(host)
+            if "karpenter.sh/nodepool" in labels and annotations.get(DO_NOT_DISRUPT) != "true":
+                self.consolidated.add(host)
         except KubeError:
             ttl = FAILURE_CACHE_SECONDS
         if len(self._cache) >= MAX_HOSTS:
             self._cache.clear()
+            self.consolidated &= {host}
         self._cache[host] = (zone, now + (ttl if zone else FAILURE_CACHE_SECONDS))
         return zone

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.api.cluster_defaults import DEFAULT_QUOTA_BYTES, recommended_size
+from raftkv_operator.api.pods import DO_NOT_DISRUPT
 from raftkv_operator.api.quantities import mebibytes, quantity
 from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.observe.affinity import is_node_local
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.remedies import undo_edits
 
@@ -31,3 +33,11 @@ def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[tuple[str,
             "quorum while pods cannot be created (docs/node-pools.md#the-disruption-budget)"
         )
         yield "BudgetDenied", text
+    volumes = (claim.volume for claim in observed.member_claims if claim.number in observed.on_consolidated_hosts)
+    is_local = any(is_node_local(observed.persistent_volumes.get(name, {})) for name in volumes)
+    if is_local and spec.pod.annotations.get(DO_NOT_DISRUPT) != "true":
+        text = (
+            "Karpenter may delete a node together with a member's local volume. "
+            f'Add {DO_NOT_DISRUPT}: "true" to spec.pod.annotations'
+        )
+        yield "NodeMayBeConsolidated", text
