@@ -783,6 +783,24 @@ spec:
                             !isQuantity(string(self)) ||
                             quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0
                           message: storage.size cannot be decreased, because volumes cannot shrink
+                    labels:
+                      description: Extra labels for the members' data claims. Existing claims get new and changed keys, and keep removed ones.
+                      type: object
+                      maxProperties: 32
+                      additionalProperties: {type: string, maxLength: 63}
+                      x-kubernetes-validations:
+                        - rule: >-
+                            self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
+                            self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$') && !k.startsWith('raftkv.dev/'))
+                          message: "storage.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
+                    annotations:
+                      description: Extra annotations for the members' data claims. They are applied like the labels.
+                      type: object
+                      maxProperties: 32
+                      additionalProperties: {type: string, maxLength: 4096}
+                      x-kubernetes-validations:
+                        - rule: "self.all(k, !k.startsWith('raftkv.dev/'))"
+                          message: "storage.annotations must not have the prefix raftkv.dev/"
                     storageClassName:
                       description: >-
                         StorageClass of the members' volumes. If unset, the default StorageClass is used. Changing it
@@ -885,7 +903,7 @@ spec:
                       type: object
                       default: {}
                       x-kubernetes-validations:
-                        - rule: "!has(self.mode) || !has(self.retention) || self.mode != 'Revision' || self.retention.matches('^[0-9]+$')"
+                        - rule: "!has(self.mode) || !has(self.retention) || self.mode != 'Revision' || string(self.retention).matches('^[0-9]+$')"
                           message: options.autoCompaction.retention must be a whole number with mode Revision
                       properties:
                         mode:
@@ -897,12 +915,16 @@ spec:
                           default: Periodic
                         retention:
                           description: >-
-                            Amount of history to keep, for example 1h, or 1000 in Revision mode. 0 keeps all history
+                            Amount of history to keep, for example 1h or 7d, or 1000 in Revision mode. 0 keeps all history
                             until a client compacts it, as the Kubernetes API server does. If unset, a new cluster uses
                             1h, or 10000 in Revision mode. Changing it restarts the members one at a time.
-                          type: string
+                          anyOf: [{type: integer}, {type: string}]
+                          x-kubernetes-int-or-string: true
                           maxLength: 12
-                          pattern: ^([0-9]{1,9}|([0-9]{1,5}(s|m|h))+)$
+                          pattern: ^([0-9]{1,9}|([0-9]{1,5}(s|m|h)|[0-9]{1,3}d)+)$
+                          x-kubernetes-validations:
+                            - rule: "type(self) != int || (self >= 0 && self <= 999999999)"
+                              message: options.autoCompaction.retention must be from 0 to 999999999
                     quotaBackendBytes:
                       description: >-
                         Database size at which writes are rejected, for example 8Gi. The maximum is 1Ti. storage.size
@@ -1075,6 +1097,7 @@ spec:
                     OpenShift. Changing it restarts the members one at a time.
                   type: object
                   properties:
+                    runAsNonRoot: {description: Accepted for policies that require it. The pods never run as root., type: boolean, enum: [true]}
                     runAsUser: {description: User ID that the pods run as., type: integer, format: int64, minimum: 1, maximum: 4294967294}
                     runAsGroup: {description: Group ID that the pods run as., type: integer, format: int64, minimum: 0, maximum: 4294967294}
                     fsGroup: {description: Group ID that owns the pods' volumes., type: integer, format: int64, minimum: 0, maximum: 4294967294}
@@ -1160,7 +1183,7 @@ spec:
                       description: >-
                         Users to create in addition to root. For each user, the Secret CLUSTER-user-NAME holds the host,
                         port, uri, username, password and certificates that an application needs. Removing a user from
-                        the list deletes the user and that Secret.
+                        the list deletes the user and that Secret. An underscore in NAME becomes a dot in the Secret's name.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: map
@@ -1172,7 +1195,7 @@ spec:
                           - rule: self.name != 'root'
                             message: "auth.users must not include root, which is created automatically"
                         properties:
-                          name: {description: Name of the user. It cannot be root., type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
+                          name: {description: Name of the user. It cannot be root., type: string, maxLength: 63, pattern: '^[a-z0-9]+((-+|_)[a-z0-9]+)*$'}
                           roles:
                             description: Names of the roles that are granted to the user.
                             type: array
@@ -1353,6 +1376,33 @@ spec:
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 4096}
+                    env:
+                      description: >-
+                        Extra environment variables for helper pods, for example HTTPS_PROXY. The operator's own variables take
+                        precedence. Backups record these entries in their status, so take credentials from a Secret.
+                      type: array
+                      maxItems: 32
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name]
+                        x-kubernetes-validations:
+                          - rule: "!has(self.value) || !has(self.valueFrom)"
+                            message: "helperPods.env: a variable has both value and valueFrom; remove one of them"
+                        properties:
+                          name: {type: string, maxLength: 253, pattern: '^[A-Za-z_][A-Za-z0-9_]*$'}
+                          value: {type: string, maxLength: 2048}
+                          valueFrom:
+                            type: object
+                            required: [secretKeyRef]
+                            properties:
+                              secretKeyRef:
+                                type: object
+                                required: [name, key]
+                                properties:
+                                  name: {type: string, minLength: 1, maxLength: 253}
+                                  key: {type: string, minLength: 1, maxLength: 253}
                     serviceAccountName:
                       description: >-
                         ServiceAccount of helper pods, for example an account bound to a cloud role that may access the backup
@@ -1411,6 +1461,8 @@ spec:
                       message: "service.nodePort and service.externalTrafficPolicy require the type NodePort or LoadBalancer"
                     - rule: "!has(self.loadBalancerSourceRanges) || (has(self.type) && self.type == 'LoadBalancer')"
                       message: "service.loadBalancerSourceRanges requires the type LoadBalancer"
+                    - rule: "!has(self.loadBalancerClass) || (has(self.type) && self.type == 'LoadBalancer')"
+                      message: "service.loadBalancerClass requires the type LoadBalancer"
                   properties:
                     type:
                       description: >-
@@ -1424,6 +1476,11 @@ spec:
                       format: int32
                       minimum: 1
                       maximum: 65535
+                    loadBalancerClass:
+                      description: Class of the load balancer. Kubernetes rejects a change while the Service has the type LoadBalancer, so change the type first.
+                      type: string
+                      minLength: 1
+                      maxLength: 317
                     loadBalancerSourceRanges:
                       description: CIDR ranges from which the load balancer accepts clients. If unset, it accepts all clients.
                       type: array

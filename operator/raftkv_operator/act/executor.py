@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import secrets
 import time
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from raftkv_operator.act import adoption, disruption_budget
 from raftkv_operator.act.certificates import CertificateWriter
@@ -259,6 +259,10 @@ class Executor:
             case claims.ProtectClaim(uid=uid, annotations=annotations):
                 name = Names(namespace, self.observed.name).claim(action.number)
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": annotations}})
+            case claims.LabelClaim(uid=uid):
+                name = Names(namespace, self.observed.name).claim(action.number)
+                metadata = {"uid": uid, **asdict(self.spec.claim_metadata)}
+                await self.kube.merge(CLAIMS, namespace, name, {"metadata": metadata})
             case claims.DeleteUnboundClaim(uid=uid, resource_version=version):
                 name = Names(namespace, self.observed.name).claim(action.number)
                 await delete_protected(self.kube, CLAIMS, namespace, name, uid, version)

@@ -7,7 +7,10 @@ With label tracking, Argo CD takes such an object for a leftover of the applicat
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Any, Final, Self
+
+from raftkv_operator.api import constants
 
 READ_WRITE_ONCE: Final = "ReadWriteOnce"
 READ_WRITE_ONCE_POD: Final = "ReadWriteOncePod"
@@ -31,3 +34,26 @@ def missing_protection(annotations: Mapping[str, str]) -> dict[str, str]:
         if missing:
             patch[key] = ",".join([*present, *missing])
     return patch
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimMetadata:
+    """Labels and annotations of a data claim."""
+
+    labels: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = field(default_factory=dict)
+
+    @classmethod
+    def parse(cls, storage: Mapping[str, Any]) -> Self:
+        """Parses ``spec.storage``. The operator's own labels and Argo CD options are preserved."""
+        own = (constants.LABEL_NAME, constants.LABEL_INSTANCE, constants.LABEL_COMPONENT, constants.LABEL_MANAGED_BY)
+        annotations = storage.get("annotations", {})
+        completed = missing_protection(annotations)
+        return cls(
+            {key: value for key, value in storage.get("labels", {}).items() if key not in own},
+            {key: completed.get(key, value) for key, value in annotations.items()},
+        )
+
+    def covers(self, other: ClaimMetadata) -> bool:
+        """Returns whether this metadata includes all of ``other``."""
+        return other.labels.items() <= self.labels.items() and other.annotations.items() <= self.annotations.items()

@@ -115,7 +115,12 @@ class EvictionBudget:
         return {"minAvailable": None, "maxUnavailable": self.max_unavailable}
 
 
-SERVICE_TRAFFIC_FIELDS = ("externalTrafficPolicy", "internalTrafficPolicy", "loadBalancerSourceRanges")
+SERVICE_TRAFFIC_FIELDS = (
+    "externalTrafficPolicy",
+    "internalTrafficPolicy",
+    "loadBalancerSourceRanges",
+    "loadBalancerClass",
+)
 """Fields of ``spec.service`` that are copied to the Service's spec."""
 
 

@@ -344,6 +344,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "InspectDisk": "",
     "IssueIdentity": "ClusterCreated",
     "Join": "",
+    "LabelClaim": "",
     "LetWrite": "WritesGoOn",
     "MakeLastBackup": "LastBackup",
     "MoveLeader": "LeaderMoved",

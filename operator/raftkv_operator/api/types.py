@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, Self, cast
 
 from raftkv_operator.api import crd_defaults, objects
 from raftkv_operator.api.auth import Auth
+from raftkv_operator.api.claims import ClaimMetadata
 from raftkv_operator.api.cluster_defaults import UNREGISTERED_IMAGE, Defaults, complete, defaulted_settings
 from raftkv_operator.api.crd_status import (
     IdentityStatus,
@@ -67,6 +68,16 @@ def _finalize_after(text: str) -> int:
     Members interpret 0 as ``Never``, so any other duration yields at least 1.
     """
     return 0 if text == "Never" else max(1, milliseconds(text) // 1000)
+
+
+def _retention(value: str | int) -> str:
+    """Converts days to hours, because members accept only etcd's units."""
+    return re.sub(r"([0-9]+)d", lambda days: f"{24 * int(days[1])}h", str(value))
+
+
+def _ids(security_context: Mapping[str, int]) -> dict[str, int]:
+    """Drops ``runAsNonRoot``, which every pod has, so that setting it restarts no member."""
+    return {name: value for name, value in security_context.items() if name != "runAsNonRoot"}
 
 
 def _defragmentation(raw: Mapping[str, Any]) -> DefragmentationPolicy:
@@ -138,6 +149,7 @@ class ClusterSpec:
     survives_power_loss: bool = False
     storage_size: str = "1Gi"
     storage_class: str | None = None
+    claim_metadata: ClaimMetadata = field(default_factory=ClaimMetadata)
     access_mode: str = ""
     """Access mode of new claims. If empty, the operator chooses it."""
     when_deleted: str = crd_defaults.STORAGE_RETENTION_POLICY_WHEN_DELETED
@@ -227,6 +239,7 @@ class ClusterSpec:
             survives_power_loss=bool(buffer.get("survivesPowerLoss", cls.survives_power_loss)),
             storage_size=str(storage.get("size", cls.storage_size)),
             storage_class=storage.get("storageClassName"),
+            claim_metadata=ClaimMetadata.parse(storage),
             access_mode=storage.get("accessMode", cls.access_mode),
             when_deleted=retention.get("whenDeleted", cls.when_deleted),
             when_scaled=retention.get("whenScaled", cls.when_scaled),
@@ -235,7 +248,7 @@ class ClusterSpec:
             ),
             replace_members=frozenset(int(member_id, 16) for member_id in spec.get("replaceMembers", ())),
             compaction_mode=compaction.get("mode", cls.compaction_mode),
-            compaction_retention=compaction.get("retention", cls.compaction_retention),
+            compaction_retention=_retention(compaction.get("retention", cls.compaction_retention)),
             quota_bytes=whole_bytes(options.get("quotaBackendBytes", cls.quota_bytes)),
             defragmentation=_defragmentation(spec["defragmentation"]) if "defragmentation" in spec else None,
             options=NodeOptions.parse(spec, spec.get("version", cls.version)),
@@ -248,7 +261,7 @@ class ClusterSpec:
             finalize_after_seconds=_finalize_after(
                 spec.get("upgrade", {}).get("finalizeAfter", crd_defaults.UPGRADE_FINALIZE_AFTER)
             ),
-            security_context=dict(spec["securityContext"]) if "securityContext" in spec else None,
+            security_context=_ids(spec["securityContext"]) if "securityContext" in spec else None,
             resources=dict(spec.get("resources", {})),
             anti_affinity=scheduling.get("antiAffinity", cls.anti_affinity),
             node_selector=dict(scheduling.get("nodeSelector", {})),
@@ -512,7 +525,8 @@ class Names:
 
     def user_secret(self, user: str) -> str:
         """Returns the name of the Secret with which an application connects as ``user``."""
-        return f"{self.cluster}-user-{user}"
+        # A Secret's name cannot have an underscore. A user's name cannot have a dot, so the result is unique.
+        return f"{self.cluster}-user-{user.replace('_', '.')}"
 
     @property
     def follower(self) -> str:

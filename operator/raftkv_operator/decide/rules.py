@@ -112,6 +112,7 @@ RULES: Final[tuple[Rule, ...]] = (
     maintenance.all_ready,
     resize.growing,
     quotas.unsupported,
+    claims.label,
 )
 
 IDLE_RULES: Final[tuple[Rule, ...]] = (defragmentation.defragment,)

@@ -13,7 +13,7 @@ from typing import Any, Self, TypeVar
 from raftkv_operator.api import constants
 from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.bootstrap_requests import decode_requests
-from raftkv_operator.api.claims import missing_protection
+from raftkv_operator.api.claims import ClaimMetadata, missing_protection
 from raftkv_operator.api.cluster_defaults import Defaults, read_defaults
 from raftkv_operator.api.log_buffer import VOLUME, BufferState, LogBuffer, UsedBuffers
 from raftkv_operator.api.quantities import quantity
@@ -116,6 +116,7 @@ class ClaimView:
     missing_protection: Mapping[str, str] = field(default_factory=dict)
     """Annotations that the claim needs so that Argo CD does not prune it."""
     resource_version: str = ""
+    metadata: ClaimMetadata = field(default_factory=ClaimMetadata)
     defaults: Defaults = field(default_factory=dict)
     created: datetime | None = None
 
@@ -192,6 +193,7 @@ class ClaimView:
             access_mode=next(iter(spec.get("accessModes") or ()), ""),
             missing_protection=missing_protection(annotations),
             resource_version=meta.get("resourceVersion", ""),
+            metadata=ClaimMetadata(meta["labels"], annotations),
             defaults=read_defaults(annotations.get(constants.ANNOTATION_DEFAULTS, "")),
             created=parse_time(meta.get("creationTimestamp")),
         )

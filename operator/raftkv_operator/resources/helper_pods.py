@@ -43,7 +43,7 @@ def runs_as(spec: ClusterSpec) -> Object:
 def customize(template: Object, user: Object) -> Object:
     """Returns a copy of a complete Pod or pod template with ``spec.helperPods`` applied. ``user`` is from ``runs_as``.
 
-    Labels, annotations and container resources that the template already has take precedence.
+    Labels, annotations, variables and container resources that the template already has take precedence.
     """
     settings = user.get(SETTINGS, {})
     result = deepcopy(template)
@@ -56,6 +56,9 @@ def customize(template: Object, user: Object) -> Object:
     # A ResourceQuota also checks init containers.
     for item in (*spec.get("initContainers", ()), *spec["containers"]):
         item["resources"] = item.get("resources") or settings.get("resources", {})
+        own = {variable["name"] for variable in item.get("env", ())}
+        if extra := [variable for variable in settings.get("env", ()) if variable["name"] not in own]:
+            item["env"] = [*item.get("env", ()), *extra]
     return result
 
 

@@ -42,8 +42,13 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str 
         "metadata": {
             "name": names.claim(number),
             "namespace": names.namespace,
-            "labels": common.labels(owner, number),
-            "annotations": {constants.ANNOTATION_ISSUED_FOR: owner.uid, **named, **missing_protection({})},
+            "labels": {**spec.claim_metadata.labels, **common.labels(owner, number)},
+            "annotations": {
+                **missing_protection({}),
+                **spec.claim_metadata.annotations,
+                constants.ANNOTATION_ISSUED_FOR: owner.uid,
+                **named,
+            },
         },
         "spec": {
             "accessModes": [access_mode or READ_WRITE_ONCE],

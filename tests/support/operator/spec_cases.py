@@ -47,6 +47,13 @@ VALID_SPECS = [
     {"replicas": 3, "consensus": {"heartbeatInterval": "200ms", "electionTimeout": "1s"}},
     {"replicas": 3, "resources": {"requests": {"cpu": 1, "memory": "2Gi"}}},
     {"replicas": 3, "options": {"autoCompaction": {"retention": "1h30m"}}},
+    {"replicas": 3, "options": {"autoCompaction": {"retention": "7d"}}},
+    {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": 1000}}},
+    {"replicas": 3, "auth": {"users": [{"name": "my_app"}, {"name": "my--app"}]}},
+    {"replicas": 3, "securityContext": {"runAsNonRoot": True}, "deletionProtection": True},
+    {"replicas": 3, "service": {"type": "LoadBalancer", "loadBalancerClass": "example.com/internal"}},
+    {"replicas": 3, "storage": {"labels": {"team": "a"}, "annotations": {"example.com/tier": "fast"}}},
+    {"replicas": 3, "helperPods": {"env": [{"name": "HTTPS_PROXY", "value": "http://proxy.example:3128"}]}},
     {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": "1000"}}},
     {"replicas": 3, "options": {"quotaBackendBytes": "512Mi"}},
     {"replicas": 3, "options": {"quotaBackendBytes": "1Ti"}},
@@ -79,6 +86,22 @@ VALID_SPECS = [
 ]
 
 RULE_VIOLATIONS = [
+    (
+        {"replicas": 3, "options": {"autoCompaction": {"retention": -1}}},
+        "options.autoCompaction.retention must be from 0 to 999999999",
+    ),
+    (
+        {"replicas": 3, "service": {"loadBalancerClass": "a"}},
+        "service.loadBalancerClass requires the type LoadBalancer",
+    ),
+    (
+        {"replicas": 3, "storage": {"labels": {"raftkv.dev/number": "1"}}},
+        "storage.labels must be valid Kubernetes labels without the prefix raftkv.dev/",
+    ),
+    (
+        {"replicas": 3, "storage": {"annotations": {"raftkv.dev/cluster-id": "1"}}},
+        "storage.annotations must not have the prefix raftkv.dev/",
+    ),
     ({"replicas": 3, "logBuffer": {**PMEM, "size": "200Mi"}}, crd_messages.MESSAGE_SIZE),
     ({"replicas": 3, "logBuffer": {**PMEM, "size": "3Mi"}}, crd_messages.MESSAGE_SIZE),
     ({"replicas": 3, "logBuffer": {**PMEM, "size": "101Mi"}}, crd_messages.MESSAGE_SIZE),
@@ -197,6 +220,9 @@ SCHEMA_VIOLATIONS = [
     {"replicas": 3, "image": {"pullSecrets": ["registry"]}},
     {"replicas": 3, "service": {"type": "ExternalName"}},
     {"replicas": 3, "auth": {"users": [{"name": "Shop"}]}},
+    {"replicas": 3, "auth": {"users": [{"name": "my.app"}]}},
+    {"replicas": 3, "auth": {"users": [{"name": "my_-app"}]}},
+    {"replicas": 3, "securityContext": {"runAsNonRoot": False}},
     {"replicas": 3, "auth": {"roles": [{"name": "r", "permissions": [{"access": "All", "key": "a"}]}]}},
     {"replicas": 3, "scheduling": {"topologySpreadConstraints": [{"maxSkew": 1}]}},
     {"replicas": 3, "tls": {"clients": "Off"}},

@@ -31,6 +31,17 @@ class ProtectClaim(MemberAction):
 
 
 @dataclass(frozen=True, slots=True)
+class LabelClaim(MemberAction):
+    """Adds ``storage.labels`` and ``storage.annotations`` to a claim."""
+
+    uid: str
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"updating the labels and annotations of the claim of {self.member}"
+
+
+@dataclass(frozen=True, slots=True)
 class DeleteUnboundClaim(MemberAction):
     """Deletes a claim so that it is re-created with another access mode. Fails if the claim has changed since."""
 
@@ -58,6 +69,13 @@ def correct_access_mode(view: ClusterView) -> Iterator[Action]:
             continue
         if not claim.volume and not member.entry.bound and claim.unused_by(view.observed.uid):
             yield DeleteUnboundClaim(member.number, member.name, claim.uid, claim.resource_version, mode)
+
+
+def label(view: ClusterView) -> Iterator[Action]:
+    """Applies the user's metadata to existing claims. This rule runs last, because a webhook may undo its write."""
+    for member in view.present:
+        if member.claim is not None and not member.claim.metadata.covers(view.spec.claim_metadata):
+            yield LabelClaim(member.number, member.name, member.claim.uid)
 
 
 def protect(view: ClusterView) -> Iterator[Action]:
