@@ -88,19 +88,19 @@ VALID_SPECS = [
 RULE_VIOLATIONS = [
     (
         {"replicas": 3, "options": {"autoCompaction": {"retention": -1}}},
-        "options.autoCompaction.retention must be from 0 to 999999999",
+        crd_messages.MESSAGE_RETENTION_RANGE,
     ),
     (
         {"replicas": 3, "service": {"loadBalancerClass": "a"}},
-        "service.loadBalancerClass requires the type LoadBalancer",
+        crd_messages.MESSAGE_LOAD_BALANCER_CLASS,
     ),
     (
         {"replicas": 3, "storage": {"labels": {"raftkv.dev/number": "1"}}},
-        "storage.labels must be valid Kubernetes labels without the prefix raftkv.dev/",
+        crd_messages.MESSAGE_DATA_CLAIM_LABELS,
     ),
     (
         {"replicas": 3, "storage": {"annotations": {"raftkv.dev/cluster-id": "1"}}},
-        "storage.annotations must not have the prefix raftkv.dev/",
+        crd_messages.MESSAGE_CLAIM_ANNOTATIONS,
     ),
     ({"replicas": 3, "logBuffer": {**PMEM, "size": "200Mi"}}, crd_messages.MESSAGE_SIZE),
     ({"replicas": 3, "logBuffer": {**PMEM, "size": "3Mi"}}, crd_messages.MESSAGE_SIZE),
