@@ -35,10 +35,16 @@ def may_be_enabled(items: Items) -> bool:
     return not items.is_complete or ENABLED_KEY in items.intact | items.damaged or b"\1" in items.damaged.values()
 
 
-def close(items: Items, report: Report) -> tuple[dict[bytes, bytes], str]:
+def close(items: Items, report: Report, has_lost_entries: bool) -> tuple[dict[bytes, bytes], str]:
     """Returns the auth state for the snapshot, and the new password of root if that user had to be created."""
     kept, password = dict(items.intact), ""
-    if items.is_intact:
+    root = ROOT.encode()
+    if has_lost_entries and not may_be_enabled(items) and USER_TAG + root in kept | items.damaged:
+        # Root gets a new password, because nobody may know the old one if authentication was in fact disabled.
+        report.add(Kind.AUTH, "root exists, and a lost log entry may have enabled authentication. It is now enabled")
+        kept.pop(USER_TAG + root, None)
+        kept[ENABLED_KEY] = b"\1"
+    elif items.is_intact:
         return kept, password
     if not items.is_complete:
         report.add(Kind.AUTH, "the current users and roles are unknown. All are dropped, and authentication is enabled")
@@ -48,8 +54,8 @@ def close(items: Items, report: Report) -> tuple[dict[bytes, bytes], str]:
         report.add(Kind.AUTH, f"{subject} is damaged, and is dropped")
     # A higher auth revision outdates signed tokens. The time exceeds any number of changes, if that number is lost.
     kept[STATE_KEY] = STATE.pack(int.from_bytes(kept.get(STATE_KEY, b""), "big") + int(time.time()))
-    if may_be_enabled(items):
-        kept[ENABLED_KEY], root = b"\1", ROOT.encode()
+    if ENABLED_KEY in kept or may_be_enabled(items):
+        kept[ENABLED_KEY] = b"\1"
         kept.setdefault(ROLE_TAG + root, auth_pb2.Role(name=root).SerializeToString())
         if USER_TAG + root not in kept:
             password = secrets.token_hex(16)

@@ -23,10 +23,11 @@ from raftkv_node.salvage.base import Base
 from raftkv_node.salvage.commits import Commit, Items, find_commits
 from raftkv_node.salvage.log import SalvagedLog
 from raftkv_node.salvage.replay import misses_revocation, replay
-from raftkv_node.salvage.report import Kind, Report
+from raftkv_node.salvage.report import Finding, Kind, Report
 from raftkv_node.server.datadir import identity
 from raftkv_node.server.datadir.dispute import StoredDispute
 from raftkv_node.server.recovery.recreate import REVISION_STEP
+from raftkv_node.store.auth.state import ENABLED_KEY
 from raftkv_node.store.backend import install, schema
 from raftkv_node.store.backend.database import TRANSACTION_BYTES
 from raftkv_node.store.backend.environment import Database
@@ -143,7 +144,11 @@ def _build(scratch: Path, commits: list[Commit], log: SalvagedLog, report: Repor
         auth = accounts.readable(commits[0].accounts)
     if misses_revocation(store, log, accounts.may_be_enabled(auth)):
         auth = accounts.LOST
-    kept, password = accounts.close(auth, report)
+    has_lost_entries = bool(log.open_end) or log.reach(store.applied_index, store.applied_term) < log.last_index
+    kept, password = accounts.close(auth, report, has_lost_entries)
+    if ENABLED_KEY not in kept and (has_lost_entries or not log.is_sole_voter):
+        message = "authentication is disabled in the snapshot. If the cluster used it, enable it before clients connect"
+        report.findings.append(Finding(Kind.LATER_WRITES, message, revision=store.revision))
     report.keys, report.salvaged_revision = store.keys_total, store.revision
     report.snapshot_revision = bumped = store.revision + REVISION_STEP
     changes = [(b"accounts", key, kept.get(key)) for key in stored | kept]

@@ -8,6 +8,7 @@ from raftkv_node.adr.environment import Medium
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.rpc_pb2 import Compare
+from raftkv_node.salvage.procedure import password_path
 from raftkv_node.salvage.report import Kind
 
 from tests.support.adr.harness import durably
@@ -152,6 +153,33 @@ def test_lost_entry_that_enabled_authentication_leaves_the_cluster_closed(tmp_pa
     files.damage(b"same entry", path=files.member.segments()[-1])
     files.salvage()
     assert b"e" in SnapshotFile(files.output).accounts() and (Kind.AUTH, b"") in files.losses
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+def test_lost_entry_closes_a_cluster_that_has_a_root_user(tmp_path: Path, is_last: bool) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(auth.add_user("root"), auth.grant_role("root", "root"), auth.add_user("alice"))
+    files.append(put(b"a", b"same entry"), rpc_pb2.AuthEnableRequest(), is_committed=False)
+    if not is_last:
+        files.append(rpc_pb2.CompactionRequest(revision=1))
+    files.kill()
+    files.damage(b"same entry", path=files.member.segments()[-1])
+    files.salvage()
+    assert {b"e", b"uroot", b"ualice"} <= set(SnapshotFile(files.output).accounts())
+    assert (Kind.AUTH, b"") in files.losses and password_path(files.output).exists()
+
+
+@pytest.mark.parametrize("voters", [1, 3])
+def test_open_snapshot_is_reported_if_later_entries_may_exist(tmp_path: Path, voters: int) -> None:
+    files = MemberFiles(tmp_path, voters=voters)
+    files.store(put(b"a", b"1"))
+    files.append(put(b"b", b"final"))
+    files.kill()
+    if voters == 1:
+        files.damage(b"final", path=files.member.segments()[-1])
+    files.salvage()
+    assert b"e" not in SnapshotFile(files.output).accounts()
+    assert any("authentication is disabled in the snapshot" in finding.message for finding in files.report.findings)
 
 
 def test_damaged_manifest_and_segment_header_lose_no_entry(tmp_path: Path) -> None:
