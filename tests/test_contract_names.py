@@ -13,8 +13,8 @@ import pytest
 
 _TESTS = Path(__file__).parent
 _RULES = [
-    *(f"m{number}" for number in range(1, 19)),
-    *(f"d{number}" for number in range(1, 25)),
+    *(f"m{number}" for number in range(1, 20)),
+    *(f"d{number}" for number in range(1, 34)),
     *(f"l{number}" for number in range(1, 7)),
     *(f"e{number}" for number in range(1, 8)),
 ]

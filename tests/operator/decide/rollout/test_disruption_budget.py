@@ -114,13 +114,13 @@ def test_planted_a_budget_that_never_changes_lets_a_drain_take_the_second_voter(
         live(world, world.operator())
 
 
-def test_a_second_eviction_is_refused_while_no_pod_can_be_created_and_no_operator_runs() -> None:
+def test_m19_a_second_eviction_is_refused_while_no_pod_can_be_created_and_no_operator_runs() -> None:
     world = running()
     world.forbidden = "failed calling webhook"
     assert world.evict_pods() == 1
 
 
-def test_no_step_of_scaling_allows_two_evictions() -> None:
+def test_m19_no_step_of_scaling_allows_two_evictions() -> None:
     world = settled(3)
     loop = world.operator()
     for replicas in (5, 3):
@@ -130,7 +130,7 @@ def test_no_step_of_scaling_allows_two_evictions() -> None:
         assert world.of(DISRUPTION_BUDGETS)[0]["spec"]["minAvailable"] == replicas - 1
 
 
-def test_no_pod_is_added_until_the_budget_counts_it() -> None:
+def test_m19_no_pod_is_added_until_the_budget_counts_it() -> None:
     world = settled(3)
     world.refused["merge PodDisruptionBudget"] = KubeError(500, "InternalError", "no")
     world.scale(5)
