@@ -52,6 +52,8 @@ class Faults:
     """Files are deleted under running members."""
     dispute: float = 0.0
     """A member's data differs from the others', with valid checksums."""
+    fill: float = 0.0
+    """The volumes of all members become nearly full together."""
     clock: float = 0.0
     """A member's clock jumps."""
     disk_error: float = 0.0

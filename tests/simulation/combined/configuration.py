@@ -54,6 +54,7 @@ def combined(rng: random.Random) -> Setup:
         latencies={(here, there): 1 if here == there else delay for here in ZONES for there in ZONES},
         features_seed=rng.getrandbits(32),
     )
+    faults = dataclasses.replace(faults, fill=0.7 if setup.features_seed % 4 == 0 else 0.0)
     faults = dataclasses.replace(faults, damage=sometimes(0.7))
     # Two of these faults together can destroy the last copy that a member may use.
     if not faults.damage and rng.random() < 0.4:

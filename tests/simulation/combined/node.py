@@ -35,6 +35,7 @@ from tests.simulation.combined.calls import SECOND, Call
 from tests.simulation.combined.engine import AuditOutput, LoopEngine, LoopWorkers
 from tests.simulation.combined.repair_mode import SimulatedRepair
 from tests.simulation.combined.scale import INTERPRETER_BYTES, MIB, peak_bytes, reachable_bytes
+from tests.simulation.combined.volume import SimVolume
 from tests.simulation.disk import Place, SimFiles
 from tests.simulation.environment import SimEnvironment
 from tests.simulation.faulty_disk import DiskErrors, FailingFiles
@@ -69,6 +70,8 @@ class CombinedNode(LeaseNode):
     repair: SimulatedRepair | None = None
     _marker: DamageMarker | None = None
     """The damage that the last start has found."""
+    volume: SimVolume | None = None
+    _stored_bytes = 0
     crowded_at = 0
     """The latest time at which open calls may have filled a queue that the memory limit bounds."""
     reloaded_at = 0
@@ -97,6 +100,9 @@ class CombinedNode(LeaseNode):
         config, logger = self._config, Logger("error", stream=io.StringIO())
         environment = SimEnvironment(self, MemberEnvironment().write_limits(config))
         environment.unix_milliseconds = lambda: round(1000 * (UNIX_EPOCH_SECONDS + self.now_seconds()))
+        if self.world.setup.faults.fill:
+            self.volume = self.volume or SimVolume(config.data_dir, self._measure_files)
+            environment.simulated_volumes = [self.volume]
         audit: Any = AuditOutput() if config.audit_log_path else None
         with patch.object(node_module, "Workers", lambda *_: self.workers):
             self.node = StrictNode(
@@ -111,6 +117,12 @@ class CombinedNode(LeaseNode):
         self.node.request_logs.request_reports(self.engine)
         assert self.node.member is not None and self.node.frontend is not None
         self.member, self.frontend = self.node.member, self.node.frontend
+
+    def _measure_files(self) -> int:
+        if self.up and hasattr(self, "member"):
+            backend = self.member.store.backend
+            self._stored_bytes = max(backend.size_bytes, backend.reservation.end_bytes) + self.member.log.stored_bytes
+        return self._stored_bytes
 
     # -- the event loop ------------------------------------------------------------------------------------------------
 

@@ -188,6 +188,7 @@ class ResponseChecks:
             return "a backlog"
         limits = (
             ("the database quota", self._world.was_near_quota, [errors.NO_SPACE]),
+            ("full volumes", call.sent_at <= self._world.lacks_space_until, [errors.NO_SPACE]),
             ("a full queue", node.crowded_at >= call.sent_at, [errors.TOO_MANY_REQUESTS, INITIAL_CHECK_PENDING]),
             ("a rate limit", config.user_rate_limits and call.user == GUEST, [RATE_LIMITED, WRITE_LIMITED]),
             ("the request size", call.request.ByteSize() > config.max_request_bytes, [errors.REQUEST_TOO_LARGE]),

@@ -7,12 +7,15 @@ excuses errors at healthy members only for `SETTLE_TIMEOUTS` after it begins or 
 - `LEASES_EXPIRE`: a lease that no client renews expires.
 - `WATCH_EVENTS`: a watch that lacks events advances.
 
+Volumes that fill together excuse only NOSPACE. `VOLUME_FITS`: no member's files outgrow the volume.
+
 `NO_FALSE_ALARM`: a member reports only injected damage and injected disputes. A repair counts as a fault.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Mapping
 from types import MappingProxyType, SimpleNamespace
 from typing import Any
@@ -22,6 +25,7 @@ from google.protobuf import descriptor_pool, message_factory
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft.quorum import has_majority
+from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS
 from raftkv_node.server.integrity import scrubber
 from raftkv_node.server.runtime.gil import GilSwitching
 from raftkv_node.server.runtime.memory_limit import DEFAULT_BUDGET
@@ -56,6 +60,8 @@ LATE_TIMEOUTS = 4
 BUSY_ENTRIES = 20
 """A healthy leader with this many unapplied entries may pause the lease time (E4)."""
 VOLUME_FAULT_TIMEOUTS = (2, 15, 30, 30)
+FILL_UNITS = (4.2, 4.05, 3.0)
+"""Space that is left when volumes fill together. Clients use up the small excess over the reserve."""
 CHUNK_BYTES = 2 * MIB
 PATCHES: Mapping[Any, Mapping[str, Any]] = {
     # The transfers of the other worlds are too slow for this much data.
@@ -69,6 +75,7 @@ CLOCK_STEP_SECONDS = 0.00002
 COMBINED_RUNS = "combined runs"
 MECHANISMS = (
     *coverage.PROBES,
+    "volumes fill together",
     *("deleted files", "dispute", "rejected data"),
     *DAMAGE_MECHANISMS,
     *(f"medium {medium}" for medium in MEDIA),
@@ -94,6 +101,8 @@ class CombinedWorld(LeaseWorld):
         self.coverage = coverage.Coverage()
         self.election_timeout = setup.timing.election_ticks * SECOND // 10
         self.was_near_quota = False
+        self.lacks_space_until = -math.inf
+        """The time until which full volumes explain NOSPACE."""
         self.deletions, self.disputes = DeletionFault(self), DisputeFault(self)
         self._load = Load(self)
         self.damage = DamageInjector(self)
@@ -240,6 +249,9 @@ class CombinedWorld(LeaseWorld):
         if running and self.strikes("deletion", self.setup.faults.deletion):
             for node in self.rng.sample(running, self.rng.choice((1, len(running)))):
                 self.deletions.inject(node)
+        if self.lacks_space_until < self.now and self.strikes("fill", self.setup.faults.fill):
+            self._fill_volumes(self.rng.choice(FILL_UNITS))
+            self.at(self.rng.choice(VOLUME_FAULT_TIMEOUTS) * self.election_timeout, self._fill_volumes, None)
         super().faults()
 
     def reach(self, node: Any, point: str) -> None:
@@ -256,6 +268,14 @@ class CombinedWorld(LeaseWorld):
 
     def guard(self, node: Any, action: Callable[..., None], *arguments: Any) -> None:
         super().guard(node, node.run_or_restart, action, *arguments)
+
+    def _fill_volumes(self, units: float | None) -> None:
+        if units is not None or self.lacks_space_until == math.inf:
+            self.note(f"space on all volumes: {units or 'plenty of'} units")
+            self.lacks_space_until = self._settled_at + DISCONNECTED_SECONDS * SECOND if units is None else math.inf
+            for node in self.nodes.values():
+                if node.volume is not None:
+                    node.volume.leave(units)
 
     def _set_volume(self, node: CombinedNode, fault: str, is_active: bool) -> None:
         if self.faulty:
@@ -274,6 +294,8 @@ class CombinedWorld(LeaseWorld):
     def disturb(self) -> None:
         awake_at = max((self.now, *self.asleep.values()))
         self._settled_at = max(self._settled_at, awake_at + SETTLE_TIMEOUTS * self.election_timeout)
+        if self.now <= self.lacks_space_until:  # A fault can keep the member that raised the alarm from clearing it.
+            self.lacks_space_until = max(self.lacks_space_until, self._settled_at + DISCONNECTED_SECONDS * SECOND)
 
     def has_removed(self, member: int) -> bool:
         return bool(self.checks.members) and not any(member in role for role in self.checks.members)
@@ -321,6 +343,9 @@ class CombinedWorld(LeaseWorld):
             divergence = node.node.integrity.describe().divergence
             self.checks.demand("NO_FALSE_ALARM", not divergence or self.disputes.was_injected, divergence)
             self.coverage.ran(f"medium {node.medium}")
+            self.coverage.ran("volumes fill together", node.member.quota.volumes_full)
+            fits = node.volume is None or node.volume.available_bytes() >= 0
+            self.checks.demand("VOLUME_FITS", fits, f"the files of {node.id} exceed its volume")
             self.coverage.ran("stalled volume", node.is_stalled)
         self.coverage.ran("long round trip", len(running) > 1 and max(self.setup.latencies.values()) > 1)
         self.coverage.ran(
@@ -366,6 +391,7 @@ class CombinedWorld(LeaseWorld):
     def liveness(self) -> None:
         """Ends the faults, and continues the load until every member must have served it."""
         self.end_faults()
+        self._fill_volumes(None)
         for node in self.nodes.values():
             node.is_stalled = node.is_full = False
             if node.up:
