@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple
 
 import grpc
@@ -13,12 +13,15 @@ import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.remote.client import Remote, RemoteError, stream_error, stub
+from raftkv_node.remote.failures import RESPONSE_TOO_LARGE
 from raftkv_node.remote.streams import responses
 from raftkv_node.store.backend.prefix_metrics import prefix_end
 from raftkv_node.store.errors import COMPACTED
 
 RETRY_SECONDS: Final = 30.0
 PAGE_BYTES: Final = 4 << 20
+MAX_PAGE_BYTES: Final = 16 << 20
+"""A larger page is rejected, and reading continues with a single key, which may have any size."""
 MAX_PAGE_KEYS: Final = 1000
 _FIRST_PAGE_KEYS: Final = 8
 _WATCH_STALL_SECONDS: Final = 600.0
@@ -53,11 +56,12 @@ class Cluster:
     def __str__(self) -> str:
         return f"cluster {self.cluster_id:x} ({self.remote.endpoint})"
 
-    def call(self, rpc: str, request: Any) -> Any:
+    def call(self, rpc: str, request: Any, remote: Remote | None = None) -> Any:
         """Calls the KV service with failover. Raises `RemoteError`, or `ValueError` if another cluster responds."""
-        response = self.remote.call(rpc_pb2_grpc.KVStub, rpc, request, RETRY_SECONDS)
+        remote = remote or self.remote
+        response = remote.call(rpc_pb2_grpc.KVStub, rpc, request, RETRY_SECONDS)
         if self.cluster_id not in (0, response.header.cluster_id):
-            raise ValueError(f"{self.remote.endpoint} is not a member of cluster {self.cluster_id:x}; remove it")
+            raise ValueError(f"{remote.endpoint} is not a member of cluster {self.cluster_id:x}; remove it")
         self.cluster_id = response.header.cluster_id
         return response
 
@@ -73,21 +77,30 @@ class Cluster:
     def read(self, revision: int) -> Iterator[KeyValue]:
         """Yields the keys at a revision in order. The API limits only their number, so pages adapt to `PAGE_BYTES`."""
         request = rpc_pb2.RangeRequest(**self.keys._asdict(), revision=revision, limit=_FIRST_PAGE_KEYS)
-        while True:
-            try:
-                page = self.call("Range", request)
-            except RemoteError as error:
-                if COMPACTED.message in str(error):
-                    raise RemoteError(
-                        f"{self} has compacted revision {revision}; read it from an archive or a snapshot with --from"
-                    ) from error
+        with closing(self.remote.limited(MAX_PAGE_BYTES)) as limited:
+            while True:
+                page = self._page(request, limited)
+                yield from page.kvs
+                if not page.more:
+                    return
+                request.key = page.kvs[-1].key + b"\0"
+                fitting = request.limit * PAGE_BYTES // page.ByteSize()
+                request.limit = max(1, min(fitting, 2 * request.limit, MAX_PAGE_KEYS))
+
+    def _page(self, request: rpc_pb2.RangeRequest, limited: Remote) -> Any:
+        """Reads a page. Lowers the request's limit if the page is too large."""
+        try:
+            return self.call("Range", request, limited if request.limit > 1 else None)
+        except RemoteError as error:
+            if COMPACTED.message in str(error):
+                raise RemoteError(
+                    f"{self} has compacted revision {request.revision}; read it from an archive or a snapshot with "
+                    "--from"
+                ) from error
+            if request.limit == 1 or not any(part in str(error) for part in RESPONSE_TOO_LARGE):
                 raise
-            yield from page.kvs
-            if not page.more:
-                return
-            request.key = page.kvs[-1].key + b"\0"
-            fitting = request.limit * PAGE_BYTES // page.ByteSize()
-            request.limit = max(1, min(fitting, 2 * request.limit, MAX_PAGE_KEYS))
+        request.limit = 1
+        return self._page(request, limited)
 
     def watch(self, start_revision: int) -> Iterator[rpc_pb2.WatchResponse]:
         """Yields the responses of a watch. Once it has caught up, these include progress notifications."""

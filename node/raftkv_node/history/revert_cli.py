@@ -198,9 +198,10 @@ def _report(args: argparse.Namespace, inputs: Inputs, plan: Plan, written: int) 
     if args.json:
         document, counts = JsonList("keys"), Counter[str]()
         for write in writes:
-            counts[write.status] += 1
+            status = REJECTED if write.error else write.status
+            counts[status] += 1
             values = {"old": encoded(write.old), "new": encoded(write.new)} if args.values else {}
-            outcome = {"change": write.action, "status": write.status, "error": write.error or None}
+            outcome = {"change": write.action, "status": status, "error": write.error or None}
             document.add({**key_fields(write.key), **outcome, **values})
         document.finish({"source": plan.header.source, "counts": counts, "written_now": written})
         return

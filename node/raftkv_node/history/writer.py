@@ -13,7 +13,7 @@ from raftkv_node.history.plan import CONFLICT, MATCHED, REJECTED, SENT, UNFINISH
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.remote.client import CALL_SECONDS, PAUSE_SECONDS, Unreachable, stub
-from raftkv_node.remote.failures import explain, is_permanent, needs_login
+from raftkv_node.remote.failures import NO_SPACE, explain, is_permanent, needs_login
 
 MAX_CALLS_IN_FLIGHT: Final = 128
 
@@ -46,7 +46,9 @@ def _send(batch: list[Write], plan: Plan, cluster: Cluster, progress: Progress) 
             if (error := call.exception()) is None:
                 outcome = _outcome(write, call.result())
             elif is_permanent(error) and not needs_login(error):
-                outcome = write._replace(status=SENT if write.status == SENT else REJECTED, error=explain(error))
+                # etcd applies the writes that cross its quota, and then returns the error.
+                may_be_applied = write.status == SENT or NO_SPACE in explain(error)
+                outcome = write._replace(status=SENT if may_be_applied else REJECTED, error=explain(error))
             else:
                 failed.append(write._replace(status=SENT))
                 reason = explain(error)

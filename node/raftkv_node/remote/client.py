@@ -24,7 +24,6 @@ _Result = TypeVar("_Result")
 
 _OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
-    ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 10_000),
@@ -107,6 +106,7 @@ class Remote:
         self.access = access
         self._endpoint_index = 0
         self._has_responded = False
+        self._max_response_bytes = -1
         self._channel: grpc.Channel | None = None
         self._token: str | None = None
         """The token from the last login. It is empty if auth was disabled then, and None before the first login."""
@@ -134,12 +134,19 @@ class Remote:
     def _connect(self) -> grpc.Channel:
         if self._channel is None:
             access = self.access
-            self._channel = connect(self.endpoint, access.cacert, access.cert, access.key, len(access.endpoints) > 1)
+            files, fails_over = (access.cacert, access.cert, access.key), len(access.endpoints) > 1
+            self._channel = connect(self.endpoint, *files, fails_over, self._max_response_bytes)
         return self._channel
 
     def detach(self) -> Remote:
         """Returns a client that takes over the connection and the login. This client reconnects on its next call."""
         other, self._channel = copy(self), None
+        return other
+
+    def limited(self, max_response_bytes: int) -> Remote:
+        """Returns a client with the same login and its own connection, which rejects larger responses."""
+        other = copy(self)
+        other._channel, other._max_response_bytes = None, max_response_bytes
         return other
 
     def use_next_endpoint(self) -> None:
@@ -250,11 +257,20 @@ class Remote:
 
 
 def connect(
-    url: str, cacert: Path | None, cert: Path | None, key: Path | None, fails_over: bool = False
+    url: str,
+    cacert: Path | None,
+    cert: Path | None,
+    key: Path | None,
+    fails_over: bool = False,
+    max_response_bytes: int = -1,
 ) -> grpc.Channel:
     """Returns a channel to one endpoint. Raises `OSError` if a certificate or the key cannot be read."""
     address, named = grpc_target(url.partition("://")[2].rstrip("/") if "://" in url else url)
-    options = [*_OPTIONS, *(_FAILOVER_OPTIONS if fails_over else ())]
+    options = [
+        *_OPTIONS,
+        ("grpc.max_receive_message_length", max_response_bytes),
+        *(_FAILOVER_OPTIONS if fails_over else ()),
+    ]
     if not url.startswith("https://"):
         return grpc.insecure_channel(address, options)
     files = [None if path is None else path.read_bytes() for path in (cacert, key, cert)]

@@ -8,12 +8,15 @@ import grpc
 
 _LOGIN: Final = "--{0}user and --{0}password-file"
 _REQUEST_SIZE: Final = "raise --max-request-bytes on its members above the size of the largest key and value"
+NO_SPACE: Final = "database space exceeded"
+RESPONSE_TOO_LARGE: Final = ("Received message larger than max", "the maximum gRPC message size")
+"""Parts of the messages with which this client and a member reject a response."""
 _PERMANENT: Final = {
     "received message larger than max": _REQUEST_SIZE,
     "request is too large": _REQUEST_SIZE,
-    "database space exceeded": "free space or raise --quota-backend-bytes, then run etcdctl alarm disarm",
+    NO_SPACE: "free space or raise --quota-backend-bytes. Unlike etcd, RaftKV then clears its alarm automatically",
     "quota exceeded": "",
-    "the maximum gRPC message size": "",
+    **dict.fromkeys(RESPONSE_TOO_LARGE, ""),
 }
 """Parts of the messages of errors that recur on every member, each with a remedy unless the message includes one."""
 _TLS: Final = {

@@ -9,13 +9,17 @@ import signal
 import uuid
 from contextlib import closing
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
+import grpc
 import pytest
 from pyrage import x25519
 from raftkv_node import cli
 from raftkv_node.backup.keys import FLAG, WrongKey
 from raftkv_node.history import output, plan, writer
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.remote.client import Remote
+from raftkv_node.store.errors import NO_SPACE
 
 from tests.support.commands import Command
 from tests.support.server.etcd_process import EtcdProcess
@@ -310,3 +314,35 @@ def test_a_long_stage_shows_progress(monkeypatch):
     with output.shown_progress() as progress:
         list(progress.counted("comparing keys", range(1000)))
         wait_until("progress", lambda: any(line.endswith("comparing keys: 1,000") for line in lines))
+
+
+def test_an_undo_includes_writes_that_were_applied_despite_a_nospace_error(shop, monkeypatch):
+    """etcd applies the writes that cross its quota, and then returns the error."""
+    error = SimpleNamespace(code=lambda: grpc.StatusCode.RESOURCE_EXHAUSTED, details=lambda: NO_SPACE.message)
+    failed, pipelined = SimpleNamespace(exception=lambda: error), writer._pipelined
+    good = shop.put(b"a")
+    shop.put(b"a", b"newer")
+    with monkeypatch.context() as patch:
+        patch.setattr(writer, "_pipelined", lambda *given: ((write, failed) for write, _ in pipelined(*given)))
+        assert shop.run("revert", f"--to-revision={good}", *shop.apply, "--json", code=1)["counts"] == {"rejected": 1}
+    shop.run("revert", "--undo", *shop.apply)
+    assert shop.state() == {b"a": b"newer"}
+
+
+def test_large_values_after_small_ones_are_read_in_pages_of_bounded_size(shop, monkeypatch):
+    max_bytes, call, sizes = 50_000, Remote.call, []
+
+    def measured(*given):
+        response = call(*given)
+        if len(response.kvs) > 1:
+            sizes.append(response.ByteSize())
+        return response
+
+    before = shop.fill(100)
+    for number in range(10):
+        shop.put(b"large%d" % number, bytes(20_000))
+    shop.put(b"larger than a page", bytes(2 * max_bytes))
+    monkeypatch.setattr("raftkv_node.history.cluster.MAX_PAGE_BYTES", max_bytes, raising=False)
+    monkeypatch.setattr(Remote, "call", measured)
+    assert shop.run("diff", f"--from-revision={before}", "--json")["counts"] == {"unchanged": 100, "added": 11}
+    assert max(sizes) <= max_bytes
