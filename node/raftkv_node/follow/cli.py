@@ -129,6 +129,7 @@ def _follow(options: argparse.Namespace) -> int:
             if options.cutover:
                 Cutover(replicator, options.fence_seconds, options.closed_seconds).run(options.source_is_closed)
             else:
+                target.on_full = progress.log  # A cutover fails instead, because it may have fenced the source.
                 replicator.run(lambda: False)
     except Interrupted:
         if options.promote or options.cutover:

@@ -217,7 +217,8 @@ def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
     if state.phase == LOADING:
         if buffer is None or not (buffer / SNAPSHOT).exists():
             raise RemoteError(
-                "the cluster has loaded only part of a snapshot: set --buffer to the directory that holds the snapshot"
+                f"the cluster has loaded only part of a snapshot: set --buffer to the directory that holds {SNAPSHOT}. "
+                "If a release before 0.5.0 left the file as snapshot.db, rename it"
             )
         finish_loading(target, progress, buffer)
     missing = max(0, target.state.source_revision - target.state.revision)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from typing import Any, Final
 
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
-from raftkv_node.remote.client import Remote, RemoteError, Unsupported
+from raftkv_node.remote.client import Remote, RemoteError, Unreachable, Unsupported
+from raftkv_node.remote.failures import NO_SPACE
 from raftkv_node.store.apply.replica_cluster import RecordDigests
 from raftkv_node.store.encoding import main_of, record, record_id, tombstone_record
 
@@ -16,6 +18,7 @@ STEP_BYTES: Final = 512 << 10
 RECORD_BYTES: Final = 40
 """Overhead of a record in a step, in addition to its content."""
 STEP_SECONDS: Final = 60.0
+SPACE_RETRY_SECONDS: Final = 1.0
 LOADING, FOLLOWING, OPENED, TAKING_OVER = (
     admin_pb2.FOLLOW_PHASE_LOADING,
     admin_pb2.FOLLOW_PHASE_FOLLOWING,
@@ -37,6 +40,8 @@ class Target:
         self.state = admin_pb2.FollowState()
         self.source = 0
         """The cluster id of the source."""
+        self.on_full: Callable[[str], None] | None = None
+        """If set, a step reports a NOSPACE alarm to this function and waits. Otherwise it raises `RemoteError`."""
 
     def fetch_state(self, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
         """Fetches and returns the replica cluster's replication state."""
@@ -45,6 +50,26 @@ class Target:
     def _send(self, step: admin_pb2.FollowStep, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
         self.state = self.remote.call(admin_pb2_grpc.AdminStub, "Follow", step, seconds)
         return self.state
+
+    def _send_when_space(self, step: admin_pb2.FollowStep) -> admin_pb2.FollowState:
+        """Retries a step during a NOSPACE alarm, which the cluster clears automatically.
+
+        While following, it raises `Unreachable` after `STEP_SECONDS`, so that the caller copies the source's
+        compactions, which may free the space. While loading, that would only cause another download.
+        """
+        report_at = 0.0
+        while True:
+            try:
+                return self._send(step)
+            except RemoteError as error:
+                if self.on_full is None or NO_SPACE not in str(error):
+                    raise
+                if time.monotonic() >= report_at:
+                    if report_at and step.phase == FOLLOWING:
+                        raise Unreachable(str(error)) from error
+                    self.on_full(f"waiting for space in {error}")
+                    report_at = time.monotonic() + STEP_SECONDS
+            time.sleep(SPACE_RETRY_SECONDS)
 
     def step(self, phase: int, records: list[Record] | None = None, **more: Any) -> None:
         """Sends one step that continues from the replica cluster's last known position.
@@ -63,7 +88,7 @@ class Target:
         while True:
             step.after = self.state.position or bytes(12)
             position = records[-1][0] if records else step.after
-            if self._send(step).taken or (self.state.position == position and self.state.phase == phase):
+            if self._send_when_space(step).taken or (self.state.position == position and self.state.phase == phase):
                 return
             if records or phase != FOLLOWING or self.state.phase != FOLLOWING:
                 raise Overtaken(f"{self.remote.access.name} was advanced by another raftkv follow process")
