@@ -15,12 +15,14 @@ import lmdb
 
 from raftkv_node.adr import EXIT_UNUSABLE, LogError, os_errors
 from raftkv_node.backup.errors import Kind, SnapshotFileError
+from raftkv_node.backup.keys import KeyFile
 from raftkv_node.backup.storage import StorageError
 from raftkv_node.config import EXIT_USAGE, ConfigError
 from raftkv_node.remote.client import RemoteError
 from raftkv_node.remote.failures import explain
 from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.store import StoreCorrupt, StoreError
+from raftkv_node.util.scratch import falls_back_to_working_directory
 from raftkv_node.util.usage import print_error
 
 EXIT_FAILED: Final = 1
@@ -41,6 +43,11 @@ def run_command(
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     try:
+        if isinstance(getattr(args, "keys", None), KeyFile) and falls_back_to_working_directory():
+            raise StorageError(
+                "no temporary directory is writable, so plaintext would be kept in the working directory; set TMPDIR "
+                "to a directory that is not on the backup volume"
+            )
         with _exit_on_signals():
             return run(args) or 0
     except (SnapshotFileError, LogError, IdentityError, StorageError, RemoteError) as error:

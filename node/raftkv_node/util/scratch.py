@@ -35,6 +35,17 @@ def scratch_directory(purpose: str, parent: Path | None = None) -> Iterator[Path
         yield Path(name)
 
 
+def falls_back_to_working_directory() -> bool:
+    """Returns whether Python uses the working directory because no temporary directory is writable."""
+    intended = (os.environ.get("TMPDIR") or "/tmp", "/tmp", "/var/tmp")
+    try:
+        return Path(tempfile.gettempdir()) == Path.cwd() and all(
+            Path(name).resolve() != Path.cwd() for name in intended
+        )
+    except FileNotFoundError:
+        return False
+
+
 def delete_abandoned(parent: Path) -> None:
     """Deletes this user's scratch directories under `parent` that no process uses."""
     for directory in parent.glob("raftkv-*"):

@@ -8,10 +8,13 @@ from __future__ import annotations
 import gzip
 import json
 import socket
+import tempfile
 from pkgutil import resolve_name
 
 import pytest
+from pyrage import x25519
 from raftkv_node import cli
+from raftkv_node.cli.completion import PARSERS
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.util.usage import flags, subcommands
 
@@ -183,6 +186,14 @@ def test_a_misspelled_flag_is_reported_without_its_value(name, start):
     assert command.finish() == 64 and "--pasword is not a flag" in command.output
 
 
+@pytest.mark.parametrize("name", ["node", *sorted(PARSERS.keys() - OWN_PARSERS.keys())])
+def test_servers_and_the_plugin_report_a_misspelled_flag_without_its_value(name, tmp_path):
+    command = Command(tmp_path, [name, f"--pasword={SECRET}"], "", {"KUBECONFIG": str(tmp_path / "absent")})
+    assert command.finish() == (2 if name in ("operator", "playground") else 64)
+    assert "pasword" in command.output and SECRET not in command.output and "Traceback" not in command.output
+    assert not [*command.work.iterdir(), *command.tmp.iterdir()]
+
+
 @pytest.mark.parametrize("name", [name for name in COMMANDS if "DATA_DIR" in positionals(name)])
 def test_a_missing_data_directory_is_reported_and_not_created(name, start):
     command = start(name)
@@ -310,6 +321,19 @@ def test_json_output_is_one_document(name, start):
     command = start(name, more="--json")
     assert_works(name, command)
     assert json.loads(command.stdout.read_text())
+
+
+def test_plaintext_never_falls_back_to_the_working_directory(world, tmp_path, monkeypatch, capsys):
+    """A container with a read-only root may run in its backup volume, which is Python's last choice for TMPDIR."""
+    (tmp_path / "key").write_text(str(x25519.Identity.generate()))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    save = ["snapshot", "save", "a.db", *LOGIN.format(**world).split()]
+    assert cli.main(save) == 0
+    for words in (save, ["snapshot", "verify", "a.db"]):
+        assert cli.main([*words, "--encryption-key-file=key"]) == 70 and "set TMPDIR" in capsys.readouterr().err
+    monkeypatch.setenv("TMPDIR", ".")
+    assert cli.main([*save, "--encryption-key-file=key"]) == 0
 
 
 def test_save_and_delete_report_what_they_did(start, world, tmp_path):
