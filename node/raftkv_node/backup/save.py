@@ -33,6 +33,8 @@ from .storage import (
     Storage,
     StorageError,
     downloaded,
+    is_remote,
+    local_path,
     open_storage,
     split_file,
 )
@@ -122,6 +124,8 @@ def _save(args: argparse.Namespace) -> None:
     access = access_from(args)
     if args.keys is not None:
         args.keys.recipient()  # An unusable key must fail before writes are stopped.
+        if not is_remote(args.file) and local_path(args.file).resolve() == Path(args.keys.path).resolve():
+            raise ValueError(f"{args.file} is the key file, which the snapshot would replace; choose another name")
     if args.unless_exists:
         _fail_if_existing(args)
     with _writes_fenced(access) if args.stop_writes else nullcontext(0) as last:

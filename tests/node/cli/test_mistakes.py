@@ -336,6 +336,13 @@ def test_plaintext_never_falls_back_to_the_working_directory(world, tmp_path, mo
     assert cli.main([*save, "--encryption-key-file=key"]) == 0
 
 
+def test_a_snapshot_does_not_replace_its_key_file(start, tmp_path):
+    path, key = tmp_path / "key", str(x25519.Identity.generate())
+    path.write_text(key)
+    assert start("snapshot save", place=f"file://{path}", more=f"--encryption-key-file={path}").finish() == 64
+    assert path.read_text() == key
+
+
 def test_save_and_delete_report_what_they_did(start, world, tmp_path):
     path = tmp_path / "mounted" / "a.db"
     saving = start("snapshot save", place=f"file://{path}", more="--verify")
