@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftkv_node.pb import admin_pb2
@@ -34,7 +34,16 @@ class DataRejected(Exception):
 class Disputes:
     """Runs on the event loop thread."""
 
-    def __init__(self, member: Member, runner: Runner, records: RecordExchange, report: Report, logger: Logger) -> None:
+    def __init__(
+        self,
+        member: Member,
+        runner: Runner,
+        records: RecordExchange,
+        report: Report,
+        logger: Logger,
+        restart_obstacle: Callable[[], str],
+    ) -> None:
+        self._restart_obstacle = restart_obstacle
         self._member = member
         self._dispute = member.dispute
         self._runner = runner
@@ -124,6 +133,8 @@ class Disputes:
         own_id = self._dispute.member_id
         if self._member.replica.lacks_files:
             return "the replacement waits until the deleted files are saved"
+        if obstacle := self._restart_obstacle():
+            return f"this member cannot restart for the replacement, because {obstacle}"
         if not snapshot_sources(states):
             return "the replacement waits for a kept member that is running and intact"
         if not snapshot_sources(states, self._member.log.first_index - 1):

@@ -63,8 +63,15 @@ class OnlineRepair:
     """Repairs the damage that any reader of the backend has found."""
 
     def __init__(
-        self, member: Member, runner: Runner, exchange: RecordExchange, report: Report, defragment: Defragment
+        self,
+        member: Member,
+        runner: Runner,
+        exchange: RecordExchange,
+        report: Report,
+        defragment: Defragment,
+        restart_obstacle: Callable[[], str],
     ) -> None:
+        self._restart_obstacle = restart_obstacle
         self._member = member
         self._store = member.store
         self._runner = runner
@@ -120,7 +127,9 @@ class OnlineRepair:
                     missing = name_records(backend.damaged_ids(), backend.database.damage.names)
                     self._report.blocked(no_copy(missing, DISCARD_RECORDS))
             elif waited_seconds >= self._restart_after_seconds(states):
-                raise StoreDamaged(str(backend.damage))
+                if not (obstacle := self._restart_obstacle()):
+                    raise StoreDamaged(str(backend.damage))
+                self._report.blocked(f"this member cannot restart for the repair, because {obstacle}")
             yield from self._runner.sleep(pause_seconds)
 
     def _restart_after_seconds(self, states: Mapping[int, RecordsResponse]) -> float:

@@ -36,10 +36,10 @@ class Integrity:
         )
         self._exchange = RecordExchange(runner, self._peers, member.dispute, is_offline=False)
         self._digests = DigestComparison(member, runner, self._peers, report)
-        self._disputes = Disputes(member, runner, self._exchange, report, logger)
+        self._disputes = Disputes(member, runner, self._exchange, report, logger, self._restart_obstacle)
         self.deleted_files = DeletedFiles(member, runner, logger, defragment)
         runner.start(self._digests.run())
-        runner.start(OnlineRepair(member, runner, self._exchange, report, defragment).run())
+        runner.start(OnlineRepair(member, runner, self._exchange, report, defragment, self._restart_obstacle).run())
 
     def _peers(self) -> list[int]:
         """Returns the connected members whose release answers `PEER_METHODS`."""
@@ -58,6 +58,12 @@ class Integrity:
             return f"its log is damaged: {self._scrubber.log_damage}"
         return "" if self._member.store.backend.damage is None else "its database is damaged and not repaired yet"
 
+    def _restart_obstacle(self) -> str:
+        """Returns the reason why this member could not enter repair mode, which opens the log, or an empty string."""
+        if self._member.log.is_paused:
+            return "its deleted log is not saved yet"
+        return "its log is damaged" if self._scrubber.log_damage else ""
+
     def _leave(self, log_damage: Refused) -> Steps[None]:
         """Raises `log_damage`, which stops the member for good, if the others have a quorum without it (D30)."""
         member, raft = self._member, self._member.raft
@@ -67,12 +73,13 @@ class Integrity:
         for _ in range(2):  # The first responses are stale if another peer was slow.
             asked_at = self._runner.now
             states = yield from self._runner.ask(peers, RECORDS, peer_pb2.RecordsRequest(), peer_pb2.RecordsResponse)
-            peers = [peer for peer, state in states.items() if state.dependable]
+            # In a dispute, this member may have the only correct data, and its replacement would discard that (D31).
+            peers = [peer for peer, one in states.items() if one.dependable and member.dispute.may_receive_from(peer)]
         is_recent = self._runner.now - asked_at <= member.config.election_timeout / 1000
         if is_recent and not member.configuration.joint and has_majority(member.configuration.voters, peers):
             raise log_damage
         self._logger.error(
-            "the log is damaged, but the cluster needs this member for its quorum",
+            "the log is damaged, but the cluster needs this member for its quorum or its data",
             reason=log_damage.finding,
             remedy="save a snapshot now, because this member cannot restart",
         )

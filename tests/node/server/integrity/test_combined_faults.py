@@ -1,0 +1,73 @@
+"""A member does not exit because of one fault if another fault makes that exit a loss."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+from raftkv_node import cli
+from raftkv_node.adr.errors import EXIT_CORRUPT
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb.peer_pb2 import RecordsResponse
+from raftkv_node.server.integrity.online_repair import QUORUM_WAIT_SECONDS, OnlineRepair
+from raftkv_node.server.integrity.steps import Runner
+from raftkv_node.store.errors import StoreDamaged
+
+from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.store.divergence import diverge
+from tests.support.store.page_faults import replace_bytes
+
+
+def put(member: NodeProcess, value: bytes) -> None:
+    with channel(member.endpoint) as connection:
+        rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"k", value=value), timeout=30)
+
+
+def integrity(member: NodeProcess) -> admin_pb2.Integrity:
+    assert member.running, member.log_text()
+    with channel(member.endpoint) as connection:
+        return admin_pb2_grpc.AdminStub(connection).Describe(admin_pb2.DescribeRequest(), timeout=30).integrity
+
+
+def test_d30_a_damaged_log_neither_decides_a_dispute_nor_costs_its_quorum(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
+        alone, kept, other = running.members
+        put(alone, b"logged value")
+        alone.stop()
+        diverge(alone.data_dir / "backend")
+        alone.start()
+        running.wait_healthy()
+        wait_until("dispute", lambda: all(len(integrity(member).dispute.groups) == 2 for member in running.members))
+        assert sum(replace_bytes(path, b"logged value", b"broken value") for path in alone.data_dir.rglob("*.seg"))
+        wait_until("decisions", lambda: not alone.running or alone.log_text().count("the log is damaged, but") >= 3)
+        assert alone.running, "it may have the only correct data"
+
+        other.kill()
+        choice = [integrity(kept).dispute.id, "--keep", "n2", "--endpoints", kept.endpoint]
+        assert cli.main(["dispute", "resolve", *choice]) == 0
+        wait_until("postponed restart", lambda: "its log is damaged" in integrity(alone).divergence)
+        wait_until("quorum", kept.healthy)
+
+        other.start()
+        wait_until("exit", lambda: not alone.running)
+        assert alone.wait() == EXIT_CORRUPT
+
+
+def test_d32_a_repair_waits_until_the_member_can_restart(tmp_path: Path) -> None:
+    def peer_states():
+        yield lambda: True
+        return {2: RecordsResponse(), 3: RecordsResponse()}
+
+    member, report, obstacle = MagicMock(is_voter=False), MagicMock(damage="damage"), MagicMock(return_value="deleted")
+    member.config.data_dir = tmp_path
+    runner = Runner(MagicMock(), MagicMock(), MagicMock())
+    runner.work = lambda _job: iter(())
+    runner.start(OnlineRepair(member, runner, MagicMock(peer_states=peer_states), report, MagicMock(), obstacle).run())
+    for now in (1, 2 * QUORUM_WAIT_SECONDS):
+        runner.tick(now)
+    assert "deleted" in report.blocked.call_args.args[0]
+
+    obstacle.return_value = ""
+    with pytest.raises(StoreDamaged):
+        runner.tick(3 * QUORUM_WAIT_SECONDS)
