@@ -198,6 +198,11 @@ class Replicator:
                 self.progress.log(f"the snapshot ends before revision {revision}; downloading another one")
                 time.sleep(RETRY_SECONDS)
             self.check_watch()
+            if snapshot.is_disputed:  # The replica would keep wrong data after the source has discarded it (D22).
+                raise RemoteError(
+                    "the source's members hold different data, so its snapshot is not loaded. "
+                    "Run raftkv dispute status on the source, and resolve the dispute"
+                )
             # The first step is refused if the replica follows a source with another ID.
             if not self._proven and self.target.state.source_cluster_id == self.target.source:
                 check_snapshot_continues(snapshot, self.target, self._buffer)

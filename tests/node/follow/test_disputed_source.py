@@ -1,0 +1,23 @@
+"""A replica cluster never loads a snapshot whose data may be wrong (D22)."""
+
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+from raftkv_node.backup.etcd_file import SnapshotFile, open_snapshot
+from raftkv_node.follow.replicator import Replicator
+from raftkv_node.remote.client import RemoteError
+
+from tests.support.salvage.files import MemberFiles, put
+
+
+def test_d22_a_disputed_snapshot_is_refused(tmp_path: Path) -> None:
+    files = MemberFiles(tmp_path)
+    files.store(put(b"a", b"1"))
+    files.kill()
+    with open_snapshot(files.database.parent, is_disputed=True) as (_, pieces):
+        files.output.write_bytes(b"".join(pieces))
+    source = MagicMock(snapshot=lambda _path: SnapshotFile(files.output))
+    replicator = Replicator(source, MagicMock(), tmp_path, 1 << 20, MagicMock())
+    with pytest.raises(RemoteError, match="raftkv dispute status"), replicator._proven_snapshot(1):
+        pass
