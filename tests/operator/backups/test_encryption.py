@@ -1,7 +1,9 @@
 """Backups and schedules with `to.encryption` and `to.compress`."""
 
+from raftkv_node.backup.keys import WrongKey
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.backups.objects import LABEL_TASK
+from raftkv_operator.observe.containers import exit_message
 from raftkv_operator.observe.interfaces import BACKUPS, DEPLOYMENTS, SCHEDULES
 
 from tests.support.operator.backup_world import TO, BackupWorld
@@ -54,3 +56,8 @@ def test_older_members_get_no_plaintext_backup_and_the_upgrade_resumes_it():
     world.run_members("raftkv:0.5.0", "raftkv:0.5.0")
     world.run(60)
     assert world.condition(BACKUPS, "one", "Complete")[0] == "True"
+
+
+def test_the_message_of_a_wrong_key_reaches_the_status():
+    terminated = {"exitCode": WrongKey.exit_code, "message": "a.db is encrypted"}
+    assert exit_message({}, "open", terminated) == "a.db is encrypted"
