@@ -96,9 +96,16 @@ def test_paginated_reads_do_not_retain_long_keys(driver):
         PutRequest(key=b"k", ignore_value=True),
         TxnRequest(success=[RequestOp(request_put=PutRequest(key=b"k", ignore_value=True))]),
         TxnRequest(compare=[Compare(key=b"k", target=Compare.VALUE)]),
-        TxnRequest(compare=[Compare(key=b"k", target=Compare.LEASE)]),
     ],
 )
 def test_an_entry_can_pause_after_each_large_value_that_it_parses(driver, request_):
     driver.put(b"k", bytes(MIB))
     assert len(list(slices(driver.store, *[request_] * 8))) >= 8
+
+
+def test_a_lease_comparison_does_not_parse_the_value(driver):
+    driver.put(b"k", bytes(MIB))
+    with heap_below(MIB // 2):
+        assert (
+            len(list(slices(driver.store, *[TxnRequest(compare=[Compare(key=b"k", target=Compare.LEASE)])] * 8))) == 1
+        )
