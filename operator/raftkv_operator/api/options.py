@@ -58,6 +58,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "max-concurrent-streams": (r"[0-9]{1,9}|4294967295", "a whole number below one billion", "0.3.0"),
     "max-learners": (_POSITIVE_INTEGER, "a whole number above 0", "0.1.0"),
     "memory-limit": (r"auto|[0-9]{1,15}(Ki|Mi|Gi)?", "auto or a size such as 1Gi", "0.3.0"),
+    "metrics": (r"[^$]*", "basic or extensive", "0.5.0"),  # As in etcd, every other value means basic.
     "metrics-prefixes": (
         f"{_PREFIX}(,{_PREFIX}){{0,49}}",
         r"at most 50 comma-separated key prefixes, with non-ASCII bytes written as \xNN",
@@ -84,7 +85,7 @@ _WITHOUT_EFFECT_NAMES: Final = """
     config cors distributed-tracing-address distributed-tracing-instance-id distributed-tracing-sampling-rate
     distributed-tracing-service-name downgrade-check-time enable-distributed-tracing enable-lease-checkpoint
     enable-lease-checkpoint-persist enable-pprof enable-v2 enable-v2v3 force initial-election-tick-advance
-    log-package-levels logger max-result-buffer max-retry-attempts max-snapshots max-wals memory-mlock metrics
+    log-package-levels logger max-result-buffer max-retry-attempts max-snapshots max-wals memory-mlock
     next-cluster-version-compatible peer-election-timeout peer-heartbeat-interval proxy-dial-timeout
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout raft-read-timeout
     raft-write-timeout retry-interval snapshot snapshot-catchup-entries snapshot-count socket-reuse-address
@@ -93,8 +94,8 @@ _WITHOUT_EFFECT_NAMES: Final = """
 """
 WITHOUT_EFFECT: Final = frozenset(_WITHOUT_EFFECT_NAMES.split())
 """etcd's flags that a member ignores, without the prefix ``experimental-``. They restart no member."""
-_SLOW_REQUESTS: Final = "warning-unary-request-duration"
-"""An etcd flag that has no effect on older members. As with the flags above, it neither stalls nor restarts them."""
+_IGNORED_BY_OLDER: Final = ("metrics", "warning-unary-request-duration")
+"""etcd's flags that have no effect on older members. Like the flags above, they neither stall nor restart them."""
 FIELDS: Final[Mapping[str, str]] = {
     "adr-drain-interval": "logBuffer.drain.interval",
     "adr-drain-size": "logBuffer.drain.size",
@@ -157,7 +158,7 @@ class NodeOptions:
         for argument in options.get("extraArgs", ()):
             written_name, _, value = argument.removeprefix("--").partition("=")
             name = _current_name(written_name)
-            if name in WITHOUT_EFFECT or (name == _SLOW_REQUESTS and older(version, EXTRA[name][2])):
+            if name in WITHOUT_EFFECT or (name in _IGNORED_BY_OLDER and older(version, EXTRA[name][2])):
                 ignored.append(written_name)
                 continue
             if "=" not in argument and name in SWITCHES:

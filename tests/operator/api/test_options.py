@@ -49,6 +49,7 @@ GOOD = {
     "user-rate-limits": ["team-a=500", "a=1,aa=2"],
     "user-weights": ["CN=b=3,b=1"],
     "metrics-prefixes": ["/registry/pods/", r"/a b/,\xff\x2c,\\", ",".join("x" * 250 + str(n) for n in range(50))],
+    "metrics": ["basic", "extensive"],
     "pre-vote": ["false"],
     "strict-reconfig-check": ["1"],
     "warning-unary-request-duration": ["0", "1s"],
@@ -57,6 +58,7 @@ GOOD = {
 
 
 WRONG = {
+    "metrics": [],
     "user-write-limits": ["a=0", "a=1MB", "a=1Mi,a=2"],
     "user-rate-limits": ["500", "a=1.5"],
     "user-weights": ["a", "=1", "a=0", "a=1,b=2,a=3"],
@@ -246,3 +248,9 @@ def test_a_cluster_that_was_made_before_has_none_of_it() -> None:
     world.settle(loop)
     (pod,) = world.of(PODS)
     assert not any("COMPACTION" in one["name"] for one in pod["spec"]["containers"][0]["env"])
+
+
+def test_extensive_metrics_are_passed_only_to_members_that_support_them() -> None:
+    given = {"extraArgs": ["--metrics=extensive"]}
+    assert parsed(given, "0.4.0") == NodeOptions()
+    assert parsed(given, "0.5.0") == NodeOptions({"metrics": "extensive"})
