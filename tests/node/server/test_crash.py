@@ -162,7 +162,7 @@ STEPS: list[Callable[[Cluster, Load], None]] = [kill_the_leader, kill_two_member
 
 
 @pytest.mark.parametrize("mode", ["adr", "disk"])
-def test_crashes_lose_nothing(mode: str, tmp_path: Path) -> None:
+def test_crashes_lose_no_acknowledged_write(mode: str, tmp_path: Path) -> None:
     minimum = () if mode == "adr" else ("--minimum-durability", "process")
     with cluster(tmp_path, 5, mode, minimum) as under_test:
         load = Load(under_test)
@@ -198,7 +198,7 @@ def test_a_paused_leader_answers_no_stale_read(tmp_path: Path) -> None:
         hashes_agree(under_test)
 
 
-def test_etcd_20418_a_leader_that_wakes_up_alone_answers_no_read_from_what_it_knew(tmp_path: Path) -> None:
+def test_etcd_20418_a_resumed_isolated_leader_serves_no_stale_read(tmp_path: Path) -> None:
     """It was stopped, others have written since, and nobody tells it: whoever might is stopped now, and what was on its
     way ended with earlier processes. Until an election timeout is over it takes itself for the leader; a read that it
     answers is stale."""
@@ -232,7 +232,7 @@ def test_etcd_20418_a_leader_that_wakes_up_alone_answers_no_read_from_what_it_kn
             assert read(old, 20) == b"new"
 
 
-def test_a_member_that_was_stopped_well_says_so_and_comes_back(tmp_path: Path) -> None:
+def test_a_member_restarts_without_log_replay_after_a_clean_shutdown(tmp_path: Path) -> None:
     """D9: SIGTERM ends with code 0, the lead is handed on, and the next start replays nothing."""
     with cluster(tmp_path, 3, "adr") as under_test:
         load = Load(under_test)
@@ -249,7 +249,7 @@ def test_a_member_that_was_stopped_well_says_so_and_comes_back(tmp_path: Path) -
         load.check(under_test)
 
 
-def test_another_process_on_the_same_folders_is_refused(tmp_path: Path) -> None:
+def test_a_second_process_on_the_same_directories_is_rejected(tmp_path: Path) -> None:
     """D11."""
     with cluster(tmp_path, 1, "adr") as under_test:
         member = under_test.members[0]
@@ -264,7 +264,7 @@ def test_another_process_on_the_same_folders_is_refused(tmp_path: Path) -> None:
         assert member.healthy()
 
 
-def test_a_member_that_was_away_for_long_catches_up_from_the_logs_files(tmp_path: Path) -> None:
+def test_a_lagging_member_catches_up_from_the_log_files_of_the_leader(tmp_path: Path) -> None:
     """What it lacks has left the leader's memory: it is read back from ring and segments."""
     with cluster(tmp_path, 3, "adr") as under_test:
         away = next(one for one in under_test.members if not one.leads())

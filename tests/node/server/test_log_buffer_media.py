@@ -138,7 +138,7 @@ def test_an_evicted_member_closes_its_buffer_in_memory_without_waiting_for_its_d
 
 
 @pytest.mark.parametrize("failure", [signal.SIGKILL, signal.SIGSTOP], ids=["closed connection", "frozen host"])
-def test_memory_is_drained_while_a_voter_is_silent(tmp_path: Path, failure: int) -> None:
+def test_a_buffer_in_memory_is_drained_early_while_a_voter_is_unresponsive(tmp_path: Path, failure: int) -> None:
     with cluster(tmp_path, 3, "adr", ("--adr-medium=memory", *NEVER_DRAIN)) as made:
         leader = made.leader()
         silent, follower = (one for one in made.members if one is not leader)

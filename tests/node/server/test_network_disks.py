@@ -58,7 +58,7 @@ def node(tmp_path: Path) -> Iterator[Remote]:
         made.kill()
 
 
-def test_a_new_cluster_is_refused_there(node: Remote) -> None:
+def test_a_new_cluster_refuses_to_start_on_nfs(node: Remote) -> None:
     """Whatever durability is asked for: it is not about what survives a crash."""
     for level in ("power", "process"):
         node.arguments[2:] = ["--minimum-durability", level]
@@ -66,7 +66,7 @@ def test_a_new_cluster_is_refused_there(node: Remote) -> None:
     assert [path.name for path in node.data_dir.iterdir()] == ["identity"]
 
 
-def test_an_existing_one_goes_on_there_and_takes_new_members(node: Remote, tmp_path: Path) -> None:
+def test_an_existing_cluster_runs_on_nfs_and_accepts_new_members(node: Remote, tmp_path: Path) -> None:
     node.on_nfs = False
     node.start()
     wait_until("healthy member", node.healthy)
@@ -93,7 +93,7 @@ def test_an_existing_one_goes_on_there_and_takes_new_members(node: Remote, tmp_p
         joining.kill()
 
 
-def test_a_bootstrapped_member_is_refused_there_and_one_that_joins_is_not(tmp_path: Path) -> None:
+def test_bootstrap_is_rejected_on_nfs_but_join_is_allowed(tmp_path: Path) -> None:
     cluster = OperatedCluster(tmp_path, 2)
     first, second = cluster.nodes
     second.__class__ = RemoteOperated

@@ -47,7 +47,7 @@ def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
             one.kill()
 
 
-def test_a_log_that_was_deleted_beside_the_identity_is_not_begun_again(nodes: list[NodeProcess]) -> None:
+def test_a_member_with_an_identity_but_a_deleted_log_refuses_to_start(nodes: list[NodeProcess]) -> None:
     """A member with its identity and nothing else has forgotten votes and entries: it must not start empty (M1)."""
     member = nodes[0]
     member.start()
@@ -86,7 +86,7 @@ def test_m1_m4_a_wiped_member_does_not_come_back_under_its_old_id(nodes: list[No
     assert first.get("/health")[0] != 200, "two members are needed, and one of them has lost its votes"
 
 
-def test_a_log_that_is_refused_at_bootstrap_ends_the_node_with_the_logs_code(nodes: list[NodeProcess]) -> None:
+def test_a_log_error_during_bootstrap_exits_with_its_specific_code(nodes: list[NodeProcess]) -> None:
     """The operator tells the refusals apart by the exit code; it was 72 until the next start."""
     member = nodes[0]
     ring = member.folder / "ring"
@@ -106,7 +106,7 @@ def test_a_log_that_is_refused_at_bootstrap_ends_the_node_with_the_logs_code(nod
     assert member.wait() == EXIT_DURABILITY, member.log_text()
 
 
-def test_two_that_wait_on_one_folder_do_not_overwrite_each_others_identity(nodes: list[NodeProcess]) -> None:
+def test_two_processes_on_one_directory_do_not_overwrite_the_identity(nodes: list[NodeProcess]) -> None:
     """The log's lock comes with the identity: before it, a Join to the second process replaced the first one's."""
     first, second = nodes[0], replace(nodes[1], folder=nodes[0].folder)
     identity = admin_pb2.Identity(cluster_id=0xC1, member_id=0xA1, number=1, peer_url=first.peer_url)
@@ -132,7 +132,7 @@ def test_two_that_wait_on_one_folder_do_not_overwrite_each_others_identity(nodes
         second.kill()
 
 
-def test_m5_an_older_disk_was_heard_after_its_peer_had_restarted(nodes: list[NodeProcess], tmp_path: Path) -> None:
+def test_m5_a_stale_disk_is_detected_even_after_the_peer_restarts(nodes: list[NodeProcess], tmp_path: Path) -> None:
     """M5: a volume restored from a snapshot is found out by peers that were restarted meanwhile, too."""
     first, second, _ = nodes
     initial = f"n1={first.peer_url},n2={second.peer_url}"
@@ -173,7 +173,7 @@ class Jobs:
                 self.done.popleft()()
 
 
-def test_m5_openings_count_as_stored_once_on_disk_and_damage_is_refused(tmp_path: Path) -> None:
+def test_m5_peer_generations_count_as_stored_once_on_disk_and_damage_is_detected(tmp_path: Path) -> None:
     jobs, told = Jobs(), []
     first = PeerGenerations(tmp_path, jobs, lambda: told.append(dict(first.stored)), pytest.fail)
     first.record(0xA1, 7, (1 << 64) - 1)
@@ -191,7 +191,7 @@ def test_m5_openings_count_as_stored_once_on_disk_and_damage_is_refused(tmp_path
             PeerGenerations(tmp_path, jobs, pytest.fail, pytest.fail)
 
 
-def test_m5_an_opening_that_cannot_be_written_is_not_told_as_stored(tmp_path: Path) -> None:
+def test_m5_a_peer_generation_that_fails_to_save_is_not_reported_as_stored(tmp_path: Path) -> None:
     jobs, told, warned = Jobs(), [], []
     kept = PeerGenerations(tmp_path / "folder", jobs, lambda: told.append(1), warned.append)
     kept.record(0xA1, 7, 1)
@@ -203,7 +203,7 @@ def test_m5_an_opening_that_cannot_be_written_is_not_told_as_stored(tmp_path: Pa
     assert (kept.stored, told) == ({0xA1: (7, 1)}, [1])
 
 
-def test_a_volume_of_another_number_is_refused(nodes: list[NodeProcess]) -> None:
+def test_the_volume_of_another_member_number_is_rejected(nodes: list[NodeProcess]) -> None:
     """A claim that is mounted into another member's pod would let that pod speak as the claim's member."""
     member = nodes[0]
     member.arguments = ["--operated", "--number", "1"]
@@ -216,9 +216,7 @@ def test_a_volume_of_another_number_is_refused(nodes: list[NodeProcess]) -> None
     assert "belongs to member number 1, not 2" in member.log_text()
 
 
-def test_a_full_disk_under_the_backend_was_called_an_input_output_error(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_backend_io_error_reports_the_free_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_backend: Backend, _chunks: object) -> None:
         raise lmdb.Error("mdb_txn_commit: Input/output error")
 
@@ -232,7 +230,7 @@ def test_a_full_disk_under_the_backend_was_called_an_input_output_error(
     store.close()
 
 
-def test_the_quota_was_not_looked_at(nodes: list[NodeProcess]) -> None:
+def test_puts_are_rejected_at_the_quota_until_space_is_freed(nodes: list[NodeProcess]) -> None:
     """At its quota a member refuses what makes the backend larger, before LMDB is full and every member stops."""
     member = nodes[0]
     member.arguments += ["--quota-backend-bytes", str(2 << 20)]
@@ -259,7 +257,7 @@ def test_the_quota_was_not_looked_at(nodes: list[NodeProcess]) -> None:
         wait_until("room", written)
 
 
-def test_at_the_quota_what_puts_nothing_is_taken() -> None:
+def test_transactions_without_puts_are_accepted_at_the_quota() -> None:
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k", value=b"v"))
     delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"k"))
     nested = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(failure=[put]))
@@ -271,7 +269,7 @@ def test_at_the_quota_what_puts_nothing_is_taken() -> None:
     assert (kept.call_ids, kept.payloads, kept.errors) == ([], [], [(5, NO_SPACE)])
 
 
-def test_a_request_larger_than_a_quarter_of_the_ring_ended_the_node(nodes: list[NodeProcess]) -> None:
+def test_a_request_larger_than_a_quarter_of_the_log_buffer_succeeds(nodes: list[NodeProcess]) -> None:
     """What --max-request-bytes allows fits into the log buffer, whatever its size and however full it was."""
     member = nodes[0]
     ring = member.folder / "ring"
@@ -291,7 +289,7 @@ def test_a_request_larger_than_a_quarter_of_the_ring_ended_the_node(nodes: list[
     wait_until("healthy member", member.healthy)
 
 
-def test_fields_that_nobody_knows_ended_the_node(nodes: list[NodeProcess]) -> None:
+def test_large_unknown_protobuf_fields_do_not_crash_the_member(nodes: list[NodeProcess]) -> None:
     """A call whose known fields are small may bring more than --max-request-bytes: none of that reaches the log."""
     member = nodes[0]
     ring = member.folder / "ring"
@@ -312,7 +310,7 @@ def test_fields_that_nobody_knows_ended_the_node(nodes: list[NodeProcess]) -> No
 
 
 @pytest.mark.interpreted("a stand-in for the core")
-def test_a_full_queue_of_cold_reads_ended_the_leader() -> None:
+def test_a_full_worker_queue_fails_a_log_read_without_crashing_the_leader() -> None:
     """When the workers take no more jobs, a slow member's entries are fetched later; the node lives on."""
 
     class Core:
@@ -332,7 +330,7 @@ def test_a_full_queue_of_cold_reads_ended_the_leader() -> None:
     assert core.failed == [7]
 
 
-def test_a_log_line_in_the_middle_of_a_log_line_does_not_end_the_node() -> None:
+def test_a_reentrant_log_write_raises_no_error() -> None:
     """A signal's handler logs; the stream says "reentrant call" when it interrupts the turn's own line."""
 
     class Busy:

@@ -37,7 +37,7 @@ def watch(connection: grpc.Channel, key: bytes) -> Iterator[rpc_pb2.WatchRespons
     return stream
 
 
-def test_a_watch_outlives_its_client_s_side(connection: grpc.Channel) -> None:
+def test_a_watch_continues_after_the_client_half_closes_the_stream(connection: grpc.Channel) -> None:
     """Clients that have no more to ask half-close the stream, and etcd goes on telling them."""
     stream = watch(connection, b"half-closed")
     for value in (b"1", b"2"):
@@ -45,7 +45,7 @@ def test_a_watch_outlives_its_client_s_side(connection: grpc.Channel) -> None:
         assert next(stream).events[0].kv.value == value
 
 
-def test_puts_that_are_too_large_leave_the_watches_of_others_alone(connection: grpc.Channel) -> None:
+def test_oversized_puts_do_not_cancel_watches_on_the_same_connection(connection: grpc.Channel) -> None:
     """They are refused one by one; each left frames behind that counted as misbehaviour, until all calls were ended."""
     stream = watch(connection, b"watched")
     for _ in range(200):

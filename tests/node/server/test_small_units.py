@@ -30,7 +30,7 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.services.probes import METRICS_ATTEMPTS, render_metrics
 
 
-def test_hosts_are_read_as_etc_hosts() -> None:
+def test_the_hosts_file_is_parsed_like_etc_hosts() -> None:
     hosts = parse_hosts("# all\n127.0.0.5 Demo-1.default demo-1 # first\n\n127.0.0.6 demo-1 demo-2\n")
     assert hosts == {"demo-1.default": "127.0.0.5", "demo-1": "127.0.0.5", "demo-2": "127.0.0.6"}
 
@@ -48,7 +48,7 @@ def test_the_hosts_file_is_read_again_when_it_has_changed(tmp_path: Path) -> Non
     assert resolver.address("10.0.0.1") == "10.0.0.1"
 
 
-def test_dns_is_left_to_the_engine() -> None:
+def test_the_dns_resolver_passes_host_names_through_unchanged() -> None:
     assert make_resolver("dns").address("demo-1") == "demo-1"
 
 
@@ -67,11 +67,11 @@ def test_dns_is_left_to_the_engine() -> None:
         ("/metrics", MetricsQuery()),
     ],
 )
-def test_http_requests_are_understood(target: str, query: object) -> None:
+def test_probe_version_and_metrics_urls_are_parsed(target: str, query: object) -> None:
     assert parse("GET", target) == query
 
 
-def test_http_requests_that_make_no_sense() -> None:
+def test_unknown_paths_return_404_and_wrong_methods_405() -> None:
     for target in ("/", "/nothing", "/readyz/nothing", "/livez/non_learner"):
         reply = parse("GET", target)
         assert isinstance(reply, HttpReply)
@@ -82,14 +82,14 @@ def test_http_requests_that_make_no_sense() -> None:
 
 
 @given(st.text(alphabet="/[]:?#&=%@\\ehalt.x1\u2100\0", max_size=30))
-def test_any_http_target_has_an_answer(target: str) -> None:
+def test_parsing_an_arbitrary_http_target_never_fails(target: str) -> None:
     parse("GET", target)
     path = target.partition("#")[0].partition("?")[0]
     if "://" not in path and path.strip("/") == "health":
         assert isinstance(parse("GET", target), HealthQuery)
 
 
-def test_the_absolute_form_of_a_target_is_understood() -> None:
+def test_an_absolute_url_is_accepted_as_an_http_target() -> None:
     assert parse("GET", "http://[::1]:2379/health?serializable=true") == HealthQuery(True, frozenset())
 
 
@@ -98,7 +98,7 @@ def test_a_path_below_a_probe_reaches_no_other_endpoint(target):
     assert parse("GET", target).status == 404
 
 
-def test_http_answers_are_etcds() -> None:
+def test_health_probe_and_version_responses_match_etcd() -> None:
     assert render_health("").body == b'{"health":"true","reason":""}'
     assert render_health("RAFT NO LEADER")[:1] == (503,)
     assert alarm_reason(["NOSPACE", "CORRUPT"], ["CORRUPT"]) == "ALARM NOSPACE"
@@ -129,7 +129,7 @@ class Changing:
 
 
 @pytest.mark.parametrize(("times", "status"), [(0, 200), (METRICS_ATTEMPTS - 1, 200), (METRICS_ATTEMPTS, 500)])
-def test_figures_that_change_while_they_are_read_end_nothing(times: int, status: int) -> None:
+def test_a_scrape_is_retried_if_metrics_change_during_collection(times: int, status: int) -> None:
     registry = CollectorRegistry(auto_describe=False)
     registry.register(Changing(times))
     reply = render_metrics(registry)
@@ -137,7 +137,7 @@ def test_figures_that_change_while_they_are_read_end_nothing(times: int, status:
     assert (b"figure_2 2.0" in reply.body) == (status == 200)
 
 
-def test_a_histogram_counts_with_weights_and_puts_a_bound_into_its_bucket() -> None:
+def test_a_histogram_supports_weights_and_has_inclusive_upper_bounds() -> None:
     histogram = Histogram((1.0, 2.0))
     histogram.add(1.0, 3)
     histogram.add(1.5)
@@ -150,7 +150,7 @@ def test_a_histogram_counts_with_weights_and_puts_a_bound_into_its_bucket() -> N
     assert histogram.counts == [5, 2, 3]
 
 
-def test_log_lines_stay_lines() -> None:
+def test_log_records_are_single_lines_and_are_filtered_by_level() -> None:
     text, objects = io.StringIO(), io.StringIO()
     Logger(stream=text, clock=lambda: 0.0).warn("peer refused", reason='a "b"\nc', id="a1")
     assert text.getvalue() == '1970-01-01T00:00:00.000Z WARN  peer refused reason="a \\"b\\"\\nc" id=a1\n'

@@ -52,7 +52,7 @@ def drained(node: NodeProcess) -> bool:
     return found is not None and float(found[1]) > 0
 
 
-def test_flags_that_make_no_sense() -> None:
+def test_invalid_flags_exit_with_a_one_line_usage_error() -> None:
     for arguments in (["--no-such-flag"], ["--adr-size", "200Mi"], ["--initial-cluster", "a=http://b:1"]):
         result = subprocess.run([RAFTKV, "node", *arguments], capture_output=True, text=True, timeout=60, check=False)
         assert result.returncode == EXIT_USAGE
@@ -60,7 +60,7 @@ def test_flags_that_make_no_sense() -> None:
         assert result.stderr.count("\n") == 1
 
 
-def test_a_port_in_use(node: NodeProcess, tmp_path: Path) -> None:
+def test_a_port_in_use_prevents_the_start(node: NodeProcess, tmp_path: Path) -> None:
     node.start()
     wait_until("healthy member", node.healthy)
     other = NodeProcess("n2", tmp_path / "n2", node.client_port, free_ports(1)[0])
@@ -69,7 +69,7 @@ def test_a_port_in_use(node: NodeProcess, tmp_path: Path) -> None:
     assert node.healthy()
 
 
-def test_a_disk_that_cannot_be_written(node: NodeProcess) -> None:
+def test_a_file_in_place_of_the_data_directory_prevents_the_start(node: NodeProcess) -> None:
     node.folder.mkdir(parents=True)
     (node.folder / "data").write_text("a file where the folder should be")
     refused(node, EXIT_UNUSABLE, "data directory")
@@ -77,7 +77,7 @@ def test_a_disk_that_cannot_be_written(node: NodeProcess) -> None:
 
 @pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")
 @pytest.mark.parametrize("folder", ["data", "ring"])
-def test_a_disk_that_became_read_only(node: NodeProcess, folder: str) -> None:
+def test_a_read_only_disk_prevents_the_start_and_loses_no_data(node: NodeProcess, folder: str) -> None:
     """As after an error of the medium; it loses nothing, and goes on when the disk can be written again."""
     used(node)
     place = node.data_dir if folder == "data" else ring_file(node).parents[2]
@@ -93,12 +93,12 @@ def test_a_disk_that_became_read_only(node: NodeProcess, folder: str) -> None:
     wait_until("healthy member", node.healthy)
 
 
-def test_less_durability_than_asked_for(node: NodeProcess) -> None:
+def test_durability_below_the_minimum_prevents_the_start(node: NodeProcess) -> None:
     node.arguments[node.arguments.index("--minimum-durability") + 1] = "power"
     refused(node, EXIT_DURABILITY, "power")
 
 
-def test_a_refused_first_start_binds_to_no_flags(node: NodeProcess) -> None:
+def test_a_failed_first_start_does_not_persist_its_bootstrap_flags(node: NodeProcess) -> None:
     """Who mends the flags gets the member that they describe, not the one of the first try."""
     level = node.arguments.index("--minimum-durability") + 1
     node.arguments[level] = "power"
@@ -116,20 +116,20 @@ def test_a_refused_first_start_binds_to_no_flags(node: NodeProcess) -> None:
     assert (status.header.cluster_id, status.header.member_id) == (expected.cluster_id, expected.ids["n1"])
 
 
-def test_a_ring_whose_disk_is_lost(node: NodeProcess) -> None:
+def test_a_log_buffer_without_its_data_directory_prevents_the_start(node: NodeProcess) -> None:
     used(node)
     shutil.rmtree(node.data_dir)
     refused(node, EXIT_MISMATCH)
     ring_file(node)
 
 
-def test_a_ring_that_is_not_there(node: NodeProcess) -> None:
+def test_a_missing_log_buffer_prevents_the_start(node: NodeProcess) -> None:
     used(node)
     ring_file(node).rename(node.folder / "elsewhere")
     refused(node, EXIT_ABSENT)
 
 
-def test_a_truncated_ring(node: NodeProcess) -> None:
+def test_a_truncated_log_buffer_is_reported_as_corrupt(node: NodeProcess) -> None:
     used(node)
     path = ring_file(node)
     half = path.stat().st_size // 2
@@ -139,7 +139,7 @@ def test_a_truncated_ring(node: NodeProcess) -> None:
     assert path.stat().st_size == half
 
 
-def test_a_garbage_segment(node: NodeProcess) -> None:
+def test_a_damaged_log_segment_is_reported_as_corrupt(node: NodeProcess) -> None:
     node.start()
     # A member can be ready before anything was drained, and what is behind the drained position is in the ring.
     wait_until("something is drained", lambda: node.healthy() and drained(node))
@@ -167,14 +167,14 @@ def test_m10_a_drained_log_buffer_is_kept_for_a_disk_that_is_damaged(node: NodeP
     assert ring.exists()
 
 
-def test_a_damaged_identity(node: NodeProcess) -> None:
+def test_a_damaged_identity_file_is_reported_as_corrupt(node: NodeProcess) -> None:
     used(node)
     path = node.data_dir / "identity"
     path.write_bytes(path.read_bytes().replace(b'"n1"', b'"n2"'))
     refused(node, EXIT_CORRUPT, "identity")
 
 
-def test_a_garbage_backend(node: NodeProcess) -> None:
+def test_a_damaged_backend_is_reported_as_corrupt(node: NodeProcess) -> None:
     used(node)
     data = node.data_dir / "backend" / "data.mdb"
     with data.open("r+b") as file:
@@ -182,7 +182,7 @@ def test_a_garbage_backend(node: NodeProcess) -> None:
     refused(node, EXIT_CORRUPT, "backend")
 
 
-def test_a_ring_of_another_cluster(node: NodeProcess, tmp_path: Path) -> None:
+def test_the_log_buffer_of_another_cluster_is_rejected_and_not_modified(node: NodeProcess, tmp_path: Path) -> None:
     """Its file at this member's place: refused, and left as it was."""
     used(node)
     own = ring_file(node)
@@ -203,7 +203,7 @@ def test_a_ring_of_another_cluster(node: NodeProcess, tmp_path: Path) -> None:
     assert place.read_bytes() == content
 
 
-def test_a_running_member_ends_well_by_either_signal(node: NodeProcess) -> None:
+def test_sigterm_and_sigint_exit_with_code_0(node: NodeProcess) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         node.start()
         wait_until("healthy member", node.healthy)
@@ -212,7 +212,7 @@ def test_a_running_member_ends_well_by_either_signal(node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("inner", ["", "member"])
-def test_the_data_folder_of_an_etcd(node: NodeProcess, inner: str) -> None:
+def test_an_etcd_data_directory_is_rejected_with_migration_advice(node: NodeProcess, inner: str) -> None:
     """It is whole, and etcd's: whoever moves to RaftKV is told how, and can go back."""
     program = etcd_programs() / "etcd"
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
@@ -228,7 +228,7 @@ def test_the_data_folder_of_an_etcd(node: NodeProcess, inner: str) -> None:
     assert {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()} == files
 
 
-def test_a_folder_of_something_else(node: NodeProcess) -> None:
+def test_a_directory_with_unrelated_files_is_rejected(node: NodeProcess) -> None:
     """Nothing of it is corrupt, and nobody is to replace it."""
     node.data_dir.mkdir(parents=True)
     (node.data_dir / "letters").write_text("dear")

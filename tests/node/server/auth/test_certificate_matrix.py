@@ -45,7 +45,7 @@ def test_each_client_certificate_is_accepted_or_refused_with_cause_and_remedy(ma
     assert not wrong, "\n".join(map(str, wrong.items()))
 
 
-def test_the_recorded_verdicts_are_those_of_etcd(matrix, tmp_path):
+def test_the_expected_certificate_verdicts_match_a_real_etcd(matrix, tmp_path):
     port, plain_port, peer_port = free_ports(3)
     etcd = EtcdProcess("etcd", tmp_path, plain_port, peer_port)
     etcd.arguments = [
@@ -79,7 +79,7 @@ def test_members_connect_with_each_key_type(matrix, tmp_path, kind, version):
 
 
 @pytest.mark.parametrize("name", ["trusted path last", "trusted issuer with another key"])
-def test_a_link_tries_each_path_of_a_cross_signed_server(matrix, tmp_path, name):
+def test_a_peer_link_tries_each_chain_of_a_cross_signed_server_certificate(matrix, tmp_path, name):
     case = matrix.cases[f"cross-signed, {name}"]
     own = case.client.write(tmp_path / "own", case.sent)
     with Harness() as member:
@@ -95,13 +95,13 @@ def test_a_link_tries_each_path_of_a_cross_signed_server(matrix, tmp_path, name)
 
 
 @pytest.mark.parametrize("kind", ["RSA-1024", "P-224", "secp256k1", "Ed448"])
-def test_an_unusable_own_key_is_refused_at_the_start(matrix, tmp_path, kind):
+def test_a_weak_or_unsupported_server_key_is_rejected_at_startup(matrix, tmp_path, kind):
     own = Issued(matrix.root, LOCALHOST, key=kind).write(tmp_path / "own")
     with pytest.raises(ValueError, match=r"own\.key is too weak or of an unsupported type: use RSA with at least 2048"):
         _engine.TlsConfig(own.cert, own.key)
 
 
-def test_an_own_certificate_signed_with_sha1_is_left_for_clients_to_judge(matrix, tmp_path):
+def test_a_server_can_start_with_a_certificate_signed_with_sha1(matrix, tmp_path):
     own = matrix.cases["SHA-1"].client.write(tmp_path / "own")
     with Harness() as server:
         server.start(tls=_engine.TlsConfig(own.cert, own.key))

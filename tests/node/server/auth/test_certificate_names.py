@@ -95,7 +95,7 @@ def _answers(secured: Secured, pair: Pair) -> bool:
     return True
 
 
-def test_a_certificate_says_whose_calls_are(secured: Secured) -> None:
+def test_the_certificate_common_name_identifies_the_user(secured: Secured) -> None:
     ann, root, stranger = (secured.authority.pair(name) for name in ("ann", "root", "stranger"))
     assert secured.put(ann, b"a").header.revision
     assert refusal(secured.put, ann, b"b") == DENIED
@@ -107,7 +107,7 @@ def test_a_certificate_says_whose_calls_are(secured: Secured) -> None:
     assert refusal(secured.call, stranger, "Cluster", "MemberList", rpc_pb2.MemberListRequest()) == DENIED
 
 
-def test_streams_know_whose_certificate_it_is(secured: Secured) -> None:
+def test_streams_are_authorized_by_the_certificate_common_name(secured: Secured) -> None:
     ann = secured.authority.pair("ann")
     with secured.channel(ann) as connection:
         watch, stub = rpc_pb2_grpc.WatchStub(connection).Watch, rpc_pb2_grpc.KVStub(connection)
@@ -118,7 +118,7 @@ def test_streams_know_whose_certificate_it_is(secured: Secured) -> None:
         assert refusal(list, stub.RangeStream(rpc_pb2.RangeRequest(key=b"b"), timeout=SECONDS)) == DENIED
 
 
-def test_a_token_counts_before_a_certificate(secured: Secured) -> None:
+def test_a_token_takes_precedence_over_a_certificate(secured: Secured) -> None:
     ann, root = secured.authority.pair("ann"), secured.authority.pair("root")
     login = rpc_pb2.AuthenticateRequest(name="root", password="pw")
     token = secured.call(ann, "Auth", "Authenticate", login).token
@@ -126,7 +126,7 @@ def test_a_token_counts_before_a_certificate(secured: Secured) -> None:
     assert refusal(secured.put, root, b"b", ("token", "void")) == VOID
 
 
-def test_cve_2018_16886_a_gateways_certificate_is_nobodys_who_calls_through_it(secured: Secured) -> None:
+def test_cve_2018_16886_a_certificate_does_not_authenticate_gateway_requests(secured: Secured) -> None:
     """Neither that of another gateway, which says that it is one, nor one that was shown to ours."""
     root = secured.authority.pair("root")
     assert refusal(secured.put, root, b"b", ("grpcgateway-accept", "*/*")) == NOBODY
@@ -140,13 +140,13 @@ def test_cve_2018_16886_a_gateways_certificate_is_nobodys_who_calls_through_it(s
         assert (answer.status, json.loads(answer.read())["message"]) == (400, NOBODY[1])
 
 
-def test_a_header_is_no_certificate(secured: Secured) -> None:
+def test_a_header_cannot_override_the_certificate_common_name(secured: Secured) -> None:
     stranger = secured.authority.pair("stranger")
     for name in ("common-name", "x-common-name"):
         assert refusal(secured.put, stranger, b"b", (name, "root")) == DENIED
 
 
-def test_a_name_counts_as_a_whole(secured: Secured) -> None:
+def test_the_common_name_must_match_the_user_name_exactly(secured: Secured) -> None:
     """No part of it, and no other writing."""
     for number, name in enumerate(("root\0.example", "root ", "Root", "root,ann", "root/ann")):
         pair = secured.authority.pair(name.replace("\0", "0").replace("/", "-") + str(number), subject=name)

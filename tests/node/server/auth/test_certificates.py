@@ -66,7 +66,9 @@ def swap(volume: Path, pair: Pair) -> None:
     (volume / "..data_tmp").rename(volume / "..data")
 
 
-def test_a_secret_that_kubernetes_swaps(port: Port, folder: Path, authority: Authority) -> None:
+def test_certificates_are_reloaded_when_kubernetes_updates_the_secret(
+    port: Port, folder: Path, authority: Authority
+) -> None:
     before = port.until
     port.check()
     assert port.log.getvalue() == ""
@@ -79,7 +81,9 @@ def test_a_secret_that_kubernetes_swaps(port: Port, folder: Path, authority: Aut
     assert port.log.getvalue().count("\n") == 1
 
 
-def test_the_old_pair_stays_until_both_files_fit(port: Port, folder: Path, authority: Authority) -> None:
+def test_the_old_certificate_is_used_until_the_new_certificate_and_key_match(
+    port: Port, folder: Path, authority: Authority
+) -> None:
     before, pair = port.until, authority.pair("two", (-1, 30))
     (folder / "tls.crt").write_bytes(Path(pair.cert).read_bytes())
     port.check()
@@ -101,7 +105,7 @@ def test_the_old_pair_stays_until_both_files_fit(port: Port, folder: Path, autho
     ],
     ids=["key of another", "empty", "half", "gone"],
 )
-def test_files_that_stay_unfit_are_told_once_and_taken_when_they_fit(
+def test_invalid_certificate_files_are_logged_once_and_loaded_when_fixed(
     port: Port, folder: Path, authority: Authority, spoil: Callable[[Path, Pair], object], reason: str
 ) -> None:
     before = port.until
@@ -117,7 +121,7 @@ def test_files_that_stay_unfit_are_told_once_and_taken_when_they_fit(
 
 
 @pytest.mark.parametrize("days", [(-9, -1), (1, 9)], ids=["expired", "not valid yet"])
-def test_what_holds_is_not_replaced_by_what_does_not(
+def test_an_expired_or_not_yet_valid_certificate_does_not_replace_a_valid_one(
     port: Port, folder: Path, authority: Authority, days: tuple[int, int]
 ) -> None:
     before = port.until
@@ -128,7 +132,7 @@ def test_what_holds_is_not_replaced_by_what_does_not(
     assert f"the certificate in {folder / 'tls.crt'} is only valid from" in port.log.getvalue()
 
 
-def test_an_expired_certificate_is_told_and_replaced(folder: Path, authority: Authority) -> None:
+def test_an_expired_certificate_is_logged_once_and_can_be_renewed(folder: Path, authority: Authority) -> None:
     swap(folder, authority.pair("one", (-9, -2)))
     port = Port(folder, authority.file)
     port.check()
@@ -139,7 +143,7 @@ def test_an_expired_certificate_is_told_and_replaced(folder: Path, authority: Au
     assert "renewed certificates are in use" in port.log.getvalue()
 
 
-def test_a_bundle_of_authorities_is_taken_up(port: Port, authority: Authority, tmp_path: Path) -> None:
+def test_a_changed_ca_bundle_is_reloaded(port: Port, authority: Authority, tmp_path: Path) -> None:
     (tmp_path / "new").mkdir()
     successor = Authority(tmp_path / "new")
     with Path(authority.file).open("ab") as bundle:
@@ -148,7 +152,7 @@ def test_a_bundle_of_authorities_is_taken_up(port: Port, authority: Authority, t
     assert "renewed certificates are in use" in port.log.getvalue()
 
 
-def test_authorities_alone_may_be_unfit_until_they_are_needed(tmp_path: Path, authority: Authority) -> None:
+def test_an_invalid_ca_file_is_tolerated_if_the_member_has_no_certificate(tmp_path: Path, authority: Authority) -> None:
     """A member without a certificate of its own checks others by them, if any speaks TLS."""
     file = tmp_path / "authorities"
     file.write_text("to be written")
@@ -171,7 +175,7 @@ class Failing:
         return self.failures, self.others
 
 
-def test_refused_handshakes_are_a_few_lines_a_minute() -> None:
+def test_logging_of_failed_handshakes_is_rate_limited() -> None:
     engine, log = Failing(), io.StringIO()
     lines = FailureLog(engine, Logger(stream=log))
     engine.failures = [("peer", "10.0.0.1:99", "EOF", 3)]

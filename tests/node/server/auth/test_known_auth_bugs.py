@@ -47,7 +47,7 @@ def ann(one: Cluster) -> Client:
     return root.log_in("ann")
 
 
-def test_cve_2026_33343_what_is_nested_in_a_transaction_needs_permissions_too(ann: Client) -> None:
+def test_cve_2026_33343_nested_transactions_require_permissions(ann: Client) -> None:
     for request in (
         r.RequestOp(request_range=r.RangeRequest(key=b"secret")),
         r.RequestOp(request_put=r.PutRequest(key=b"secret", prev_kv=True)),
@@ -62,7 +62,7 @@ def test_cve_2026_33343_what_is_nested_in_a_transaction_needs_permissions_too(an
             nested = r.RequestOp(request_txn=r.TxnRequest(success=[nested]))
 
 
-def test_cve_2026_44283_a_put_in_a_transaction_needs_what_a_put_needs(ann: Client) -> None:
+def test_cve_2026_44283_a_put_in_a_transaction_requires_the_permissions_of_a_put(ann: Client) -> None:
     """To read what was there before, and to write all that has the lease."""
     for put in (
         r.PutRequest(key=b"secret", prev_kv=True),
@@ -76,7 +76,7 @@ def test_cve_2026_44283_a_put_in_a_transaction_needs_what_a_put_needs(ann: Clien
 @pytest.mark.parametrize(
     "method", [one for one in Method if ACCESS.get(one) != Access.PUBLIC], ids=lambda one: one.path
 )
-def test_cve_2026_33413_no_call_is_open_to_who_has_not_logged_in(one: Cluster, ann: Client, method: Method) -> None:
+def test_cve_2026_33413_every_non_public_rpc_requires_authentication(one: Cluster, ann: Client, method: Method) -> None:
     """Whatever is added to the registry needs the role root until it has a rule."""
     request = WHOLE.get(method, method.request())
     told = (grpc.StatusCode.UNKNOWN, NOBODY[1]) if method.service in (LOCKS, ELECTION) else NOBODY
@@ -98,7 +98,7 @@ def test_cve_2026_33413_no_call_is_open_to_who_has_not_logged_in(one: Cluster, a
             assert refusal(lambda: list(listen(request, timeout=SECONDS))) == told
 
 
-def test_ghsa_xg4h_6gfc_h4m8_a_permission_for_one_key_is_none_for_those_behind_it(ann: Client) -> None:
+def test_ghsa_xg4h_6gfc_h4m8_a_single_key_permission_does_not_cover_an_open_range(ann: Client) -> None:
     assert ann.kv.Range(r.RangeRequest(key=b"m")).count == 1
     assert refusal(ann.kv.Range, r.RangeRequest(key=b"m", range_end=b"\0")) == DENIED
     refused = next(ann.watch(r.WatchCreateRequest(key=b"m", range_end=b"\0", start_revision=1)))

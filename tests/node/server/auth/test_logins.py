@@ -48,7 +48,7 @@ def root(three: Cluster) -> Client:
     return made
 
 
-def test_who_has_logged_in_at_one_member_may_call_every_other_at_once(three: Cluster, root: Client) -> None:
+def test_a_new_token_is_valid_on_every_member_immediately(three: Cluster, root: Client) -> None:
     for number in range(10):
         ann = Client(three.members[number % 3]).log_in("ann", PASSWORD)
         for member in three.members:
@@ -63,7 +63,7 @@ def test_who_has_logged_in_at_one_member_may_call_every_other_at_once(three: Clu
             assert refusal(there.kv.Put, put(b"b")) == DENIED
 
 
-def test_a_role_counts_at_every_member_as_soon_as_it_is_granted(three: Cluster, root: Client) -> None:
+def test_role_grants_and_user_deletions_apply_on_every_member_immediately(three: Cluster, root: Client) -> None:
     for number in range(5):
         name = f"new{number}"
         add_user(root, name)
@@ -76,7 +76,7 @@ def test_a_role_counts_at_every_member_as_soon_as_it_is_granted(three: Cluster, 
             assert refusal(user.kv.Range, range_of(b"a/")) == VOID
 
 
-def test_a_snapshot_is_for_whom_it_is_when_it_is_asked_for(three: Cluster, root: Client) -> None:
+def test_snapshot_permission_is_checked_at_the_request_not_when_the_stream_opens(three: Cluster, root: Client) -> None:
     """The stream may have been open for long."""
     add_user(root, "saver")
     root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="saver", role="root"))
@@ -101,7 +101,7 @@ def test_a_snapshot_is_for_whom_it_is_when_it_is_asked_for(three: Cluster, root:
     assert (failure.value.code(), failure.value.details()) == DENIED
 
 
-def test_a_call_for_the_leader_carries_its_user(three: Cluster, root: Client) -> None:
+def test_a_call_forwarded_to_the_leader_keeps_its_user(three: Cluster, root: Client) -> None:
     """Members send such calls on."""
     ann = root.log_in("ann", PASSWORD)
     lease = root.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
@@ -120,7 +120,7 @@ def test_a_call_for_the_leader_carries_its_user(three: Cluster, root: Client) ->
     root.lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
 
 
-def test_a_watch_ends_when_its_keys_may_not_be_read_any_more(three: Cluster, root: Client) -> None:
+def test_a_watch_is_cancelled_when_its_read_permission_is_revoked(three: Cluster, root: Client) -> None:
     """etcd would go on."""
     add_user(root, "bob", (READ, b"b/", b"b0"), (READ, b"c", b""))
     for member in three.members:
@@ -139,9 +139,7 @@ def test_a_watch_ends_when_its_keys_may_not_be_read_any_more(three: Cluster, roo
         grant(root, "bob", READ, b"b/", b"b0")
 
 
-def test_who_waits_for_a_lock_or_observes_an_election_needs_his_permission_all_the_time(
-    three: Cluster, root: Client
-) -> None:
+def test_revoking_a_permission_cancels_lock_waiters_and_election_observers(three: Cluster, root: Client) -> None:
     add_user(root, "eve", (READWRITE, b"q/", b"q0"))
     held = root.lock.Lock(lock_pb2.LockRequest(name=b"q/lock")).key
     led = root.election.Campaign(election_pb2.CampaignRequest(name=b"q/led", value=b"one")).leader
@@ -157,7 +155,7 @@ def test_who_waits_for_a_lock_or_observes_an_election_needs_his_permission_all_t
     root.lock.Unlock(lock_pb2.UnlockRequest(key=held))
 
 
-def test_streams_know_whose_they_are(three: Cluster, root: Client) -> None:
+def test_keep_alive_and_range_streams_check_the_permissions_of_their_user(three: Cluster, root: Client) -> None:
     ann = root.log_in("ann", PASSWORD)
     own, foreign = (root.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID for _ in range(2))
     root.kv.Put(put(b"a/leased", lease=own))
@@ -180,7 +178,7 @@ def test_streams_know_whose_they_are(three: Cluster, root: Client) -> None:
             assert refusal(pieces, client, end) == error
 
 
-def test_the_administration_of_members_that_are_run_by_hand_is_roots(three: Cluster, root: Client) -> None:
+def test_the_admin_api_of_a_standalone_cluster_requires_the_root_role(three: Cluster, root: Client) -> None:
     """Without users it asks for nothing."""
     ann = root.log_in("ann", PASSWORD)
     with channel(three.leader().endpoint) as connection:
@@ -197,7 +195,7 @@ def test_the_administration_of_members_that_are_run_by_hand_is_roots(three: Clus
         assert refusal(stub.Describe, admin_pb2.DescribeRequest()) == NOBODY
 
 
-def test_neither_passwords_nor_tokens_are_written_down(three: Cluster, root: Client) -> None:
+def test_passwords_and_tokens_are_not_written_to_disk(three: Cluster, root: Client) -> None:
     ann = root.log_in("ann", PASSWORD)
     ann.kv.Put(put(b"a/written"))
     refusal(Client(three.members[0], ann.token[:-1]).kv.Put, put(b"a/written"))
@@ -216,7 +214,7 @@ def test_neither_passwords_nor_tokens_are_written_down(three: Cluster, root: Cli
             assert ann.token.encode() not in data, file
 
 
-def test_a_password_that_is_compared_holds_up_nobody(tmp_path: Path) -> None:
+def test_password_checks_do_not_block_other_requests(tmp_path: Path) -> None:
     """The turn goes on meanwhile."""
     with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", "13")) as one:
         nobody = Client(one.members[0])
@@ -243,7 +241,7 @@ def restarted(member: NodeProcess) -> None:
     wait_until("healthy member", member.healthy)
 
 
-def test_a_member_that_starts_again_still_asks_for_a_login(three: Cluster, root: Client) -> None:
+def test_authentication_stays_enabled_after_a_restart(three: Cluster, root: Client) -> None:
     member = next(one for one in three.members if one is not three.leader())
     restarted(member)
     assert refusal(Client(member).kv.Range, range_of(b"a/")) == NOBODY
@@ -251,7 +249,7 @@ def test_a_member_that_starts_again_still_asks_for_a_login(three: Cluster, root:
     assert ann.kv.Range(range_of(b"a/", b"a0")).count
 
 
-def test_history_is_still_compacted_by_itself(tmp_path: Path) -> None:
+def test_auto_compaction_works_with_authentication_enabled(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", "4", "--auto-compaction-retention", "1s")) as one:
         root = enable(one.members[0])
         first = root.kv.Put(put(b"k")).header.revision
@@ -265,7 +263,7 @@ def test_history_is_still_compacted_by_itself(tmp_path: Path) -> None:
         wait_until("compaction", compacted)
 
 
-def test_watches_of_nobody_end_when_users_have_to_log_in(tmp_path: Path) -> None:
+def test_enabling_authentication_cancels_anonymous_watches(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", "4")) as one:
         nobody = Client(one.members[0])
         stream, idle = nobody.watch(watch(b"k")), nobody.watch()

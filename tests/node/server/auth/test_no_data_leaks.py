@@ -308,7 +308,7 @@ def root(one: Cluster) -> Client:
     return made
 
 
-def test_no_answer_holds_a_byte_that_its_reader_may_not_read(root: Client) -> None:
+def test_no_response_contains_data_that_the_user_may_not_read(root: Client) -> None:
     world = World(root, 5)
     world.fill()
     for _ in range(STEPS):

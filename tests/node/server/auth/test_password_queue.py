@@ -63,7 +63,7 @@ class Logins:
         self._answers.flush()
 
 
-def test_user_names_take_turns() -> None:
+def test_logins_are_served_round_robin_by_user_name() -> None:
     logins = Logins()
     for user in ["eve"] * 5 + ["ann", "bob", "ann"]:
         logins.log_in("a", user)
@@ -71,7 +71,7 @@ def test_user_names_take_turns() -> None:
     assert [name[:3] for name in logins.checked] == ["eve", "eve", "ann", "bob", "eve", "ann", "eve", "eve"]
 
 
-def test_a_host_that_tries_every_name_delays_another_host_by_one_check() -> None:
+def test_a_login_flood_from_one_host_delays_another_host_by_one_password_check() -> None:
     logins = Logins()
     for number in range(20):
         logins.log_in("a", "ann")

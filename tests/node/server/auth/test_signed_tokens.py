@@ -87,7 +87,7 @@ with TemporaryDirectory() as made:
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_each_method_signs_what_others_with_the_key_can_check(tmp_path: Path, method: str) -> None:
+def test_tokens_of_each_signing_method_verify_with_the_same_key(tmp_path: Path, method: str) -> None:
     files = key_files(tmp_path, method)
     token = SignedTokens(wanted(method, **files)).sign("ann", 7)
     other = SignedTokens(wanted(method, **files))
@@ -103,7 +103,7 @@ def test_each_method_signs_what_others_with_the_key_can_check(tmp_path: Path, me
     assert whose(SignedTokens(with_files(tmp_path, method, ttl="1h")), token[:-4] + "AAAA") == ""
 
 
-def test_a_token_names_the_method_that_is_configured_or_is_void(tmp_path: Path) -> None:
+def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> None:
     """Else who has the public key could sign with it, or nobody needed to sign."""
     files = key_files(tmp_path, "RS256")
     tokens = SignedTokens(wanted("RS256", **files))
@@ -140,7 +140,7 @@ def test_a_token_names_the_method_that_is_configured_or_is_void(tmp_path: Path) 
     ],
     ids=str,
 )
-def test_a_token_without_etcds_claims_is_void(tmp_path: Path, claims: dict[str, Any]) -> None:
+def test_a_token_with_missing_or_invalid_claims_is_rejected(tmp_path: Path, claims: dict[str, Any]) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256"))
     secret = (tmp_path / "key.HS256").read_bytes()
     assert whose(tokens, jwt.encode(claims, secret, "HS256")) == ""
@@ -149,20 +149,18 @@ def test_a_token_without_etcds_claims_is_void(tmp_path: Path, claims: dict[str, 
 
 @settings(max_examples=100, deadline=None, derandomize=True, database=None)
 @given(st.binary(max_size=100) | st.builds(lambda head: b64encode(head) + b".e30.AA", st.binary(max_size=60)))
-def test_whatever_is_sent_for_a_token_is_void(sent: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_as_a_token(sent: bytes) -> None:
     assert whose(ANY, sent) == ""
 
 
-def test_cve_2025_30204_neither_depth_nor_length_of_a_token_costs_anything() -> None:
+def test_cve_2025_30204_deeply_nested_and_very_long_tokens_are_rejected() -> None:
     """One of many periods took much memory."""
     deep = b64encode(b"[" * 5000)
     for sent in (deep + b".e30.AA", b"." * 8000, b"." * 1_000_000, b"e30." + deep + b".AA"):
         assert whose(ANY, sent) == ""
 
 
-def test_a_token_is_remembered_until_it_expires_and_not_too_many_are(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_token_cache_is_bounded_and_respects_expiry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256", ttl="60s"))
     monkeypatch.setattr(signed_tokens, "MAX_CACHED_TOKENS", 3)
     checked = []
@@ -184,7 +182,7 @@ def test_a_token_is_remembered_until_it_expires_and_not_too_many_are(
         user_of(accounts, proof)
 
 
-def test_keys_want_a_token_of_the_present_revision(tmp_path: Path) -> None:
+def test_key_access_rejects_a_token_with_an_old_auth_revision(tmp_path: Path) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256"))
     accounts = AuthState()
     accounts.revision = 5
@@ -196,7 +194,7 @@ def test_keys_want_a_token_of_the_present_revision(tmp_path: Path) -> None:
         user_for_key_access(accounts, old)
 
 
-def test_keys_that_cannot_be_used_are_told_with_their_reason(tmp_path: Path) -> None:
+def test_unusable_key_files_are_rejected_with_the_reason(tmp_path: Path) -> None:
     rs, es, ed, hs = (key_files(tmp_path, method) for method in ("RS256", "ES256", "EdDSA", "HS256"))
     foreign = key_files(tmp_path, "RS256", "foreign")
     (tmp_path / "empty").touch()
@@ -215,7 +213,7 @@ def test_keys_that_cannot_be_used_are_told_with_their_reason(tmp_path: Path) -> 
             SignedTokens(wanted(method, **files))
 
 
-def test_an_option_that_cannot_be_used_is_told_with_its_reason() -> None:
+def test_invalid_auth_token_options_are_reported_with_the_reason() -> None:
     for text, said in (
         ("jwt", "sign-method is '', but must be one of HS256, "),
         ("jwt,sign-method=none,priv-key=k", "sign-method is 'none'"),
@@ -257,7 +255,7 @@ def put(key: bytes) -> Any:
     return rpc_pb2.PutRequest(key=key, value=b"v")
 
 
-def test_a_signed_token_is_good_at_every_member_and_after_a_restart(three: Cluster, root: Client) -> None:
+def test_a_signed_token_is_valid_on_every_member_and_after_a_restart(three: Cluster, root: Client) -> None:
     for number, member in enumerate(three.members * 2):
         ann = Client(member).log_in("ann")
         for other in three.members:
@@ -274,7 +272,7 @@ def test_a_signed_token_is_good_at_every_member_and_after_a_restart(three: Clust
     Client(member, ann.token).kv.Put(put(b"a/again"))
 
 
-def test_a_token_from_before_a_change_of_users_is_outdated_for_keys_as_with_etcd(three: Cluster, root: Client) -> None:
+def test_an_auth_change_invalidates_older_tokens_only_for_key_access(three: Cluster, root: Client) -> None:
     ann = root.log_in("ann")
     root = root.log_in("root")
     lease = ann.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
@@ -291,14 +289,14 @@ def test_a_token_from_before_a_change_of_users_is_outdated_for_keys_as_with_etcd
     root.auth.UserDelete(rpc_pb2.AuthUserDeleteRequest(name="bob"))
 
 
-def test_a_void_token_is_refused_everywhere(three: Cluster, root: Client) -> None:
+def test_an_invalid_token_is_rejected_by_every_member(three: Cluster, root: Client) -> None:
     forged = jwt.encode({"username": "root", "revision": 1 << 40}, "x" * 32, "HS256")
     for member in three.members:
         for token in ("void", forged, root.token[:-4] + "AAAA"):
             assert refusal(Client(member, token).kv.Range, rpc_pb2.RangeRequest(key=b"a/")) == VOID
 
 
-def test_the_json_gateway_takes_it_as_a_bearers(three: Cluster, root: Client) -> None:
+def test_the_json_gateway_accepts_a_signed_bearer_token(three: Cluster, root: Client) -> None:
     token = root.log_in("ann").token
     url = f"http://{three.members[0].endpoint}/v3/kv/put"
     for key, status in (b"a/json", 200), (b"b", 403):

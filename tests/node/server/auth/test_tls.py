@@ -116,7 +116,7 @@ def test_clients_without_a_known_certificate_are_not_served(secured: Secured) ->
 
 
 @pytest.mark.parametrize("pair", [None, "stranger", "client"])
-def test_the_peer_port_hears_nobody_without_a_members_certificate(secured: Secured, pair: str | None) -> None:
+def test_the_peer_port_requires_a_peer_certificate(secured: Secured, pair: str | None) -> None:
     """Whatever is said there: the connection ends before an answer. A client's certificate is of the same authority."""
     context = ssl.create_default_context(cafile=secured.authority.file)
     if pair:
@@ -130,7 +130,7 @@ def test_the_peer_port_hears_nobody_without_a_members_certificate(secured: Secur
         connection.recv(100)
 
 
-def test_http_on_the_client_port_asks_for_the_certificate_too(secured: Secured) -> None:
+def test_http_on_the_client_port_requires_a_client_certificate(secured: Secured) -> None:
     url = f"https://localhost:{secured.members[0].client_port}/version"
     context = ssl.create_default_context(cafile=secured.authority.file)
     with pytest.raises(OSError):
@@ -150,7 +150,7 @@ def test_metrics_and_health_need_no_certificate_on_their_own_port(secured: Secur
 
 
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed (Debian's package etcd-client)")
-def test_etcdctl_with_its_certificate(secured: Secured) -> None:
+def test_etcdctl_connects_with_a_client_certificate(secured: Secured) -> None:
     endpoints = ",".join(f"https://localhost:{one.client_port}" for one in secured.members)
     files = ["--cacert", secured.authority.file, "--cert", secured.client.cert, "--key", secured.client.key]
     command = ["etcdctl", f"--endpoints={endpoints}", *files, "endpoint", "health"]
@@ -158,7 +158,7 @@ def test_etcdctl_with_its_certificate(secured: Secured) -> None:
     assert (done.stdout + done.stderr).count("is healthy") == len(secured.members)
 
 
-def test_a_new_authority_replaces_the_old_one_without_a_restart(tmp_path: Path) -> None:
+def test_the_ca_can_be_rotated_without_a_restart(tmp_path: Path) -> None:
     """As people do it: both authorities are trusted, certificates are renewed, the old authority is taken out."""
     with running(tmp_path) as secured:
         (tmp_path / "new").mkdir()

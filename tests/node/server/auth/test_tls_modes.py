@@ -29,7 +29,7 @@ def _put(member: NodeProcess, key: bytes) -> None:
         rpc_pb2_grpc.KVStub(channel).Put(rpc_pb2.PutRequest(key=key, value=b"x"), timeout=20)
 
 
-def test_a_living_cluster_goes_over_to_tls_and_back(tmp_path: Path) -> None:
+def test_tls_can_be_enabled_and_disabled_with_rolling_restarts(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     pair = authority.pair("member")
     with cluster(tmp_path, 3, "disk") as found:

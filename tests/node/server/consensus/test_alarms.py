@@ -64,7 +64,7 @@ def works(answer: Any) -> bool:
     return not isinstance(answer, tuple)
 
 
-def test_a_raised_no_space_refuses_puts_on_every_member_until_it_is_disarmed(three: Cluster) -> None:
+def test_a_nospace_alarm_rejects_puts_on_every_member_until_it_is_disarmed(three: Cluster) -> None:
     first, second, third = three.members
     own = call(first, "Maintenance", "Status", rpc_pb2.StatusRequest()).header.member_id
     assert works(put(first))
@@ -90,7 +90,7 @@ def test_a_raised_no_space_refuses_puts_on_every_member_until_it_is_disarmed(thr
     assert all(works(put(one)) and alarm(one) == [] for one in three.members)
 
 
-def test_a_corrupt_cluster_is_read_and_nothing_else(three: Cluster) -> None:
+def test_a_corrupt_alarm_makes_the_cluster_read_only(three: Cluster) -> None:
     first, second, _ = three.members
     assert works(put(first))
     lease = call(first, "Lease", "LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)).ID
@@ -110,7 +110,7 @@ def test_a_corrupt_cluster_is_read_and_nothing_else(three: Cluster) -> None:
     assert works(call(second, "Lease", "LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease)))
 
 
-def test_an_alarm_that_came_by_itself_goes_by_itself_and_outlives_a_restart(three: Cluster) -> None:
+def test_an_automatic_nospace_alarm_survives_a_restart_and_clears_after_compaction(three: Cluster) -> None:
     at, other, _ = three.members
     answers = [put(at, b"%d" % number, VALUE) for number in range(40)]
     assert answers[-1] == NO_SPACE
@@ -130,7 +130,7 @@ def test_an_alarm_that_came_by_itself_goes_by_itself_and_outlives_a_restart(thre
 
 
 @pytest.mark.interpreted("applies without a replica")
-def test_a_restart_between_two_entries_changes_nothing_of_what_stands(tmp_path: Path) -> None:
+def test_an_alarm_for_a_removed_member_is_kept_with_or_without_a_restart(tmp_path: Path) -> None:
     """An alarm may name a member that was removed before. It stands on all members, or on none."""
     first = initial_configuration([1, 2, 7]).change(ConfigurationChange(remove=frozenset({7}))).leave()
     later = replace(first, settings=b"later")
@@ -209,7 +209,7 @@ def turns() -> Turns:
     return Turns()
 
 
-def test_nothing_is_proposed_before_the_cluster_is_there(turns: Turns) -> None:
+def test_no_alarm_is_proposed_below_feature_level_1(turns: Turns) -> None:
     turns.quota.exceeded = True
     turns.alarms.tick(1, 0, True, ())
     assert (turns.proposed, turns.alarms.names) == ([], {"NOSPACE"})
@@ -217,14 +217,14 @@ def test_nothing_is_proposed_before_the_cluster_is_there(turns: Turns) -> None:
     assert [one.action for one in turns.proposed] == [Alarm.ACTIVATE]
 
 
-def test_a_lost_alarm_is_proposed_again_but_not_with_every_tick(turns: Turns) -> None:
+def test_a_lost_alarm_proposal_is_retried_at_an_interval(turns: Turns) -> None:
     turns.quota.exceeded = turns.lost = True
     for tenth in range(int(RETRY_SECONDS * 20) + 2):
         turns.alarms.tick(1 + tenth / 10, 1, False, ())
     assert len(turns.proposed) == 3
 
 
-def test_what_a_client_has_raised_or_confirmed_is_left_to_clients(turns: Turns) -> None:
+def test_an_alarm_activated_by_a_client_is_not_cleared_automatically(turns: Turns) -> None:
     turns.raised(1)
     turns.raised(1, commands.ALARM)
     turns.raised(1)
@@ -232,7 +232,7 @@ def test_what_a_client_has_raised_or_confirmed_is_left_to_clients(turns: Turns) 
     assert turns.proposed == []
 
 
-def test_disarmed_it_keeps_out_what_has_room_no_longer(turns: Turns) -> None:
+def test_a_disarmed_alarm_is_not_raised_again_while_small_writes_fit(turns: Turns) -> None:
     """One write was too large for what is left of the quota. Small ones are not."""
     turns.store.quota_bytes, turns.store.db_size_in_use_bytes = 1 << 20, 0
     turns.store.exceeds_quota = lambda size_bytes: size_bytes > 500
@@ -246,7 +246,7 @@ def test_disarmed_it_keeps_out_what_has_room_no_longer(turns: Turns) -> None:
     assert (turns.alarms.names, len(turns.proposed)) == (set(), 1)
 
 
-def test_the_leader_withdraws_what_a_silent_member_has_raised(turns: Turns) -> None:
+def test_the_leader_clears_the_automatic_alarm_of_a_disconnected_member(turns: Turns) -> None:
     turns.raised(2)
     turns.raised(3)
     turns.raised(4, commands.ALARM)

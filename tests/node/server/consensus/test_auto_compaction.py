@@ -44,40 +44,40 @@ def test_the_history_of_the_last_hour_is_kept(retention: str) -> None:
     assert all(55 <= minute - at <= 67 for minute, at in found)
 
 
-def test_a_long_history_is_cut_every_hour_and_a_short_one_as_often_as_it_is_long() -> None:
+def test_the_compaction_interval_is_the_retention_capped_at_one_hour() -> None:
     day = compactions(made("periodic", "24h"), 30 * 60)
     assert all(24 * 60 - 7 <= minute - at <= 24 * 60 + 7 for minute, at in day)
     assert 5 <= len(day) <= 7
     assert len(compactions(made("periodic", "5m"), 61)) >= 10
 
 
-def test_a_number_of_revisions_is_kept() -> None:
+def test_revision_mode_keeps_the_configured_number_of_revisions() -> None:
     found = compactions(made("revision", "1000"), 1100)
     assert found[0][0] >= 1000
     assert all(at == 1 + minute - 1000 for minute, at in found)
     assert len(found) == 19
 
 
-def test_nothing_is_compacted_twice_or_where_nothing_was_written() -> None:
+def test_compaction_is_skipped_without_new_writes() -> None:
     assert compactions(made("periodic", "1h"), 2000, writes_end=0) == []
     assert compactions(made("revision", "10"), 2000, writes_end=5) == []
     assert [at for _, at in compactions(made("periodic", "1h"), 1000, writes_end=90)][-1] == 91
 
 
-def test_who_comes_to_lead_knows_the_history() -> None:
+def test_a_new_leader_compacts_without_waiting_another_retention_period() -> None:
     found = compactions(made("periodic", "1h"), 200, leads=lambda minute: minute >= 130)
     assert 130 <= found[0][0] <= 136, "an hour after its start, not after its election"
     assert found[0][1] == 61
 
 
-def test_what_was_lost_on_its_way_is_wanted_again_soon() -> None:
+def test_a_lost_compaction_proposal_is_retried_soon() -> None:
     compaction = made("periodic", "10h")
     asked = [minute for minute in range(700) if compaction.tick(1000 + minute * MINUTE, 1 + minute, -1, True)]
     assert asked[:3] == [660, 666, 672]
 
 
 @pytest.mark.parametrize("retention", ["0", "0h", ""])
-def test_without_a_retention_there_is_none(retention: str) -> None:
+def test_a_zero_or_empty_retention_disables_auto_compaction(retention: str) -> None:
     assert compactions(made("periodic", retention), 1000) == []
 
 
@@ -90,12 +90,12 @@ def test_without_a_retention_there_is_none(retention: str) -> None:
         ("always", "1", "not one of periodic, revision"),
     ],
 )
-def test_what_cannot_be_meant_ends_the_start(mode: str, retention: str, says: str) -> None:
+def test_an_invalid_mode_or_retention_is_rejected(mode: str, retention: str, says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         made(mode, retention)
 
 
-def test_the_leader_compacts_and_is_silent_when_nothing_is_written(tmp_path: Path) -> None:
+def test_only_the_leader_compacts_and_an_idle_cluster_appends_no_entries(tmp_path: Path) -> None:
     flags = ("--auto-compaction-mode=periodic", "--auto-compaction-retention=1s")
     with cluster(tmp_path, 3, "adr", flags) as running:
         leader = running.leader()

@@ -73,7 +73,7 @@ def test_a_large_write_of_text_shrinks(request_: tuple[int, bytes]) -> None:
     [TEXT[: MIN_REQUEST_BYTES - 16], NOISE, bytes(commands.MAX_COMPRESSED_REQUEST_BYTES)],
     ids=["small", "encrypted", "huge"],
 )
-def test_other_values_keep_the_first_version(value: bytes) -> None:
+def test_small_encrypted_and_huge_values_are_not_compressed(value: bytes) -> None:
     assert encode(put(value)) == uncompressed(put(value))
 
 
@@ -117,7 +117,7 @@ def test_an_invalid_compressed_request_is_an_error(stored: bytes) -> None:
         commands.decode_batch(commands.encode_compressed_batch(7, 100, b"\x01", [TEXT], {0: stored}))
 
 
-def test_the_stored_form_is_the_documented_one() -> None:
+def test_the_documented_format_of_a_compressed_entry_is_decoded() -> None:
     block = b"\x1fa\x01\x00\x00" + b"\x50bbbbb"  # One literal, a match of 19 bytes, and five more literals.
     data = b"\x02" + bytes(16) + b"\0\0\0\x01" + b"\x01" + b"\x80\0\0\x0f" + b"\x19\0\0\0" + block
     assert commands.decode_batch(data).payloads == [b"a" * 20 + b"b" * 5]

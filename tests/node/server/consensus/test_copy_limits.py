@@ -78,7 +78,7 @@ def logged_kinds(lone, after):
         pytest.param(Method.TXN, checked(copy_of(KEYS[:1]), 128), id="txn validated by a worker"),
     ],
 )
-def test_a_burst_stops_at_the_quota(lone, method, payload, level):
+def test_a_burst_of_ignore_value_puts_stops_at_the_quota(lone, method, payload, level):
     write(lone, KEYS[:1])
     leave_room(lone, 5.5)
     lone.member._tracker.feature_level, before = level, lone.member.log.last_index

@@ -29,7 +29,7 @@ def puts() -> Iterator[Record]:
 
 
 @pytest.mark.long
-def test_the_leader_survives_a_followed_deletion_of_a_million_keys(tmp_path: Path) -> None:
+def test_a_replica_cluster_keeps_its_leader_while_deleting_a_million_keys(tmp_path: Path) -> None:
     """With two members, the leader is deposed if either of them stalls."""
     with cluster(tmp_path, 2, "disk") as replica:
         leader = replica.leader()

@@ -68,7 +68,7 @@ def test_a_flush_that_ends_after_the_entry_is_applied_counts_in_full() -> None:
     assert metrics.append.total == APPLIED - BEGAN
 
 
-def test_callers_do_not_count_as_writes() -> None:
+def test_caller_identity_records_are_not_counted_as_writes() -> None:
     metrics, writes = Metrics(), Writes(1, WriteLimits(), 60.0)
     for call_id, caller in ((1, b"ann"), (2, b"bob"), (NO_CALL, b"root")):
         writes.accept(commands.PUT, [call_id], [b"put"], RECEIVED, caller)

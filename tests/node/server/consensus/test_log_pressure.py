@@ -47,7 +47,7 @@ def lone(tmp_path: Path, disk: FaultyDisk, lines: io.StringIO, monkeypatch: pyte
 
 
 @pytest.mark.interpreted("watches what is taken")
-def test_d6_writes_wait_at_high_water_while_reads_go_on_and_everything_recovers(
+def test_d6_a_full_log_buffer_blocks_writes_but_not_reads_until_the_disk_recovers(
     lone: Lone, disk: FaultyDisk, lines: io.StringIO
 ) -> None:
     log, engine = lone.member.log, lone.engine
@@ -98,7 +98,7 @@ def test_d6_writes_wait_at_high_water_while_reads_go_on_and_everything_recovers(
     assert (figures["adr_drain_stalled"], figures["adr_degraded"]) == (0.0, 0.0)
 
 
-def test_the_figures_of_the_drain_are_there(lone: Lone) -> None:
+def test_drain_metrics_are_exported(lone: Lone) -> None:
     lone.put(3)
     until(lambda: lone.member.log.lag_seconds() == 0)
     figures = metric_values(lone)  # type: ignore[arg-type]

@@ -132,7 +132,7 @@ def test_an_applied_write_without_a_worker_gets_an_error_of_unknown_outcome(
 
 
 @pytest.mark.interpreted("replaces the time budget")
-def test_a_paused_entry_outlives_its_timeout_and_a_full_commit_queue(server: Server) -> None:
+def test_a_partly_applied_entry_completes_despite_a_timeout_and_a_full_commit_queue(server: Server) -> None:
     store = server.member.store
     deleted = server.call(Method.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(**ALL, prev_kv=True))
     while not store.paused:

@@ -193,7 +193,7 @@ def range_op(key: bytes, range_end: bytes = b"", **more: Any) -> Any:
     return rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key, range_end=range_end, **more))
 
 
-def test_d17_a_cold_previous_value_is_fetched_before_its_turn(bench: Bench) -> None:
+def test_d17_an_uncached_previous_value_is_prefetched_before_apply(bench: Bench) -> None:
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     assert bench.pool.fetches == 1, "when it entered the log"
     bench.pool.run()
@@ -203,7 +203,7 @@ def test_d17_a_cold_previous_value_is_fetched_before_its_turn(bench: Bench) -> N
     assert bench.prefetcher.held_bytes == 0
 
 
-def test_d17_apply_waits_for_a_fetch_and_turns_go_on(bench: Bench) -> None:
+def test_d17_apply_waits_for_a_prefetch_without_blocking_the_event_loop(bench: Bench) -> None:
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     assert not bench.apply(), "nothing to do at once: the worker wakes the node"
     assert not bench.answers.answers
@@ -214,7 +214,7 @@ def test_d17_apply_waits_for_a_fetch_and_turns_go_on(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("range_end", [b"", b"k004"])
-def test_d17_a_transaction_compares_cold_values(bench: Bench, range_end: bytes) -> None:
+def test_d17_values_that_a_transaction_compares_or_returns_are_prefetched(bench: Bench, range_end: bytes) -> None:
     (call,) = bench.own(
         rpc_pb2.TxnRequest(
             compare=[compare_value(b"k003", VALUE, range_end)],
@@ -232,7 +232,7 @@ def test_d17_a_transaction_compares_cold_values(bench: Bench, range_end: bytes) 
     assert bench.misses == 0
 
 
-def test_d17_another_members_transaction_needs_only_what_it_compares(bench: Bench) -> None:
+def test_d17_a_transaction_of_another_member_prefetches_only_compared_values(bench: Bench) -> None:
     bench.foreign(rpc_pb2.TxnRequest(compare=[compare_value(b"k003", VALUE)], success=[range_op(b"k", b"l")]))
     bench.foreign(rpc_pb2.PutRequest(key=b"k004", ignore_value=True))
     assert not bench.apply()
@@ -243,7 +243,7 @@ def test_d17_another_members_transaction_needs_only_what_it_compares(bench: Benc
     assert bench.misses == 0
 
 
-def test_d17_the_way_of_a_transaction_is_known_from_revisions(bench: Bench) -> None:
+def test_d17_revision_comparisons_select_the_transaction_branch_to_prefetch(bench: Bench) -> None:
     guarded = rpc_pb2.Compare(key=b"k003", target=rpc_pb2.Compare.MOD, mod_revision=5)
     bench.own(rpc_pb2.TxnRequest(compare=[guarded], success=[put_op(b"k003", b"new")], failure=[range_op(b"k003")]))
     assert bench.pool.fetches == 0, "k003 is of revision 5: its value is not needed"
@@ -260,7 +260,7 @@ def test_d17_the_way_of_a_transaction_is_known_from_revisions(bench: Bench) -> N
     assert bench.misses == 0
 
 
-def test_d17_watchers_get_cold_records_from_before_a_change(bench: Bench) -> None:
+def test_d17_previous_values_are_prefetched_for_watchers(bench: Bench) -> None:
     bench.store.watching(True, True)
     bench.foreign(rpc_pb2.PutRequest(key=b"k003", value=b"new"), rpc_pb2.PutRequest(key=b"none", value=b"new"))
     bench.foreign(rpc_pb2.DeleteRangeRequest(key=b"k01", range_end=b"k02"))
@@ -274,7 +274,7 @@ def test_d17_watchers_get_cold_records_from_before_a_change(bench: Bench) -> Non
     assert bench.misses == 0
 
 
-def test_d17_a_watcher_that_comes_after_the_look_is_heeded(bench: Bench) -> None:
+def test_d17_a_watcher_created_just_before_apply_gets_prefetched_previous_values(bench: Bench) -> None:
     bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new"))
     assert bench.pool.fetches == 0
     bench.store.watching(True, True)
@@ -309,7 +309,7 @@ def test_d17_a_key_that_changes_in_between_is_fetched_again(bench: Bench) -> Non
     assert bench.misses == 0
 
 
-def test_d17_a_key_that_is_gone_meanwhile_is_not_found(bench: Bench) -> None:
+def test_d17_a_key_deleted_after_the_prefetch_has_no_previous_value(bench: Bench) -> None:
     bench.foreign(rpc_pb2.DeleteRangeRequest(key=b"k003"))
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     bench.pool.run()
@@ -318,7 +318,7 @@ def test_d17_a_key_that_is_gone_meanwhile_is_not_found(bench: Bench) -> None:
     assert bench.misses == 0
 
 
-def test_d17_plain_writes_are_not_looked_at(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d17_plain_writes_trigger_no_prefetch(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     def never(*_: object) -> None:
         raise AssertionError("a plain put was looked up")
 
@@ -344,7 +344,9 @@ def test_d17_nothing_is_parsed_while_everything_fits_the_cache(tmp_path: Path) -
         store.close(commit=False)
 
 
-def test_d17_a_workers_error_falls_back_to_a_counted_read(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d17_a_failed_prefetch_falls_back_to_a_read_that_counts_as_a_cache_miss(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def broken(ids: Sequence[bytes]) -> dict[bytes, bytes]:
         raise OSError("EIO")
 
@@ -358,7 +360,7 @@ def test_d17_a_workers_error_falls_back_to_a_counted_read(bench: Bench, monkeypa
     assert bench.misses == 1
 
 
-def test_d17_an_error_on_the_spot_is_latched(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d17_a_read_error_during_apply_marks_the_store_as_failed(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object) -> Any:
         raise OSError("EIO")
 
@@ -372,7 +374,7 @@ def test_d17_an_error_on_the_spot_is_latched(bench: Bench, monkeypatch: pytest.M
     assert isinstance(bench.store.failed, OSError)
 
 
-def test_d17_apply_does_not_wait_for_ever(bench: Bench) -> None:
+def test_d17_the_wait_for_a_prefetch_times_out(bench: Bench) -> None:
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     bench.apply()
     bench.now += server_ahead.QUEUED_WAIT_SECONDS / 2
@@ -386,7 +388,9 @@ def test_d17_apply_does_not_wait_for_ever(bench: Bench) -> None:
     assert bench.prefetcher.held_bytes == 0, "what comes too late is thrown away"
 
 
-def test_d17_a_read_that_has_begun_is_waited_for_longer(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d17_a_running_prefetch_has_a_longer_timeout_than_a_queued_one(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     begun, go_on = threading.Event(), threading.Event()
     read = bench.store.read_records
 
@@ -411,7 +415,7 @@ def test_d17_a_read_that_has_begun_is_waited_for_longer(bench: Bench, monkeypatc
     assert bench.misses == 0
 
 
-def test_d17_a_full_pool_is_no_reason_to_wait(bench: Bench) -> None:
+def test_d17_apply_does_not_wait_if_the_worker_queue_is_full(bench: Bench) -> None:
     bench.pool.full = True
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
     bench.apply()
@@ -435,7 +439,7 @@ def test_one_call_decompresses_only_a_few_entries(bench: Bench) -> None:
     assert (len(bench.events), bench.misses) == (20, 0)
 
 
-def test_d17_fetching_ahead_is_bounded(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d17_prefetching_is_bounded_in_jobs_entries_and_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     entries = [
         bench.entry(OTHER, 1, [rpc_pb2.PutRequest(key=b"k%03d" % (n % KEYS), ignore_value=True)])
         for n in range(2 * server_ahead.MAX_PREFETCH_ENTRIES)
@@ -456,7 +460,9 @@ def test_d17_fetching_ahead_is_bounded(bench: Bench, monkeypatch: pytest.MonkeyP
     assert bench.prefetcher.held_bytes == 0
 
 
-def test_d17_one_entry_is_bounded_in_records_and_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d17_the_prefetch_for_one_entry_is_bounded_in_records_and_bytes(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(store_ahead, "MAX_PREFETCH_RECORDS", 20)
     (call,) = bench.own(rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True))
     for _ in range(2):
@@ -474,7 +480,7 @@ def test_d17_one_entry_is_bounded_in_records_and_bytes(bench: Bench, monkeypatch
     assert len(bench.store.read_records(newest)) == 3
 
 
-def test_d17_an_entry_that_was_replaced_is_looked_at_again(bench: Bench) -> None:
+def test_d17_a_replaced_log_entry_is_prefetched_again(bench: Bench) -> None:
     old = bench.entry(OTHER, 1, [rpc_pb2.PutRequest(key=b"k003", ignore_value=True)])
     bench.prefetcher.examine([old])
     bench.pool.run()
@@ -491,7 +497,7 @@ def test_d17_an_entry_that_was_replaced_is_looked_at_again(bench: Bench) -> None
     assert bench.prefetcher.held_bytes == 0
 
 
-def test_d17_what_waits_for_its_commit_is_taken_along(bench: Bench) -> None:
+def test_d17_a_value_in_the_backend_commit_queue_needs_no_disk_read(bench: Bench) -> None:
     bench.foreign(rpc_pb2.PutRequest(key=b"k003", value=b"queued"))
     bench.apply()
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))

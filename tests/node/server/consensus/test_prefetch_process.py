@@ -37,7 +37,7 @@ def wait_committed(nodes: list[NodeProcess], applied_index: float) -> None:
 
 @pytest.mark.interpreted("changes a default")
 @pytest.mark.parametrize(("size", "mode"), [(1, "disk"), (3, "adr")])
-def test_d17_members_without_a_cache_agree_and_fetch_ahead(
+def test_d17_members_without_a_value_cache_prefetch_and_stay_consistent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, mode: str
 ) -> None:
     script = tmp_path / "raftkv-without-cache"

@@ -27,7 +27,7 @@ def writes(limits: WriteLimits = SMALL) -> Writes:
     return Writes(1000, limits, 7.0)
 
 
-def test_writes_of_a_turn_become_one_entry_with_consecutive_numbers() -> None:
+def test_waiting_writes_form_one_entry_with_consecutive_sequence_numbers() -> None:
     queue = writes()
     queue.accept(PUT, [1, 2], [b"a", b"b"], 0.0)
     queue.accept(DELETE_RANGE, [3], [b"c"], 0.5)
@@ -41,7 +41,7 @@ def test_writes_of_a_turn_become_one_entry_with_consecutive_numbers() -> None:
     assert (queue.waiting, queue.pending) == (0, 4)
 
 
-def test_an_entry_is_larger_than_its_bound_only_where_one_request_is() -> None:
+def test_only_an_entry_with_a_single_request_may_exceed_the_batch_size_limit() -> None:
     """The log buffer relies upon it: what does not fit into the rest of an entry waits for the next one."""
     queue = writes()
     queue.accept(PUT, [1], [b"a" * 60], 0.0)
@@ -51,7 +51,7 @@ def test_an_entry_is_larger_than_its_bound_only_where_one_request_is() -> None:
     assert queue.take(0.0).call_ids == [3]
 
 
-def test_an_entry_says_whose_requests_it_has() -> None:
+def test_an_entry_records_the_user_of_each_request() -> None:
     queue = writes(WriteLimits(max_batch_requests=6, max_batch_bytes=100))
     queue.accept(PUT, [1], [b"a"], 0.0, b"ann")
     queue.accept(DELETE_RANGE, [2], [b"b"], 0.0, b"ann")
@@ -69,7 +69,7 @@ def test_an_entry_says_whose_requests_it_has() -> None:
     assert (again.call_ids, again.kinds, again.payloads) == (first.call_ids, first.kinds, first.payloads)
 
 
-def test_entries_in_flight_hold_back_the_next_one() -> None:
+def test_the_number_of_entries_in_flight_is_limited() -> None:
     queue = writes()
     queue.accept(PUT, list(range(10)), [b"x"] * 10, 0.0)
     first, second = queue.take(0.0), queue.take(0.0)
@@ -80,7 +80,7 @@ def test_entries_in_flight_hold_back_the_next_one() -> None:
     assert [len(one.call_ids) for one in (first, second, queue.take(0.0))] == [4, 4, 2]
 
 
-def test_more_than_may_wait_is_refused() -> None:
+def test_writes_beyond_the_queue_limit_are_rejected() -> None:
     queue = writes()
     assert queue.accept(PUT, list(range(8)), [b"x"] * 8, 0.0) == []
     assert queue.accept(PUT, [8, 9, 10, 11], [b"x"] * 4, 0.0) == [(10, TOO_MANY_REQUESTS), (11, TOO_MANY_REQUESTS)]
@@ -113,7 +113,7 @@ def test_a_full_buffer_makes_entries_smaller() -> None:
     assert len(queue.take(0.0, small=True).call_ids) == 8
 
 
-def test_a_refused_proposal_is_certainly_lost_and_says_so() -> None:
+def test_a_rejected_proposal_fails_with_leader_changed() -> None:
     queue = writes()
     queue.accept(PUT, [1, 2], [b"a", b"b"], 0.0)
     entry = queue.take(0.0)
@@ -122,7 +122,7 @@ def test_a_refused_proposal_is_certainly_lost_and_says_so() -> None:
     assert queue.pending == 0
 
 
-def test_m16_what_a_later_term_passes_over_is_proposed_again_and_nothing_else() -> None:
+def test_m16_only_proposals_lost_in_a_term_change_are_proposed_again() -> None:
     """An entry of a later term is applied: what was handed over before, and not applied, is not in the log."""
     queue = writes()
     queue.passed_index = 9
@@ -148,7 +148,7 @@ def test_m16_what_a_later_term_passes_over_is_proposed_again_and_nothing_else() 
     assert again.first_seq not in (forwarded.first_seq, own.first_seq)
 
 
-def test_m16_what_was_handed_over_in_this_term_or_not_yet_waits_for_its_fate() -> None:
+def test_m16_unsubmitted_proposals_and_those_of_the_current_term_stay_pending() -> None:
     queue = writes()
     queue.accept(PUT, [1], [b"a"], 0.0)
     entry = queue.take(0.0)
@@ -158,7 +158,7 @@ def test_m16_what_was_handed_over_in_this_term_or_not_yet_waits_for_its_fate() -
     assert queue.settle(entry.first_seq) is entry
 
 
-def test_m16_where_entries_are_skipped_nobody_can_know_the_fate() -> None:
+def test_m16_proposals_that_a_snapshot_may_contain_time_out_without_a_retry() -> None:
     """A snapshot may have the effect of what was handed over: it is not proposed again."""
     queue = writes()
     queue.passed_index = 9
@@ -170,7 +170,7 @@ def test_m16_where_entries_are_skipped_nobody_can_know_the_fate() -> None:
     assert queue.settle(entry.first_seq) is None
 
 
-def test_writes_end_when_their_time_is_up() -> None:
+def test_waiting_and_proposed_writes_time_out() -> None:
     queue = writes()
     queue.accept(PUT, [1], [b"a"], 0.0)
     queue.take(0.0)
@@ -181,7 +181,7 @@ def test_writes_end_when_their_time_is_up() -> None:
     assert (queue.waiting, queue.pending) == (0, 0)
 
 
-def test_writes_whose_caller_is_gone_are_dropped_before_they_are_proposed() -> None:
+def test_cancelled_writes_are_dropped_before_they_are_proposed() -> None:
     queue = writes()
     queue.accept(PUT, [1, 2, 3], [b"a", b"b", b"c"], 0.0)
     queue.cancel({2, 99})
@@ -192,7 +192,7 @@ def test_writes_whose_caller_is_gone_are_dropped_before_they_are_proposed() -> N
     assert not queue.may_propose()
 
 
-def test_everything_ends_at_the_end() -> None:
+def test_all_unfinished_writes_fail_at_shutdown() -> None:
     queue = writes()
     queue.accept(PUT, list(range(6)), [b"x"] * 6, 0.0)
     queue.take(0.0)
@@ -210,7 +210,7 @@ class Answered:
         self.told.append(error)
 
 
-def test_reads_of_a_turn_share_one_question_and_wait_for_the_applied_index() -> None:
+def test_concurrent_reads_share_one_read_index_request_and_wait_for_apply() -> None:
     reads, first, second = Reads(7.0), Answered(), Answered()
     reads.add(first, 0.0)
     reads.add(second, 0.0)
@@ -225,7 +225,7 @@ def test_reads_of_a_turn_share_one_question_and_wait_for_the_applied_index() -> 
     assert reads.waiting == 0
 
 
-def test_a_late_answer_to_an_earlier_try_is_nobodys() -> None:
+def test_a_late_response_to_a_failed_read_index_request_is_ignored() -> None:
     """A context is never used twice: an answer may be older than the read that it would be taken for."""
     reads, answered = Reads(7.0), Answered()
     reads.add(answered, 0.0)
@@ -243,7 +243,7 @@ def test_a_late_answer_to_an_earlier_try_is_nobodys() -> None:
     assert answered.told == [None]
 
 
-def test_reads_are_asked_again_until_their_time_is_up() -> None:
+def test_read_index_requests_are_retried_until_the_timeout() -> None:
     reads, answered = Reads(7.0), Answered()
     reads.add(answered, 0.0)
     assert reads.next_attempt(0.0, has_leader=False) is None
@@ -291,14 +291,14 @@ def test_a_late_response_does_not_confirm_a_read_that_arrived_after_its_request(
     assert (early.told, late.told) == ([None], [])
 
 
-def test_few_questions_are_under_way_at_once() -> None:
+def test_the_number_of_read_index_requests_in_flight_is_limited() -> None:
     reads = Reads(7.0)
     for number in range(MAX_ATTEMPTS_IN_FLIGHT + 2):
         reads.add(Answered(), 0.0)
         assert (reads.next_attempt(0.0, has_leader=True) is not None) == (number < MAX_ATTEMPTS_IN_FLIGHT)
 
 
-def test_reads_that_wait_for_the_applied_index_end_in_time_too() -> None:
+def test_reads_that_wait_for_the_applied_index_time_out() -> None:
     reads, answered = Reads(7.0), Answered()
     reads.add(answered, 0.0)
     context = reads.next_attempt(0.0, has_leader=True)
@@ -310,7 +310,7 @@ def test_reads_that_wait_for_the_applied_index_end_in_time_too() -> None:
     assert len(answered.told) == 1
 
 
-def test_a_call_ends_by_its_own_time_and_not_by_that_of_one_long_before_it() -> None:
+def test_a_call_does_not_inherit_the_deadline_of_a_much_older_call() -> None:
     """Without a leader they gather."""
     reads, ended = Reads(7.0), dict[str, EtcdError | None]()
     for name, came in (("first", 0.0), ("with it", 0.4), ("late", 6.9)):

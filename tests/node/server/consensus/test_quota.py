@@ -38,7 +38,7 @@ def member(tmp_path: Path) -> Iterator[NodeProcess]:
     one.kill()
 
 
-def test_a_backend_at_its_quota_is_told_where_people_look(member: NodeProcess) -> None:
+def test_an_exceeded_quota_is_reported_in_health_status_metrics_and_log(member: NodeProcess) -> None:
     def health(target: str = "/health") -> dict[str, str]:
         found: dict[str, str] = json.loads(member.get(target)[1])
         return found
@@ -73,7 +73,7 @@ def test_a_backend_at_its_quota_is_told_where_people_look(member: NodeProcess) -
     assert (log.count("the backend has reached its quota"), log.count("the backend is below its quota again")) == (1, 1)
 
 
-def test_the_alarm_stands_until_what_was_refused_would_be_taken() -> None:
+def test_the_quota_alarm_stays_active_until_the_rejected_write_would_fit() -> None:
     lines, room = io.StringIO(), 1000
     store: Any = SimpleNamespace(quota_bytes=100_000, db_size_in_use_bytes=0)
     store.exceeds_quota = lambda cost: cost > room
@@ -103,14 +103,14 @@ def test_the_alarm_stands_until_what_was_refused_would_be_taken() -> None:
     assert not quota.exceeded, "a request that no empty backend would take does not keep it up"
 
 
-def test_of_writes_that_come_together_those_that_fit_are_taken() -> None:
+def test_the_writes_of_a_batch_that_fit_the_quota_are_accepted() -> None:
     payloads = [bytes(size) for size in (40, 70, 50, 20)]
     kept = within_quota(commands.PUT, Admitted([1, 2, 3, 4], payloads, []), 100)
     assert (kept.call_ids, kept.payloads) == ([1, 3], [payloads[0], payloads[2]])
     assert kept.errors == [(2, NO_SPACE), (4, NO_SPACE)]
 
 
-def test_what_is_being_committed_is_not_counted_twice(tmp_path: Path) -> None:
+def test_data_being_committed_is_not_counted_twice_against_the_quota(tmp_path: Path) -> None:
     """Near its quota a member refused writes for a moment after each commit, although there was room."""
     store = Store.open(tmp_path, start_thread=False, quota_backend_bytes=QUOTA_BYTES)
     payload = rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20)).SerializeToString()

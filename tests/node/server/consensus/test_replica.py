@@ -59,7 +59,7 @@ def append(first: int, count: int) -> Message:
     return Message(MessageType.APPEND, 1, 2, 1, first - 1, 1 if first > 1 else 0, entries=EntryBlock(entries))
 
 
-def test_a_batch_larger_than_the_whole_log_buffer_gets_through_and_is_acknowledged_as_a_whole(tmp_path: Path) -> None:
+def test_a_batch_larger_than_the_log_buffer_is_acknowledged_once_fully_durable(tmp_path: Path) -> None:
     replica, log, sent = follower(tmp_path)
     try:
         for first in range(1, 41, 4):
@@ -77,7 +77,7 @@ def test_a_batch_larger_than_the_whole_log_buffer_gets_through_and_is_acknowledg
 
 
 @pytest.mark.parametrize("survive", [1, 2])
-def test_a_batch_that_is_cut_off_commits_nothing_that_it_was_to_replace(tmp_path: Path, survive: int) -> None:
+def test_a_crash_during_an_append_does_not_commit_the_entries_it_would_replace(tmp_path: Path, survive: int) -> None:
     """A hard state stood in front of the entries that its commit index was about. Where a crash left it alone, entries
     of an older term at their places counted as committed, and were applied. Found by the simulation."""
     replica, log, _ = follower(tmp_path)
@@ -103,7 +103,7 @@ def test_a_batch_that_is_cut_off_commits_nothing_that_it_was_to_replace(tmp_path
     assert len(committed) >= 2
 
 
-def test_the_commit_index_follows_with_the_next_batch(tmp_path: Path) -> None:
+def test_the_commit_index_is_persisted_with_the_next_batch(tmp_path: Path) -> None:
     replica, log, _ = follower(tmp_path)
     try:
         replica.step([Message(MessageType.APPEND, 1, 2, 1, 0, 0, commit=2, entries=append(1, 2).entries)])
@@ -116,7 +116,7 @@ def test_the_commit_index_follows_with_the_next_batch(tmp_path: Path) -> None:
         log.close(clean=False)
 
 
-def test_a_leaders_entries_are_on_their_way_before_its_own_append(tmp_path: Path) -> None:
+def test_the_leader_sends_entries_before_it_appends_them_to_its_own_log(tmp_path: Path) -> None:
     """The others work while the leader writes its own log: on a lone put that is what it waits for."""
     replica, log, sent = follower(tmp_path)
     there: list[tuple[int, int]] = []
@@ -140,7 +140,7 @@ def test_a_leaders_entries_are_on_their_way_before_its_own_append(tmp_path: Path
         log.close(clean=False)
 
 
-def test_old_entries_are_found_however_large_the_one_before_them_is(tmp_path: Path) -> None:
+def test_an_old_entry_is_read_even_if_its_predecessor_exceeds_the_fetch_limit(tmp_path: Path) -> None:
     """A member that lagged behind the memory was never brought up again where two large entries followed each other:
     the one before the first, read for its term, used up the bytes of the fetch."""
     (tmp_path / "data").mkdir()
@@ -163,7 +163,7 @@ def test_old_entries_are_found_however_large_the_one_before_them_is(tmp_path: Pa
         log.close(clean=False)
 
 
-def test_a_follower_keeps_little_of_what_it_has_applied(tmp_path: Path) -> None:
+def test_a_follower_limits_the_applied_entries_that_it_keeps_in_memory(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     log, _ = adr.Log.open(adr.LogOptions(data_dir=tmp_path / "data", identity=adr.Identity(1, 2, 2, bytes(16))))
     try:
@@ -210,7 +210,7 @@ def test_a_leader_keeps_entries_in_memory_until_all_members_have_them(tmp_path: 
         log.close(clean=False)
 
 
-def test_a_burst_that_fills_the_log_buffer_does_not_silence_a_member(tmp_path: Path) -> None:
+def test_a_member_with_a_full_log_buffer_still_responds_to_heartbeats(tmp_path: Path) -> None:
     replica, log, sent = follower(tmp_path)
     try:
         replica.step([append(index, 1) for index in range(1, 41)])

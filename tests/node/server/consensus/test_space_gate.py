@@ -52,7 +52,9 @@ def test_d26_a_member_without_spare_space_accepts_only_a_few_small_entries(gate:
 
 
 @pytest.mark.parametrize("others_commit", [True, False])
-def test_d26_a_follower_of_an_older_leader_learns_whether_it_is_needed(gate: SpaceGate, others_commit: bool) -> None:
+def test_d26_a_full_follower_accepts_uncommitted_entries_only_if_commits_stall(
+    gate: SpaceGate, others_commit: bool
+) -> None:
     gate.awaits_commits = True
     for tick in range(ELECTION_TICKS + 2):
         gate.renew(FULL)

@@ -105,7 +105,7 @@ def test_leadership_stays_if_all_volumes_stall(three: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("stalled", "target"), [({2}, 3), ({3}, 2), ({2, 3}, 0)])
-def test_a_voter_that_reports_a_stall_is_not_the_target(stalled: set[int], target: int) -> None:
+def test_leadership_is_not_transferred_to_a_stalled_voter(stalled: set[int], target: int) -> None:
     leader = Leader()
     leader.lead()
     transfers = LeaderTransfers(leader.raft, TICK_SECONDS)

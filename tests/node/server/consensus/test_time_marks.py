@@ -34,7 +34,7 @@ def clock() -> SimpleNamespace:
     return SimpleNamespace(milliseconds=5000)
 
 
-def test_the_time_is_told_behind_what_is_new_and_once_a_second(clock: SimpleNamespace) -> None:
+def test_a_timestamp_is_proposed_only_after_new_entries_and_at_most_once_a_second(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=2, newest_time=0)
     marks = Timestamps(raft, store, lambda: clock.milliseconds)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
@@ -55,7 +55,7 @@ def test_the_time_is_told_behind_what_is_new_and_once_a_second(clock: SimpleName
     assert raft.proposed == [(11, 5000), (13, 6000), (15, 6500)]
 
 
-def test_the_time_never_goes_back(clock: SimpleNamespace) -> None:
+def test_timestamps_increase_strictly(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=3, newest_time=5000)
     marks = Timestamps(raft, store, lambda: clock.milliseconds)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
@@ -67,7 +67,7 @@ def test_the_time_never_goes_back(clock: SimpleNamespace) -> None:
     assert raft.proposed == [(11, 5001)]
 
 
-def test_a_leader_that_was_deposed_is_no_error(clock: SimpleNamespace) -> None:
+def test_proposing_a_timestamp_after_losing_leadership_raises_no_error(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=3, newest_time=0)
     raft.leads = False
     Timestamps(raft, store, lambda: clock.milliseconds).tick(1.0, 1)  # type: ignore[arg-type]

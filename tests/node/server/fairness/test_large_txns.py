@@ -82,7 +82,7 @@ def test_cheap_transactions_are_dispatched_in_one_turn(queue: Queue) -> None:
     assert (queue.serve(), queue.dispatched) == (None, list(range(10)))
 
 
-def test_an_expensive_transaction_ends_the_turn_and_other_work_gets_as_much_time(queue: Queue) -> None:
+def test_an_expensive_transaction_yields_as_much_time_to_other_work(queue: Queue) -> None:
     queue.add("flood", range(3))
     due_at = queue.serve()
     assert due_at == pytest.approx(queue.now + 0.25 - TURN_SECONDS)

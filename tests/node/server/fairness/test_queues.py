@@ -85,7 +85,7 @@ def test_a_client_earns_no_credit_while_it_is_idle() -> None:
     assert Counter(client for client, _ in serve(queue, 20))["busy"] in (9, 10)
 
 
-def test_a_client_owes_an_expensive_item_even_after_its_queue_was_empty() -> None:
+def test_a_client_stays_charged_for_an_expensive_request_after_its_queue_empties() -> None:
     queue = new_queue({})
     queue.push("lists", Waiting([50]))
     for _ in range(100):
@@ -97,7 +97,7 @@ def test_a_client_owes_an_expensive_item_even_after_its_queue_was_empty() -> Non
     assert ("lists", 50) in serve(queue, 2)
 
 
-def test_excluded_clients_keep_their_place() -> None:
+def test_a_client_skipped_by_the_scheduler_stays_in_the_queue() -> None:
     queue = new_queue({})
     queue.push("a", Waiting([1]))
     queue.push("b", Waiting([2]))
@@ -139,7 +139,7 @@ def test_each_call_leaves_the_queue_once_and_is_counted(clients: Clients, metric
     assert metrics.rejected_requests == {("", "memory"): counts[TOO_MANY_REQUESTS] + counts[TIMEOUT] + counts[STOPPED]}
 
 
-def test_a_tick_drops_cancelled_calls_before_it_forgets_the_oldest() -> None:
+def test_cancelled_calls_are_dequeued_before_the_cancellation_list_is_trimmed() -> None:
     queue = new_queue({})
     queue.push("a", Waiting([0]))
     for call_id in range(MAX_CANCELLED_CALLS + 1):

@@ -93,7 +93,7 @@ def test_a_full_read_queue_rejects_only_the_client_that_filled_it(
 
 
 @cached_or_not
-def test_a_range_above_the_allowance_is_sent_in_parts(server: Server) -> None:
+def test_a_range_above_its_memory_allowance_is_sent_in_chunks(server: Server) -> None:
     server.send(FLOOD, range_of())
     server.send(OTHER, range_of(limit=50, revision=900))
     server.finish()
@@ -102,7 +102,7 @@ def test_a_range_above_the_allowance_is_sent_in_parts(server: Server) -> None:
     assert set(server.engine.parts) == {FLOOD}
 
 
-def test_clients_take_turns_at_the_slots_for_responses_in_parts(server: Server) -> None:
+def test_clients_share_the_slots_for_chunked_responses_fairly(server: Server) -> None:
     server.engine.unread_by_connection = dict.fromkeys((1, 2), MEMORY.unread_response_bytes)
     server.send(FLOOD, GET_LARGE, calls=3 * MAX_CHUNKED_RESPONSES)
     server.send(OTHER, GET_LARGE)
@@ -124,7 +124,7 @@ def test_sorted_ranges_above_the_allowance_run_one_at_a_time_at_their_revision(s
 
 
 @cached_or_not
-def test_a_transaction_that_can_never_fit_is_refused(server: Server) -> None:
+def test_a_transaction_whose_response_exceeds_the_memory_limit_is_rejected(server: Server) -> None:
     server.send(FLOOD, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=range_of())] * 4))
     server.send(OTHER, rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=range_of())] * 2))
     server.finish()
@@ -238,7 +238,7 @@ def test_unread_responses_delay_only_the_transactions_of_their_client(server: Se
 
 
 @uncached
-def test_a_reload_fails_uncached_keys_and_responses_in_parts(server: Server) -> None:
+def test_a_replica_reload_fails_uncached_reads_and_chunked_responses(server: Server) -> None:
     server.send(FLOOD, GET)
     server.turn()
     server.chunked.add(OTHER, range_of())
@@ -274,7 +274,7 @@ def test_a_bug_on_a_worker_fails_the_unanswered_calls_of_its_job(
 
 
 @uncached
-def test_the_uncached_keys_of_a_turn_share_a_job_that_waits_for_no_range(server: Server) -> None:
+def test_uncached_key_reads_share_one_job_and_do_not_wait_for_ranges(server: Server) -> None:
     server.send(FLOOD, range_of(limit=1), calls=10)
     server.send(FLOOD + 10, GET, calls=100)
     server.send(OTHER, GET)
@@ -285,7 +285,7 @@ def test_the_uncached_keys_of_a_turn_share_a_job_that_waits_for_no_range(server:
 
 
 @uncached
-def test_an_uncached_key_overtakes_a_backlog_of_keys(server: Server) -> None:
+def test_an_uncached_key_read_overtakes_the_backlog_of_other_clients(server: Server) -> None:
     for number in range(2000):
         server.send(FLOOD + number + number % 2 * OTHER, GET)
     server.turn()

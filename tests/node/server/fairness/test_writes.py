@@ -97,7 +97,7 @@ def pipeline(clients: Clients) -> Pipeline:
     return Pipeline(clients)
 
 
-def test_an_unsaturated_member_holds_nothing_back(pipeline: Pipeline, metrics: Metrics) -> None:
+def test_an_unsaturated_member_delays_no_writes(pipeline: Pipeline, metrics: Metrics) -> None:
     for _ in range(10):
         sent = [call_id for connection in range(1, 11) for call_id in pipeline.send(connection, 3)]
         assert (pipeline.fair.queue.length, pipeline.fair.load.saturated) == (0, False)
@@ -219,7 +219,7 @@ def test_held_writes_are_cancelled_expired_and_abandoned(pipeline: Pipeline) -> 
     assert (pipeline.fair.queue.length, pipeline.turn()) == (0, [])
 
 
-def test_nothing_more_is_released_while_no_entry_can_be_proposed(pipeline: Pipeline) -> None:
+def test_writes_stay_in_the_fair_queue_while_no_entry_can_be_proposed(pipeline: Pipeline) -> None:
     pipeline.send(FLOOD, 5000)
     pipeline.send(OTHER, 5000)
     for _ in range(10):
@@ -236,7 +236,7 @@ def test_one_expensive_write_does_not_suspend_fair_sharing(pipeline: Pipeline) -
     assert applied[FLOOD] / applied[OTHER] == pytest.approx(1, rel=0.02)
 
 
-def test_a_light_client_stays_light_while_the_usage_is_not_settled(pipeline: Pipeline) -> None:
+def test_a_client_with_few_writes_stays_classified_as_light_between_ticks(pipeline: Pipeline) -> None:
     pipeline.send(FLOOD, 1000)
     assert all(pipeline.fair.load.record(OTHER, 1, pipeline.now + number / 100) for number in range(100))
 

@@ -63,7 +63,7 @@ def test_d31_matching_digests_or_a_removal_end_a_dispute_for_good() -> None:
     assert not dispute.is_open
 
 
-def test_d31_a_choice_holds_until_each_rejected_member_has_the_kept_data() -> None:
+def test_d31_a_resolution_applies_until_each_rejected_member_has_the_chosen_data() -> None:
     dispute = Dispute()
     compared(dispute, SAME, OTHER, OTHER)
     dispute.keep(1)
@@ -75,7 +75,7 @@ def test_d31_a_choice_holds_until_each_rejected_member_has_the_kept_data() -> No
     assert not dispute.is_open
 
 
-def test_d31_contradicting_choices_cancel_each_other() -> None:
+def test_d31_conflicting_dispute_resolutions_cancel_each_other() -> None:
     first, second = Dispute(), Dispute()
     compared(first, SAME, OTHER)
     second.merge(first.entries)

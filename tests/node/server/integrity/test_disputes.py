@@ -82,7 +82,7 @@ def test_d22_a_lagging_member_is_supplied_only_by_a_matching_member(running: Clu
     assert [has(member, b"bug") for member in running.members] == [True, False, False]
 
 
-def test_d31_a_choice_without_a_quorum_replaces_the_other_data(running: Cluster, tmp_path: Path, capsys) -> None:
+def test_d31_a_dispute_can_be_resolved_without_a_quorum(running: Cluster, tmp_path: Path, capsys) -> None:
     wrong, kept, other = running.members
     call(wrong, KVStub, "Put", rpc_pb2.PutRequest(key=b"late"))
     backup = tmp_path / "backup.db"

@@ -80,7 +80,7 @@ def ended_by(error: EtcdError) -> tuple[int, str]:
     return error.grpc_code, error.message
 
 
-def test_all_of_a_turn_go_to_the_leader_together_and_each_client_is_told_its_own(member: Follower) -> None:
+def test_keep_alives_are_batched_to_the_leader_and_each_client_gets_its_own_ttls(member: Follower) -> None:
     member.say(1, 7, -8)
     member.say(2, 7, 1 << 40)
     member.streams.advance(10.0)
@@ -94,7 +94,7 @@ def test_all_of_a_turn_go_to_the_leader_together_and_each_client_is_told_its_own
     assert len(member.asked) == 1
 
 
-def test_a_lease_may_be_asked_for_in_any_encoding(member: Follower) -> None:
+def test_any_valid_protobuf_encoding_of_the_lease_id_is_accepted(member: Follower) -> None:
     member.streams.receive(1, b"")
     member.streams.receive(1, b"\x08\x87\x00")  # 7, longer than it needs to be
     member.streams.receive(1, b"\x08\x05\x08\x07")  # the last one counts
@@ -104,7 +104,7 @@ def test_a_lease_may_be_asked_for_in_any_encoding(member: Follower) -> None:
     assert member.sent == {1: [(0, 0), (7, 60), (7, 60), (7, 60)]}
 
 
-def test_what_is_lost_or_comes_to_the_wrong_one_is_asked_again_and_the_first_answer_counts(member: Follower) -> None:
+def test_lost_or_misdirected_keep_alives_are_retried_and_the_first_response_wins(member: Follower) -> None:
     member.say(1, 7)
     member.streams.advance(10.0)
     member.streams.tick(10.1)
@@ -121,7 +121,7 @@ def test_what_is_lost_or_comes_to_the_wrong_one_is_asked_again_and_the_first_ans
     assert not member.closed
 
 
-def test_a_member_that_comes_to_lead_answers_itself(member: Follower) -> None:
+def test_a_member_that_becomes_leader_serves_its_pending_keep_alives(member: Follower) -> None:
     member.reachable = False
     member.say(1, 7)
     member.streams.advance(10.0)
@@ -133,7 +133,7 @@ def test_a_member_that_comes_to_lead_answers_itself(member: Follower) -> None:
 
 
 @pytest.mark.parametrize(("knows_leader", "error"), [(True, TIMEOUT), (False, NO_LEADER)])
-def test_a_stream_ends_when_nobody_answers_in_time(member: Follower, knows_leader: bool, error: EtcdError) -> None:
+def test_a_stream_fails_if_no_leader_responds_in_time(member: Follower, knows_leader: bool, error: EtcdError) -> None:
     member.lessor.knows_leader = knows_leader
     member.say(1, 7, 8)
     member.streams.advance(10.0)
@@ -146,7 +146,7 @@ def test_a_stream_ends_when_nobody_answers_in_time(member: Follower, knows_leade
     assert member.streams.count == 1
 
 
-def test_a_client_that_has_said_all_gets_its_answers_before_the_stream_ends(member: Follower) -> None:
+def test_a_half_closed_stream_gets_its_responses_before_it_closes(member: Follower) -> None:
     member.say(1, 7)
     member.streams.half_closed(1)
     member.streams.half_closed(2)
@@ -157,12 +157,12 @@ def test_a_client_that_has_said_all_gets_its_answers_before_the_stream_ends(memb
     assert member.closed == {1: (0, ""), 2: (0, "")}
 
 
-def test_who_asked_for_a_leader_is_told_when_there_is_none(member: Follower) -> None:
+def test_streams_that_require_a_leader_fail_without_one(member: Follower) -> None:
     member.streams.cancel_without_leader(NO_LEADER)
     assert member.closed == {2: ended_by(NO_LEADER)}
 
 
-def test_bad_input_and_clients_that_take_no_answers_end_their_own_stream_only(
+def test_malformed_requests_and_queue_overflows_close_only_their_own_stream(
     member: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member.streams.receive(1, b"\x08")
@@ -190,7 +190,7 @@ def test_a_stream_with_too_many_keep_alives_does_not_close_another(
     assert member.closed == {1: ended_by(TOO_MANY_REQUESTS)}
 
 
-def test_a_round_of_another_member_is_answered_in_its_order_or_refused(member: Follower) -> None:
+def test_a_forwarded_batch_is_answered_in_order_or_rejected(member: Follower) -> None:
     answers: list[Any] = []
     call: Any = SimpleNamespace(ok=answers.append, error=answers.append)
     member.streams.renew_forwarded(call, pack_numbers([8, 7]), 10.0)
@@ -203,7 +203,7 @@ def test_a_round_of_another_member_is_answered_in_its_order_or_refused(member: F
     assert answers == [pack_numbers([5, 0]), NOT_LEADER]
 
 
-def test_no_answer_differs_from_what_protobuf_makes(member: Follower) -> None:
+def test_responses_match_the_standard_protobuf_encoding(member: Follower) -> None:
     """They are put together by hand, with the client's own encoding of the lease."""
     seen: list[bytes] = []
 
@@ -221,7 +221,7 @@ def test_no_answer_differs_from_what_protobuf_makes(member: Follower) -> None:
         assert made.SerializeToString(deterministic=True) == seen[-1]
 
 
-def test_only_the_undecided_leases_of_a_round_are_sent_again(member: Follower) -> None:
+def test_only_the_unanswered_leases_of_a_batch_are_retried(member: Follower) -> None:
     member.say(1, 7, 8)
     member.say(2, 9)
     member.streams.half_closed(1)
@@ -236,7 +236,7 @@ def test_only_the_undecided_leases_of_a_round_are_sent_again(member: Follower) -
 
 
 @pytest.mark.parametrize(("level", "expected"), [(1, NOT_LEADER), (2, pack_numbers([module.UNDECIDED, 60]))])
-def test_a_forwarded_round_is_answered_in_part_only_if_every_member_understands_that(
+def test_a_partial_response_to_a_forwarded_batch_requires_feature_level_2(
     member: Follower, level: int, expected: Any
 ) -> None:
     responses: list[Any] = []

@@ -67,7 +67,7 @@ def client(three: Cluster, request: pytest.FixtureRequest) -> Iterator[Client]:
     made.channel.close()
 
 
-def test_a_lease_from_its_grant_to_its_end(client: Client) -> None:
+def test_a_lease_can_be_granted_inspected_renewed_and_revoked(client: Client) -> None:
     granted = client.grant(60)
     assert granted.TTL == 60 and granted.ID > 0 and not granted.error
     lease = granted.ID
@@ -88,7 +88,7 @@ def test_a_lease_from_its_grant_to_its_end(client: Client) -> None:
     assert [(one.ID, one.TTL) for one in client.keep_alive(lease)] == [(lease, 0)]
 
 
-def test_chosen_ids_least_time_and_errors_are_etcds(client: Client) -> None:
+def test_explicit_ids_ttl_limits_and_errors_match_etcd(client: Client) -> None:
     assert client.grant(1, lease=-77).TTL == 2
     assert refused(lambda: client.grant(60, lease=-77)) == (
         grpc.StatusCode.FAILED_PRECONDITION,
@@ -105,7 +105,7 @@ def test_chosen_ids_least_time_and_errors_are_etcds(client: Client) -> None:
     client.revoke(long.ID)
 
 
-def test_leases_are_listed_by_their_end(client: Client) -> None:
+def test_leases_are_listed_in_order_of_expiry(client: Client) -> None:
     leases = [client.grant(ttl).ID for ttl in (100, 40, 70)]
     listed = [one.ID for one in client.lease.LeaseLeases(rpc_pb2.LeaseLeasesRequest(), timeout=10).leases]
     assert [one for one in listed if one in leases] == [leases[1], leases[2], leases[0]]
@@ -113,7 +113,7 @@ def test_leases_are_listed_by_their_end(client: Client) -> None:
         client.revoke(lease)
 
 
-def test_a_lease_that_nobody_keeps_alive_ends(client: Client) -> None:
+def test_a_lease_expires_without_keep_alives(client: Client) -> None:
     kept, left = client.grant(2).ID, client.grant(2).ID
     client.put(b"kept/", kept)
     client.put(b"left/", left)
@@ -129,7 +129,7 @@ def test_a_lease_that_nobody_keeps_alive_ends(client: Client) -> None:
     client.revoke(kept)
 
 
-def test_a_stream_stays_open_and_tells_each_its_own(client: Client) -> None:
+def test_one_keep_alive_stream_returns_the_ttl_of_each_lease(client: Client) -> None:
     leases = [client.grant(60 + at).ID for at in range(50)]
     queue: list[Any] = []
     ready = threading.Event()
@@ -148,7 +148,7 @@ def test_a_stream_stays_open_and_tells_each_its_own(client: Client) -> None:
         client.revoke(lease)
 
 
-def test_e1_e4_no_lease_ends_early_when_leaders_die_pause_or_start_again(tmp_path: Path) -> None:
+def test_e1_e4_no_lease_expires_early_after_a_leader_crash_pause_or_restart(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr") as made:
         leader = made.leader()
         other = next(one for one in made.members if one is not leader)

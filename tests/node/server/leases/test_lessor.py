@@ -120,7 +120,7 @@ def leader(tmp_path: Path) -> Iterator[Leader]:
     made.store.close(commit=False)
 
 
-def test_a_lease_ends_when_its_time_is_over_and_its_keys_with_it(leader: Leader) -> None:
+def test_a_lease_expires_after_its_ttl_and_its_keys_are_deleted(leader: Leader) -> None:
     leader.grant(7, ttl=10)
     leader.grant(8, ttl=5)
     leader.apply((commands.PUT, rpc_pb2.PutRequest(key=b"k", value=b"v", lease=7)))
@@ -132,7 +132,7 @@ def test_a_lease_ends_when_its_time_is_over_and_its_keys_with_it(leader: Leader)
     assert leader.lessor.expired_total == 2
 
 
-def test_a_lease_that_is_kept_alive_lives_on(leader: Leader) -> None:
+def test_keep_alives_prevent_expiry(leader: Leader) -> None:
     leader.grant(7, ttl=3)
     for _ in range(10):
         leader.live(2)
@@ -159,7 +159,7 @@ def test_e5_a_keep_alive_is_answered_when_the_quorum_has_confirmed_the_leader(le
     assert leader.answered == {7: None}
 
 
-def test_e4_a_new_leader_gives_all_leases_their_time_and_an_election_timeout(leader: Leader) -> None:
+def test_e4_a_new_leader_gives_each_lease_its_ttl_plus_an_election_timeout(leader: Leader) -> None:
     leader.grant(*range(1, 2001), ttl=10)
     leader.live(9.5)
     leader.core.is_leader = False
@@ -173,7 +173,7 @@ def test_e4_a_new_leader_gives_all_leases_their_time_and_an_election_timeout(lea
     assert max(leader.ended.values()) - elected <= 10 + LATE + 2000 / EXPIRIES_PER_SECOND
 
 
-def test_e4_no_lease_ends_because_the_process_was_paused_or_had_no_quorum(leader: Leader) -> None:
+def test_e4_no_lease_expires_because_of_a_process_pause_or_lost_quorum(leader: Leader) -> None:
     leader.grant(7, ttl=10)
     leader.live(9)
     leader.pause(3600)
@@ -190,7 +190,7 @@ def test_e4_no_lease_ends_because_the_process_was_paused_or_had_no_quorum(leader
     assert 7 in leader.ended
 
 
-def test_e4_after_a_gap_a_lease_that_is_over_and_still_there_has_time_to_be_kept_alive(leader: Leader) -> None:
+def test_e4_an_overdue_lease_can_still_be_renewed_after_a_process_pause(leader: Leader) -> None:
     leader.grant(*range(1, 5001), ttl=5)
     while not leader.ended:
         leader.live(TICK)
@@ -205,7 +205,7 @@ def test_e4_after_a_gap_a_lease_that_is_over_and_still_there_has_time_to_be_kept
     assert 1 not in leader.ended
 
 
-def test_e4_a_lease_that_is_granted_after_long_silence_has_its_own_time(leader: Leader) -> None:
+def test_e4_a_lease_granted_after_a_process_pause_expires_on_time(leader: Leader) -> None:
     leader.live(5)
     leader.pause(100)
     leader.grant(7, ttl=3)
@@ -214,7 +214,7 @@ def test_e4_a_lease_that_is_granted_after_long_silence_has_its_own_time(leader: 
     assert 3 <= leader.ended[7] - granted <= 3 + 2 * LATE
 
 
-def test_e4_who_comes_after_a_pause_does_not_live_longer_for_it(leader: Leader) -> None:
+def test_e4_a_process_pause_does_not_extend_leases_granted_or_renewed_after_it(leader: Leader) -> None:
     leader.grant(7, ttl=5)
     leader.live(2)
     leader.pause(3600)
@@ -227,7 +227,9 @@ def test_e4_who_comes_after_a_pause_does_not_live_longer_for_it(leader: Leader) 
 
 
 @pytest.mark.parametrize("gap_seconds", [4, 60])
-def test_e4_a_lease_renewed_late_in_a_gap_is_not_extended_by_the_whole_gap(leader: Leader, gap_seconds: int) -> None:
+def test_e4_a_lease_renewed_late_in_an_outage_is_not_extended_by_the_whole_outage(
+    leader: Leader, gap_seconds: int
+) -> None:
     leader.grant(6, 7, ttl=5)
     leader.live(2)
     leader.has_quorum = False
@@ -241,7 +243,7 @@ def test_e4_a_lease_renewed_late_in_a_gap_is_not_extended_by_the_whole_gap(leade
         assert ELECTION <= leader.ended[lease] - gap_end - remaining_seconds <= LATE + lessor_module.SLOT_SECONDS
 
 
-def test_e2_a_lease_whose_end_is_proposed_is_answered_when_it_is_gone(leader: Leader) -> None:
+def test_e2_a_keep_alive_for_an_expiring_lease_waits_until_the_expiry_is_applied(leader: Leader) -> None:
     leader.grant(7, ttl=2)
     leader.has_log = False
     leader.live(5)
@@ -258,7 +260,7 @@ def test_e2_a_lease_whose_end_is_proposed_is_answered_when_it_is_gone(leader: Le
     assert leader.answered == {7: 0}
 
 
-def test_e7_leases_that_end_together_end_one_after_the_other_and_a_later_one_does_not_wait(leader: Leader) -> None:
+def test_e7_mass_expiry_is_rate_limited_and_does_not_delay_a_later_lease(leader: Leader) -> None:
     leader.grant(*range(1, 5001), ttl=5)
     leader.grant(10_000, ttl=7)
     granted = leader.now
@@ -274,7 +276,7 @@ def test_e7_leases_that_end_together_end_one_after_the_other_and_a_later_one_doe
     assert last - first >= 5000 / EXPIRIES_PER_SECOND - 1
 
 
-def test_e6_what_is_left_of_a_long_lease_is_known_to_the_next_leader(leader: Leader) -> None:
+def test_e6_the_remaining_ttl_of_a_long_lease_survives_a_leader_change(leader: Leader) -> None:
     leader.grant(7, 8, ttl=3600)
     leader.live(2000)
     assert leader.store.leases.remaining[7] <= 3600 - 2000 + max(CHECKPOINT_SECONDS, 3600 // 8) + 10
@@ -294,7 +296,7 @@ def test_e6_what_is_left_of_a_long_lease_is_known_to_the_next_leader(leader: Lea
     assert leader.ended[8] - elected <= 3600 + LATE
 
 
-def test_e6_a_new_leader_believes_what_the_log_says_last(leader: Leader) -> None:
+def test_e6_a_new_leader_uses_the_last_ttl_checkpoint_in_the_log(leader: Leader) -> None:
     """It leads before it has applied all that the one before has promised."""
     leader.grant(7, ttl=3600)
     leader.live(3000)
@@ -309,7 +311,7 @@ def test_e6_a_new_leader_believes_what_the_log_says_last(leader: Leader) -> None
     assert leader.ended[7] - elected >= 3600
 
 
-def test_leases_are_listed_by_their_end(leader: Leader) -> None:
+def test_leases_are_listed_in_order_of_expiry(leader: Leader) -> None:
     for lease, ttl in ((1, 30), (2, 10), (3, 20), (4, 20)):
         leader.grant(lease, ttl=ttl)
     assert leader.lessor.by_expiry(leader.now) == [2, 3, 4, 1]
@@ -321,7 +323,7 @@ def test_leases_are_listed_by_their_end(leader: Leader) -> None:
     assert leader.lessor.by_expiry(leader.now) == [2, 3, 1]
 
 
-def test_an_id_that_is_granted_again_has_the_new_time(leader: Leader) -> None:
+def test_a_reused_lease_id_expires_after_its_new_ttl(leader: Leader) -> None:
     for ttl in (3600, 3):
         grant = rpc_pb2.LeaseGrantRequest(ID=7, TTL=ttl)
         leader.apply((commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=7)), (commands.LEASE_GRANT_WITH_ID, grant))
@@ -332,7 +334,7 @@ def test_an_id_that_is_granted_again_has_the_new_time(leader: Leader) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_e1_no_lease_ends_before_its_time_since_it_was_last_kept_alive(tmp_path: Path, seed: int) -> None:
+def test_e1_no_lease_expires_early_under_random_faults(tmp_path: Path, seed: int) -> None:
     """Whatever happens: pauses, lost quorums, other leaders, logs that stand still."""
     leader, rng = Leader(tmp_path), random.Random(seed)
     ttls = {lease: rng.choice((2, 3, 5, 20)) for lease in range(1, 30)}
@@ -369,14 +371,14 @@ def test_e1_no_lease_ends_before_its_time_since_it_was_last_kept_alive(tmp_path:
     leader.store.close(commit=False)
 
 
-def test_without_leases_the_quorum_is_not_asked(leader: Leader) -> None:
+def test_no_read_index_is_requested_without_leases(leader: Leader) -> None:
     leader.has_quorum = False
     leader.live(5)
     assert not leader.reads.waiting
     assert TIMEOUT.grpc_code == 14
 
 
-def test_a_lease_that_was_just_granted_anew_has_its_new_time(leader: Leader) -> None:
+def test_a_reused_lease_id_reports_its_new_ttl_immediately(leader: Leader) -> None:
     leader.grant(1, ttl=50)
     leader.live(1)
     leader.apply((commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1)))
@@ -438,7 +440,7 @@ def unapplied_revocations(leader: Leader, *leases: int) -> list[tuple[Entry, flo
     ]
 
 
-def test_a_keep_alive_does_not_wait_for_other_leases_of_its_round(leader: Leader) -> None:
+def test_a_keep_alive_does_not_wait_for_other_leases_in_its_batch(leader: Leader) -> None:
     leader.grant(7, 8)
     leader.grant(9, ttl=10 * CHECKPOINT_SECONDS)
     leader.store.leases.remaining[9] = CHECKPOINT_SECONDS

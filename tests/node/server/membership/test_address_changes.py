@@ -43,7 +43,7 @@ def put(at: NodeProcess, value: bytes) -> None:
         rpc_pb2_grpc.KVStub(connection).Put(request, timeout=30, wait_for_ready=True)
 
 
-def test_all_members_can_move_one_after_the_other(three: Cluster) -> None:
+def test_all_members_can_change_their_peer_urls_one_at_a_time(three: Cluster) -> None:
     """The first is told of before it moves, the others afterwards; their --initial-cluster stays as it was."""
     listed = members(three.members[0])
     ports = free_ports(3)
@@ -75,7 +75,7 @@ def test_all_members_can_move_one_after_the_other(three: Cluster) -> None:
     assert not any(ELSEWHERE in one.log_text() for one in three.members)
 
 
-def test_an_update_is_refused_with_etcds_words_and_promotes_nobody(three: Cluster) -> None:
+def test_member_update_returns_etcd_errors_and_does_not_promote_a_learner(three: Cluster) -> None:
     at = three.members[0]
     listed = members(at)
     own, other = listed["n1"], listed["n2"]

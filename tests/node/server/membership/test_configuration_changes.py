@@ -39,11 +39,13 @@ def status(behind: int, ticks: int | None) -> MemberStatus:
         (None, False),
     ],
 )
-def test_m12_caught_up_is_few_entries_and_little_time_behind(state: MemberStatus | None, caught_up: bool) -> None:
+def test_m12_a_member_is_caught_up_only_within_the_entry_and_time_lag_limits(
+    state: MemberStatus | None, caught_up: bool
+) -> None:
     assert is_caught_up(state, ELECTION_TICKS) is caught_up
 
 
-def test_m8_no_change_before_an_entry_of_the_own_term_is_committed() -> None:
+def test_m8_a_change_is_rejected_until_the_leader_commits_an_entry_of_its_term() -> None:
     leader = Leader(frozenset({4}))
     leader.raft.campaign()
     for message in leader.raft.ready().messages:
@@ -57,7 +59,7 @@ def test_m8_no_change_before_an_entry_of_the_own_term_is_committed() -> None:
     assert leader.propose(ConfigurationChange(voters=frozenset({1, 2, 4})))
 
 
-def test_m8_one_change_is_in_flight_and_a_swap_is_one_joint_step() -> None:
+def test_m8_a_voter_replacement_is_one_joint_change_and_blocks_other_changes() -> None:
     leader = Leader(frozenset({4}))
     leader.lead()
     leader.tick()
@@ -72,7 +74,7 @@ def test_m8_one_change_is_in_flight_and_a_swap_is_one_joint_step() -> None:
     assert not leader.changes.changing
 
 
-def test_m9_the_leader_refuses_a_change_into_a_quorum_that_does_not_answer_also_its_own() -> None:
+def test_m9_a_change_that_would_leave_no_responsive_quorum_is_rejected() -> None:
     leader = Leader(frozenset({4, 5}))
     leader.lead()
     leader.tick(ELECTION_TICKS)
@@ -85,7 +87,7 @@ def test_m9_the_leader_refuses_a_change_into_a_quorum_that_does_not_answer_also_
     assert leader.raft.configuration.voters == VOTERS
 
 
-def test_m14_silence_costs_a_vote_after_promote_after_and_not_before() -> None:
+def test_m14_an_unresponsive_voter_is_replaced_only_after_the_promotion_delay() -> None:
     leader = Leader(frozenset({4, 5}))
     leader.lead()
     leader.tick(5)
@@ -101,7 +103,7 @@ def test_m14_silence_costs_a_vote_after_promote_after_and_not_before() -> None:
     assert leader.changes.promotions == {Cause.SILENCE: 1}
 
 
-def test_m14_a_leader_that_was_stopped_has_not_heard_silence() -> None:
+def test_m14_a_pause_of_the_leader_does_not_count_toward_the_promotion_delay() -> None:
     """It wakes up an hour later by the clock, having seen one tick."""
     leader = Leader(frozenset({4}))
     leader.lead()
@@ -111,7 +113,7 @@ def test_m14_a_leader_that_was_stopped_has_not_heard_silence() -> None:
     assert leader.raft.configuration.voters == VOTERS
 
 
-def test_m14_silence_counts_anew_for_another_leader() -> None:
+def test_m14_the_promotion_delay_restarts_in_a_new_term() -> None:
     leader = Leader(frozenset({4}))
     leader.lead()
     leader.tick(5)
@@ -125,7 +127,7 @@ def test_m14_silence_counts_anew_for_another_leader() -> None:
     assert leader.tick(10) == [Cause.SILENCE]
 
 
-def test_m7_m13_a_learner_without_a_vacancy_becomes_a_standby_once_the_members_rest() -> None:
+def test_m7_m13_a_caught_up_learner_becomes_a_standby_if_no_voter_is_needed() -> None:
     leader = Leader(frozenset({4, 5}))
     leader.lead()
     leader.silent = {5}
@@ -137,7 +139,7 @@ def test_m7_m13_a_learner_without_a_vacancy_becomes_a_standby_once_the_members_r
     assert leader.raft.committed_configuration[1].standbys == {4, 5}
 
 
-def test_m14_of_two_silent_voters_the_second_is_swapped_a_whole_promote_after_later() -> None:
+def test_m14_a_second_unresponsive_voter_is_replaced_one_promotion_delay_later() -> None:
     """What silenced both may be on this side: the leader gives the second as long again to be heard of."""
     leader = Leader(learners=frozenset({6, 7}), voters=frozenset({1, 2, 3, 4, 5}))
     leader.lead()

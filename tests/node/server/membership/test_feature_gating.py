@@ -19,13 +19,13 @@ REFUSAL = EtcdError(FAILED_PRECONDITION, "member 2 runs release 0.1.0")
 GATED_ADMIN_METHODS = (Method.FOLLOW, Method.READ_LOG, Method.SET_QUOTA, Method.DELETE_QUOTA)
 
 
-def test_l5_this_release_can_do_all_that_it_has() -> None:
+def test_l5_no_rpc_or_command_requires_a_level_above_that_of_this_release() -> None:
     assert methods.HIGHEST_LEVEL <= FEATURE_LEVEL and commands.HIGHEST_LEVEL <= FEATURE_LEVEL
     gated = {BY_NUMBER[number] for number in ALWAYS_SERVED if BY_NUMBER[number].level}
     assert gated == set(GATED_ADMIN_METHODS), "the others are answered without a cluster"
 
 
-def test_l5_what_0_1_0_knows_needs_nothing() -> None:
+def test_l5_commands_of_release_0_1_0_require_level_0() -> None:
     """Its members stop at any other kind."""
     assert [kind for kind, level in commands.LEVELS.items() if level == 0] == [1, 2, 3, 4, 5]
     assert commands.level_of(bytes((commands.PUT, commands.TXN, commands.PUT))) == 0
@@ -33,7 +33,7 @@ def test_l5_what_0_1_0_knows_needs_nothing() -> None:
     assert commands.level_of(b"") == 0
 
 
-def test_l5_a_member_that_would_propose_too_early_ends() -> None:
+def test_l5_proposing_a_command_above_the_cluster_level_is_a_fatal_error() -> None:
     check_level(bytes((commands.PUT,)), 0)
     with pytest.raises(Failure, match="L5_NOTHING_EARLY: a command requires feature level 1, but the cluster is at 0"):
         check_level(bytes((commands.PUT, commands.LEASE_GRANT)), 0)
@@ -49,7 +49,7 @@ def early(stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch) -> SteppedNode:
 
 
 @pytest.mark.interpreted("a fake engine")
-def test_l5_a_call_of_a_later_level_waits_only_where_the_level_may_rise_at_any_moment(early: SteppedNode) -> None:
+def test_l5_a_gated_call_waits_only_while_a_level_increase_is_imminent(early: SteppedNode) -> None:
     early.call(Method.LOCK, 1)
     early.tick(1.0)
     assert (early.errors, early.served) == ({}, [])

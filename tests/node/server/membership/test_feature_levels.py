@@ -45,19 +45,19 @@ def configuration(voters: int = 3, level: int = 0, standbys: tuple[int, ...] = (
 SCENE = ObservedState(configuration(), 1, dict.fromkeys((1, 2, 3, 9), PRESENT), {1, 2, 3, 9}, DAY)
 
 
-def test_l2_the_level_rises_when_every_member_could_do_more_for_the_time_that_is_set() -> None:
+def test_l2_the_level_rises_once_all_members_support_it_for_the_rollback_period() -> None:
     assert level_status(SCENE, DAY) == LevelStatus(1)
     assert level_status(SCENE, DAY - 1.5) == LevelStatus(1, ROLLBACK_PERIOD, 2)
     assert level_status(replace(SCENE, configuration=configuration(level=1)), DAY) == LevelStatus()
 
 
 @pytest.mark.parametrize("member", [2, 9])
-def test_l2_an_older_release_keeps_it_down_also_as_a_standby(member: int) -> None:
+def test_l2_a_voter_or_standby_on_an_older_release_blocks_finalization(member: int) -> None:
     old = replace(SCENE, runs={**SCENE.runs, member: OLD})
     assert level_status(old, DAY) == LevelStatus(1, f"member {member:x} runs release 0.1.0")
 
 
-def test_l2_silence_keeps_it_down() -> None:
+def test_l2_an_unresponsive_member_blocks_finalization() -> None:
     gone = replace(SCENE, runs=dict.fromkeys((1, 2, 9), PRESENT))
     assert level_status(gone, DAY) == LevelStatus(1, "member 3 does not respond")
     assert level_status(replace(SCENE, answering={1, 9}), DAY) == LevelStatus(
@@ -65,16 +65,16 @@ def test_l2_silence_keeps_it_down() -> None:
     )
 
 
-def test_l2_a_change_or_a_restart_that_is_under_way_goes_first() -> None:
+def test_l2_a_membership_change_or_restart_delays_finalization() -> None:
     assert level_status(replace(SCENE, changing=True), DAY) == LevelStatus(1, CHANGING)
     assert level_status(replace(SCENE, restarting=True), DAY) == LevelStatus(1, RESTARTING)
 
 
-def test_l2_it_can_be_held_for_ever() -> None:
+def test_l2_finalization_can_be_postponed_indefinitely() -> None:
     assert level_status(replace(SCENE, finalize_after_seconds=None), 1000 * DAY) == LevelStatus(1, HELD)
 
 
-def test_l2_it_goes_to_the_highest_that_all_can_do_in_one_step() -> None:
+def test_l2_the_level_rises_directly_to_the_highest_that_all_members_support() -> None:
     assert level_status(replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == LevelStatus(2)
     mixed = replace(SCENE, runs={1: LATER, 2: PRESENT, 3: LATER, 9: LATER})
     assert level_status(mixed, DAY) == LevelStatus(1)
@@ -83,12 +83,12 @@ def test_l2_it_goes_to_the_highest_that_all_can_do_in_one_step() -> None:
     assert level_status(replace(there, leader_id=2), DAY) == LevelStatus(), "a leader knows no more than it can do"
 
 
-def test_l2_who_is_no_member_counts_for_nothing() -> None:
+def test_l2_the_releases_of_non_members_are_ignored() -> None:
     assert level_status(replace(SCENE, runs={**SCENE.runs, 77: OLD}), DAY) == LevelStatus(1)
     assert level_status(replace(SCENE, runs={**dict.fromkeys(SCENE.runs, LATER), 77: PRESENT}), DAY) == LevelStatus(2)
 
 
-def test_l3_a_new_cluster_waits_for_nothing() -> None:
+def test_l3_a_new_cluster_skips_the_rollback_period() -> None:
     new = replace(
         SCENE, runs=dict.fromkeys((1, 2, 3, 9), ReleaseInfo("0.2.0", 1, new=True)), finalize_after_seconds=None
     )
@@ -120,7 +120,7 @@ SCENES = st.builds(
 
 
 @given(SCENES, st.floats(0, 100))
-def test_l2_l3_whenever_it_rises_all_that_the_rules_ask_for_is_so(scene: ObservedState, ready_seconds: float) -> None:
+def test_l2_l3_the_level_rises_only_if_all_preconditions_hold(scene: ObservedState, ready_seconds: float) -> None:
     found = level_status(scene, ready_seconds)
     present = settings(scene.configuration.settings).feature_level
     if not found.level:
@@ -173,7 +173,7 @@ class Upgraded(Leader):
         return settings(self.raft.committed_configuration[1].settings).feature_level
 
 
-def test_l2_the_leader_raises_it_after_the_time_by_its_ticks() -> None:
+def test_l2_the_leader_measures_the_rollback_period_in_ticks() -> None:
     leader = Upgraded()
     assert not leader.rises(20)
     assert leader.levels.level_status(leader.now) == LevelStatus(FEATURE_LEVEL, ROLLBACK_PERIOD, 1)
@@ -182,7 +182,7 @@ def test_l2_the_leader_raises_it_after_the_time_by_its_ticks() -> None:
     assert leader.levels.level_status(leader.now) == LevelStatus()
 
 
-def test_l2_silence_and_an_older_release_begin_the_time_anew() -> None:
+def test_l2_an_unresponsive_or_rolled_back_member_restarts_the_rollback_period() -> None:
     leader = Upgraded()
     assert not leader.rises(5)
     leader.silent = {3}
@@ -196,7 +196,7 @@ def test_l2_silence_and_an_older_release_begin_the_time_anew() -> None:
     assert leader.rises(1)
 
 
-def test_l2_another_leader_counts_anew() -> None:
+def test_l2_the_rollback_period_restarts_in_a_new_term() -> None:
     leader = Upgraded()
     assert not leader.rises(15)
     leader.raft.step(Message(MessageType.APPEND_RESPONSE, 2, 1, leader.raft.term + 1, index=0))
@@ -206,7 +206,7 @@ def test_l2_another_leader_counts_anew() -> None:
     assert leader.rises(1)
 
 
-def test_l2_a_restart_ticket_goes_first_and_does_not_begin_the_time_anew() -> None:
+def test_l2_a_restart_ticket_delays_finalization_but_keeps_the_elapsed_period() -> None:
     leader = Upgraded()
     assert not leader.rises(15)
     leader.tickets.grant(2, leader.raft.configuration_index, leader.now, leader.done)
@@ -228,7 +228,7 @@ def test_l4_settings_never_change_the_level() -> None:
     assert desired_settings(admin_pb2.Settings(feature_level=7), b"").feature_level == 0
 
 
-def test_l5_a_call_that_comes_too_early_is_told_who_runs_what() -> None:
+def test_l5_the_error_of_a_gated_call_names_the_outdated_member_and_its_release() -> None:
     runs = {1: LATER, 2: PRESENT, 3: LATER, 9: LATER}
     error = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), runs)
     assert error.message == (

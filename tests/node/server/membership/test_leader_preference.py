@@ -45,7 +45,7 @@ Windows = list[Mapping[str, int]]
 
 
 @given(preferences, candidates, windows)
-def test_only_a_steady_leader_moves_and_only_to_a_steady_voter_of_a_zone_that_is_no_worse(
+def test_leadership_moves_only_between_stable_voters_and_never_to_a_worse_zone(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows
 ) -> None:
     move = desired_leader(preference, those, LEADER, recent, SETTLE)
@@ -66,7 +66,7 @@ def test_only_a_steady_leader_moves_and_only_to_a_steady_voter_of_a_zone_that_is
 
 
 @given(preferences, candidates, windows)
-def test_a_move_is_not_followed_by_another(
+def test_a_leadership_transfer_does_not_trigger_another(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows
 ) -> None:
     """By the same writes and the same members the new leader stays, also once it has led for long."""
@@ -88,12 +88,12 @@ def test_the_order_of_the_members_does_not_matter(
 
 
 @given(candidates, windows)
-def test_without_a_preference_nothing_moves(those: list[LeaderCandidate], recent: Windows) -> None:
+def test_leadership_is_not_transferred_without_a_preference(those: list[LeaderCandidate], recent: Windows) -> None:
     assert desired_leader(LeaderPreference(), those, LEADER, recent, SETTLE) is None
 
 
 @given(windows)
-def test_a_side_is_followed_only_if_it_sends_clearly_most_all_the_time(recent: Windows) -> None:
+def test_the_leader_follows_writers_only_to_a_consistently_dominant_zone(recent: Windows) -> None:
     side = dominant_side(recent)
     if side is not None:
         assert len(recent) == WINDOWS
@@ -102,7 +102,7 @@ def test_a_side_is_followed_only_if_it_sends_clearly_most_all_the_time(recent: W
             assert window[side] >= MIN_SHARE * sum(window.values())
 
 
-def test_the_best_zone_that_has_a_steady_voter_is_taken() -> None:
+def test_the_most_preferred_zone_with_a_stable_voter_is_chosen() -> None:
     those = [
         LeaderCandidate(1, 1, "c", 99.0),
         LeaderCandidate(2, 2, "a", 3.0),
@@ -115,7 +115,7 @@ def test_the_best_zone_that_has_a_steady_voter_is_taken() -> None:
     assert desired_leader(wish, those, 1, [], SETTLE) == (2, TransferCause.ZONE)
 
 
-def test_writers_decide_between_equally_good_zones() -> None:
+def test_write_traffic_breaks_ties_between_equally_preferred_zones() -> None:
     those = [LeaderCandidate(1, 1, "c", 99.0), LeaderCandidate(2, 2, "a", 99.0), LeaderCandidate(3, 3, "b", 99.0)]
     from_b: Windows = [{"b": 90, "c": 30}] * WINDOWS
     assert desired_leader(LeaderPreference.parse([WRITERS]), those, 1, from_b, SETTLE) == (3, TransferCause.WRITERS)
@@ -137,12 +137,12 @@ def test_writers_decide_between_equally_good_zones() -> None:
         ([f"z{one}" for one in range(17)], "at most 16"),
     ],
 )
-def test_a_list_that_makes_no_sense_is_refused_with_what_to_change(words: list[str], text: str) -> None:
+def test_an_invalid_preference_list_is_rejected_with_the_reason(words: list[str], text: str) -> None:
     with pytest.raises(ValueError, match=text):
         LeaderPreference.parse(words)
 
 
-def test_writes_are_counted_by_side_over_windows() -> None:
+def test_writes_are_counted_per_zone_and_time_window() -> None:
     origins = Origins()
     for window in range(5):
         origins.add(1, 10 * window)
@@ -155,7 +155,7 @@ def test_writes_are_counted_by_side_over_windows() -> None:
     assert counted == [{"a": 25, "member 3": 1}, {"a": 35, "member 3": 1}, {"a": 45, "member 3": 1}]
 
 
-def test_steadiness_begins_anew_with_a_break_and_with_a_term() -> None:
+def test_the_caught_up_time_resets_after_a_lag_or_a_term_change() -> None:
     steadiness = CaughtUpTracker()
     for _ in range(5):
         steadiness.tick(3, {1, 2})

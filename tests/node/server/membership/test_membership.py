@@ -29,7 +29,7 @@ def status(node: NodeProcess) -> rpc_pb2.StatusResponse:
         return stub.Status(rpc_pb2.StatusRequest(), timeout=20, wait_for_ready=True)
 
 
-def test_m4_a_removed_member_that_never_heard_of_it_is_refused_and_disrupts_nobody(tmp_path: Path) -> None:
+def test_m4_a_member_removed_while_down_is_rejected_and_causes_no_election(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "disk", DISK) as under_test:
         leader = under_test.leader()
         away = next(one for one in under_test.members if one is not leader)
@@ -54,7 +54,7 @@ def test_m4_a_removed_member_that_never_heard_of_it_is_refused_and_disrupts_nobo
         assert away.get("/health")[0] != 200
 
 
-def test_m4_a_removed_member_serves_nobody_any_more(tmp_path: Path) -> None:
+def test_m4_a_removed_member_cancels_its_watches_and_exits(tmp_path: Path) -> None:
     """The entry that removes a member does not reach it: it learns of it by their refusals. Before it did, its
     watchers waited for ever for what nobody would tell it, and serializable reads were answered. Then it ends: clients
     send writes to every address where somebody listens, and do not repeat what was refused."""
@@ -96,7 +96,7 @@ def test_m4_a_removed_member_serves_nobody_any_more(tmp_path: Path) -> None:
         assert get(leader, b"k") == b"2"
 
 
-def test_m5_m15_a_copy_from_the_middle_of_an_opening_is_found_out(tmp_path: Path) -> None:
+def test_m5_m15_a_stale_copy_of_a_data_directory_taken_while_running_is_detected(tmp_path: Path) -> None:
     """Disk mode: the copy's next generation is as good as any, but it lacks what the member has acknowledged."""
     with cluster(tmp_path, 3, "disk", DISK) as under_test:
         leader = under_test.leader()
@@ -114,7 +114,7 @@ def test_m5_m15_a_copy_from_the_middle_of_an_opening_is_found_out(tmp_path: Path
         put(leader, b"k", b"and on")
 
 
-def test_m5_a_restarted_member_waits_for_a_dead_one_only_as_long_as_it_was_told(tmp_path: Path) -> None:
+def test_m5_a_restarted_member_waits_for_a_dead_voter_only_until_the_timeout(tmp_path: Path) -> None:
     """Three members, one dead for good: another one restarts, and the cluster serves again."""
     with cluster(tmp_path, 3, "disk", (*DISK, "--newest-disk-patience", "2s")) as under_test:
         put(under_test.members[0], b"k", b"1")
@@ -129,7 +129,7 @@ def test_m5_a_restarted_member_waits_for_a_dead_one_only_as_long_as_it_was_told(
         assert "timed out waiting for unreachable voters" in restarted.log_text()
 
 
-def test_m5_without_patience_a_restarted_member_waits_for_a_quorum_of_the_others(tmp_path: Path) -> None:
+def test_m5_without_a_timeout_a_restarted_member_waits_for_a_quorum_of_peers(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "disk", (*DISK, "--newest-disk-patience", "0s")) as under_test:
         put(under_test.members[0], b"k", b"1")
         dead, restarted, other = under_test.members

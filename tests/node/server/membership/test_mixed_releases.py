@@ -122,7 +122,7 @@ def test_l1_l2_l4_the_level_rises_after_the_last_upgrade_and_keeps_the_old_relea
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-def test_l3_a_new_cluster_is_at_the_highest_level_at_once(tmp_path: Path, restarted: bool) -> None:
+def test_l3_a_new_cluster_starts_at_the_highest_feature_level(tmp_path: Path, restarted: bool) -> None:
     """Also where a founder was started, and again, before the others were there."""
     made = Cluster(tmp_path, 3, None, ("--finalize-upgrade-after", "never"))
     try:
@@ -137,7 +137,7 @@ def test_l3_a_new_cluster_is_at_the_highest_level_at_once(tmp_path: Path, restar
         made.kill_all()
 
 
-def test_l3_a_founder_that_restarts_before_the_level_has_risen_costs_no_day(tmp_path: Path) -> None:
+def test_l3_a_restart_during_bootstrap_does_not_start_a_rollback_period(tmp_path: Path) -> None:
     """Its log is not empty any more, but no older release has ever written to it."""
     made = Cluster(tmp_path, 3, None, ("--finalize-upgrade-after", "never"))
     made.members = [Member(one.name, one.folder, one.client_port, one.peer_port, one.arguments) for one in made.members]

@@ -44,21 +44,21 @@ def wish(one: RoleSettings, candidates: list[Candidate], leader: int = 1) -> set
     return None if change is None else set(change.voters)
 
 
-def test_m7_from_one_to_three_is_one_step_once_both_have_caught_up() -> None:
+def test_m7_one_voter_grows_to_three_in_one_step_once_both_learners_catch_up() -> None:
     assert wish(settings(3), members([1], ready=[2], late=[3])) is None
     assert wish(settings(3), members([1], ready=[2, 3])) == {1, 2, 3}
 
 
-def test_m7_from_three_to_five_is_one_step() -> None:
+def test_m7_three_voters_grow_to_five_in_one_step() -> None:
     assert wish(settings(5), members([1, 2, 3], ready=[4], late=[5])) is None
     assert wish(settings(5), members([1, 2, 3], ready=[4, 5])) == {1, 2, 3, 4, 5}
 
 
-def test_m7_from_five_to_three_the_leaving_lose_their_vote_together() -> None:
+def test_m7_five_voters_shrink_to_three_in_one_step() -> None:
     assert wish(settings(3, leaving=[2, 5]), members([1, 2, 3, 4, 5])) == {1, 3, 4}
 
 
-def test_m7_from_three_to_one() -> None:
+def test_m7_three_voters_shrink_to_one_in_one_step() -> None:
     assert wish(settings(1, leaving=[2, 3]), members([1, 2, 3])) == {1}
     assert wish(settings(1, leaving=[1, 2]), members([1, 2, 3])) == {3}
 
@@ -72,24 +72,24 @@ def test_m7_max_voters_bounds_the_voters() -> None:
     assert wish(settings(7, max_voters=3), members([1, 2, 3, 4, 5], ready=[6, 7])) == {1, 2, 3}
 
 
-def test_m7_a_leaving_voter_keeps_its_vote_until_somebody_can_take_it() -> None:
+def test_m7_a_leaving_voter_keeps_its_vote_until_a_replacement_has_caught_up() -> None:
     assert wish(settings(3, leaving=[3]), members([1, 2, 3], late=[4])) is None
     assert wish(settings(3, leaving=[3]), members([1, 2, 3], ready=[4])) == {1, 2, 4}
 
 
-def test_the_leader_and_those_heard_of_stay_when_places_get_fewer() -> None:
+def test_a_scale_down_keeps_the_leader_and_responsive_members_as_voters() -> None:
     assert wish(settings(3), members([1, 2, 3, 4, 5], silent=[2]), leader=5) == {5, 1, 3}
 
 
-def test_m7_roles_by_hand_are_left_alone() -> None:
+def test_m7_manually_managed_roles_are_not_changed() -> None:
     assert wish(settings(0), members([1], ready=[2, 3])) is None
 
 
-def test_m14_a_live_voter_is_never_swapped() -> None:
+def test_m14_a_responsive_voter_is_not_replaced() -> None:
     assert wish(settings(3, after=30), members([1, 2, 3], ready=[4])) is None
 
 
-def test_m14_a_silent_voter_is_swapped_for_a_standby_one_at_a_time() -> None:
+def test_m14_unresponsive_voters_are_replaced_by_standbys_one_at_a_time() -> None:
     candidates = members([1, 2, 3], ready=[4, 5], silent=[2, 3])
     assert wish(settings(3, after=30), candidates) == {1, 2, 4}
     assert desired_voters(settings(3, after=30), candidates, 1, 29.0) is None
@@ -97,18 +97,18 @@ def test_m14_a_silent_voter_is_swapped_for_a_standby_one_at_a_time() -> None:
     assert wish(settings(3, after=30), members([1, 2, 3], late=[4], silent=[2])) is None
 
 
-def test_m7_who_is_leaving_does_not_count_for_the_number_of_voters() -> None:
+def test_m7_leaving_members_do_not_count_toward_the_desired_number_of_voters() -> None:
     assert desired_voter_count(settings(5), range(1, 6)) == 5
     assert desired_voter_count(settings(5, leaving=[4, 5]), range(1, 6)) == 3
 
 
-def test_m14_the_leader_is_never_swapped_for_silence() -> None:
+def test_m14_the_leader_is_never_replaced_as_unresponsive() -> None:
     candidates = members([1, 2, 3], ready=[4])
     candidates[0] = replace(candidates[0], silent_seconds=60.0)
     assert wish(settings(3, after=30), candidates) is None
 
 
-def test_m14_a_silent_voter_that_leaves_is_not_the_one_that_may_be_swapped() -> None:
+def test_m14_a_leaving_voter_and_an_unresponsive_voter_are_replaced_together() -> None:
     """Its place is free anyway: the swap is for the other one."""
     candidates = members([1, 2, 3], ready=[4, 5], silent=[2, 3])
     candidates[1] = replace(candidates[1], silent_seconds=100.0)
@@ -116,7 +116,7 @@ def test_m14_a_silent_voter_that_leaves_is_not_the_one_that_may_be_swapped() -> 
 
 
 @pytest.mark.parametrize("longest", [2, 3])
-def test_m14_of_silent_voters_the_one_that_was_silent_for_longest_is_swapped(longest: int) -> None:
+def test_m14_the_voter_that_is_unresponsive_for_longest_is_replaced_first(longest: int) -> None:
     candidates = [
         replace(one, silent_seconds=90.0) if one.member_id == longest else one
         for one in members([1, 2, 3], ready=[4], silent=[2, 3])
@@ -124,14 +124,14 @@ def test_m14_of_silent_voters_the_one_that_was_silent_for_longest_is_swapped(lon
     assert wish(settings(3, after=30), candidates) == {1, 2, 3, 4} - {longest}
 
 
-def test_a_vacancy_goes_to_the_most_caught_up() -> None:
+def test_the_member_with_the_least_lag_is_promoted() -> None:
     candidates = members([1, 2], ready=[3, 4, 5])
     behind = {3: 10, 4: 0, 5: 7}
     candidates = [replace(one, entries_behind=behind.get(one.member_id, 0)) for one in candidates]
     assert wish(settings(3), candidates) == {1, 2, 4}
 
 
-def test_the_cause_of_a_change_is_named() -> None:
+def test_a_role_change_reports_its_cause() -> None:
     def cause(one: RoleSettings, candidates: list[Candidate]) -> Cause | None:
         change = desired_voters(one, candidates, 1, LONG_AGO)
         return None if change is None else change.cause
@@ -163,29 +163,29 @@ def spread(candidates: list[Candidate], leader: int = 1, since: float = 300.0, c
     return None if change is None else set(change.voters)
 
 
-def test_m14_a_vote_moves_for_the_spread_after_the_calm_and_after_the_last_swap() -> None:
+def test_m14_voters_are_rebalanced_across_zones_only_after_a_stable_period() -> None:
     candidates = placed({1: "a", 2: "a", 3: "b"}, {4: "c"})
     assert spread(candidates) == {1, 3, 4}
     assert spread(candidates, since=299.0) is None
     assert spread(candidates, calm=299.0) is None
 
 
-def test_the_leaders_own_vote_is_not_moved_for_the_spread() -> None:
+def test_zone_rebalancing_does_not_demote_the_leader() -> None:
     candidates = placed({1: "a", 2: "a", 3: "b"}, {4: "c"})
     assert spread(candidates, leader=2) == {2, 3, 4}
 
 
-def test_no_vote_moves_where_any_zone_may_be_lost() -> None:
+def test_voters_are_not_rebalanced_if_the_quorum_survives_any_zone_loss() -> None:
     five = {1: "a", 2: "a", 3: "b", 4: "b", 5: "c"}
     assert spread(placed(five, {6: "d"})) is None
     assert spread(placed(five | {4: "a"}, {6: "d"})) == {1, 2, 3, 5, 6}
 
 
-def test_a_vote_moves_to_the_emptiest_zone_and_there_to_the_most_caught_up() -> None:
+def test_rebalancing_promotes_the_least_lagging_member_of_the_emptiest_zone() -> None:
     candidates = placed({1: "a", 2: "a", 3: "a", 4: "b", 5: "a"}, {6: "b", 7: "c", 8: "c"})
     candidates = [replace(one, entries_behind=9 if one.member_id == 7 else 1) for one in candidates]
     assert spread(candidates) == {1, 2, 3, 4, 8}
 
 
-def test_largest_odd() -> None:
+def test_largest_odd_rounds_down_to_an_odd_number() -> None:
     assert [largest_odd(number) for number in range(7)] == [0, 1, 1, 3, 3, 5, 5]

@@ -70,7 +70,7 @@ def applied(candidates: list[Candidate], change: RoleChange) -> list[Candidate]:
 
 
 @given(wishes(), pictures(), st.sampled_from([0.0, AFTER, LONG_AGO]), st.sampled_from([0.0, LONG_AGO]))
-def test_m7_m8_what_is_wished_is_odd_within_the_bounds_and_of_members_that_are_fit(
+def test_m7_m8_the_voter_count_is_odd_and_bounded_and_new_voters_are_caught_up(
     wanted: RoleSettings, candidates: list[Candidate], since: float, calm: float
 ) -> None:
     change = desired_voters(wanted, candidates, LEADER, since, calm)
@@ -85,7 +85,9 @@ def test_m7_m8_what_is_wished_is_odd_within_the_bounds_and_of_members_that_are_f
 
 
 @given(wishes(), pictures(), st.sampled_from([0.0, LONG_AGO]))
-def test_m9_a_dead_quorum_is_never_wished(wanted: RoleSettings, candidates: list[Candidate], calm: float) -> None:
+def test_m9_the_desired_voters_always_have_a_responsive_quorum(
+    wanted: RoleSettings, candidates: list[Candidate], calm: float
+) -> None:
     change = desired_voters(wanted, candidates, LEADER, LONG_AGO, calm)
     if change is not None:
         live = [one for one in candidates if one.member_id in change.voters and one.active]
@@ -93,7 +95,7 @@ def test_m9_a_dead_quorum_is_never_wished(wanted: RoleSettings, candidates: list
 
 
 @given(wishes(), pictures(), st.sampled_from([0.0, LONG_AGO]))
-def test_m14_one_step_is_enough_and_nothing_flaps(
+def test_m14_roles_converge_in_one_step_without_flapping(
     wanted: RoleSettings, candidates: list[Candidate], calm: float
 ) -> None:
     change = desired_voters(wanted, candidates, LEADER, LONG_AGO, calm)
@@ -114,7 +116,9 @@ def test_m14_a_live_voter_keeps_its_vote_while_it_is_needed(wanted: RoleSettings
 
 
 @given(wishes(), pictures(), st.floats(0, AFTER - 0.001))
-def test_m14_one_swap_per_promote_after(wanted: RoleSettings, candidates: list[Candidate], since: float) -> None:
+def test_m14_at_most_one_voter_is_replaced_per_promotion_delay(
+    wanted: RoleSettings, candidates: list[Candidate], since: float
+) -> None:
     change = desired_voters(wanted, candidates, LEADER, since, LONG_AGO)
     if change is None or change.cause is Cause.SURPLUS:
         return
@@ -122,7 +126,7 @@ def test_m14_one_swap_per_promote_after(wanted: RoleSettings, candidates: list[C
 
 
 @given(wishes(), pictures(), st.randoms(use_true_random=False))
-def test_the_order_of_what_is_known_does_not_matter(
+def test_the_order_of_the_members_does_not_affect_the_desired_voters(
     wanted: RoleSettings, candidates: list[Candidate], order: random.Random
 ) -> None:
     shuffled = list(candidates)
@@ -151,7 +155,7 @@ def test_votes_are_spread_over_the_zones_as_evenly_as_the_members_allow(
 
 
 @given(pictures(zones=3), st.sampled_from([3, 5, 7, 9]))
-def test_m14_votes_move_for_the_spread_only_in_calm_and_only_to_an_end(candidates: list[Candidate], most: int) -> None:
+def test_m14_zone_rebalancing_requires_a_stable_period_and_terminates(candidates: list[Candidate], most: int) -> None:
     """However often: each move leaves a less full zone, and they end where the loss of a zone is survived, or where no
     move would help."""
     wanted = RoleSettings(len(candidates), most, AFTER, frozenset())
@@ -200,7 +204,7 @@ def test_m7_m13_learners_become_standbys_only_where_there_is_no_vacancy(
         assert not surplus_learners(wanted, after)
 
 
-def test_the_example_of_the_documentation() -> None:
+def test_the_documented_zone_outage_moves_and_restores_voters_as_described() -> None:
     """15 members in 3 zones, five votes: 2/2/1; a lost zone's two votes move one by one, and one comes back in calm."""
     zone = {one: "abc"[(one - 1) % 3] for one in range(1, 16)}
     wanted = RoleSettings(15, 5, AFTER, frozenset())

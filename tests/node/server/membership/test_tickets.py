@@ -38,11 +38,11 @@ def with_states(**states: MemberStatus) -> ObservedState:
     return replace(SCENE, states={**SCENE.states, **{int(name[1:]): state for name, state in states.items()}})
 
 
-def test_m11_a_follower_is_restarted_while_all_others_are_there() -> None:
+def test_m11_a_follower_may_restart_while_all_other_voters_are_healthy() -> None:
     assert denial(SCENE, SECOND) is None
 
 
-def test_m11_the_leader_hands_over_first() -> None:
+def test_m11_the_leader_is_denied_a_restart_ticket() -> None:
     assert "is the leader" in str(denial(SCENE, LEADER))
 
 
@@ -53,13 +53,13 @@ def test_m11_no_restart_while_a_voter_is_missing(state: MemberStatus) -> None:
     assert denial(scene, THIRD) is None, "the missing one itself may be restarted: that takes nothing away"
 
 
-def test_m11_a_quorum_of_live_voters_remains() -> None:
+def test_m11_a_restart_that_would_lose_the_quorum_is_denied() -> None:
     """Two voters: without one of them there is no quorum."""
     two = replace(SCENE, configuration=configuration(2))
     assert "no quorum" in str(denial(two, SECOND))
 
 
-def test_m11_a_standby_takes_nothing_away_but_waits_its_turn() -> None:
+def test_m11_a_standby_may_restart_with_a_voter_down_but_not_during_another_restart() -> None:
     scene = with_states(m3=SILENT)
     assert denial(scene, STANDBY) is None
     held = replace(scene, configuration=configuration(3, admin_pb2.Ticket(member_id=THIRD, generation=4, number=1)))
@@ -70,11 +70,11 @@ def test_m11_a_sole_voter_may_restart() -> None:
     assert denial(replace(SCENE, configuration=configuration(1)), LEADER) is None
 
 
-def test_m11_who_is_no_member_gets_no_ticket() -> None:
+def test_m11_a_non_member_is_denied_a_restart_ticket() -> None:
     assert "not a member" in str(denial(SCENE, 77))
 
 
-def test_m11_one_at_a_time_until_the_member_is_back() -> None:
+def test_m11_a_ticket_blocks_other_restarts_until_its_member_restarts_and_catches_up() -> None:
     """Back is a later opening and a match within M12: neither alone, and not a process that merely still answers."""
     held = replace(SCENE, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, generation=4, number=1)))
     assert "member 2 has a restart ticket" in str(denial(held, THIRD))
@@ -86,7 +86,7 @@ def test_m11_one_at_a_time_until_the_member_is_back() -> None:
     assert denial(replace(held, generations={SECOND: 5}), THIRD) is None
 
 
-def test_m11_a_ticket_that_is_not_used_ends_by_time() -> None:
+def test_m11_an_unused_restart_ticket_expires() -> None:
     assert VALID_SECONDS < HOLD_SECONDS
     held = replace(SCENE, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, generation=4, number=1)))
     assert denial(replace(held, held_seconds=HOLD_SECONDS - 1), THIRD) is not None
@@ -95,12 +95,12 @@ def test_m11_a_ticket_that_is_not_used_ends_by_time() -> None:
     assert "voter 2 is unreachable" in str(denial(gone, THIRD))
 
 
-def test_m11_the_ticket_of_a_removed_member_holds_nobody() -> None:
+def test_m11_the_ticket_of_a_removed_member_blocks_no_restart() -> None:
     ticket = admin_pb2.Ticket(member_id=77, generation=4, number=1)
     assert denial(replace(SCENE, configuration=configuration(3, ticket)), SECOND) is None
 
 
-def test_m11_settings_keep_the_ticket_and_nobody_else_writes_it() -> None:
+def test_m11_a_settings_change_cannot_modify_the_restart_ticket() -> None:
     ticket = admin_pb2.Ticket(member_id=SECOND, generation=4, number=8)
     wished = admin_pb2.Settings(replicas=5, restart=admin_pb2.Ticket(member_id=THIRD, number=99))
     kept = desired_settings(wished, configuration(3, ticket).settings)

@@ -45,7 +45,7 @@ def test_every_member_counts_the_changes_that_it_applied(busy: Cluster) -> None:
         assert one.metric("etcd_mvcc_txn_total") == 1
 
 
-def test_clients_calls_and_bytes_are_counted_where_they_arrived(busy: Cluster) -> None:
+def test_client_calls_and_bytes_are_counted_by_the_receiving_member(busy: Cluster) -> None:
     first, *others = busy.members
     assert first.metric("etcd_mvcc_range_total") >= RANGES
     received = first.metric("etcd_network_client_grpc_received_bytes_total")
@@ -58,7 +58,7 @@ def test_clients_calls_and_bytes_are_counted_where_they_arrived(busy: Cluster) -
     assert f'grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}} {PUTS}.0' in text
 
 
-def test_what_goes_wrong_is_counted(busy: Cluster) -> None:
+def test_failed_proposals_and_slow_reads_are_counted_without_a_quorum(busy: Cluster) -> None:
     """Without a quorum reads are slow and writes fail; a leader that was held up has sent its heartbeats too late."""
     leader = busy.leader()
     others = [one for one in busy.members if one is not leader]

@@ -113,7 +113,7 @@ def test_a_peer_whose_disk_cannot_be_saved_is_rejected_and_may_retry(
     assert node.decision(SECOND) == ACCEPTED, "nothing of the rejected hello was kept"
 
 
-def test_a_queued_write_of_a_binding_keeps_the_mark_of_a_stale_disk(node: Contacted) -> None:
+def test_saving_a_peer_disk_uuid_does_not_clear_the_stale_disk_marker(node: Contacted) -> None:
     busy = threading.Event()
     node.workers.submit(busy.wait)  # type: ignore[arg-type]  # the result is ignored
     node.connect(FIRST, DISK)

@@ -43,20 +43,20 @@ def opens(number: int, stored_by: frozenset[int], after: float = 0.0, *, patienc
 # -- the rules, one by one ---------------------------------------------------------------------------------------------
 
 
-def test_m5_the_only_voter_waits_for_nobody() -> None:
+def test_m5_a_sole_voter_may_vote_immediately_after_a_restart() -> None:
     one = gate()
     assert one.check(VoterSets(voters(1)), 0.0)
     assert one.reason == Reason.ALONE
 
 
-def test_m5_a_ring_in_use_is_proof_enough() -> None:
+def test_m5_an_active_log_buffer_proves_that_the_disk_is_current() -> None:
     assert gate(ring_proof=True).reason == Reason.RING
 
 
 @pytest.mark.parametrize(
     ("number", "needed", "borne"), [(2, 1, 1), (3, 2, 1), (4, 3, 2), (5, 3, 2), (7, 4, 3), (9, 5, 4)]
 )
-def test_m5_a_quorum_of_the_others_has_stored_the_opening(number: int, needed: int, borne: int) -> None:
+def test_m5_voting_requires_a_quorum_of_peers_to_store_the_log_generation(number: int, needed: int, borne: int) -> None:
     assert (others_needed(OWN, voters(number)), others_needed_after_timeout(OWN, voters(number))) == (needed, borne)
     for stored in subsets(voters(number) - {OWN}):
         assert opens(number, stored) == (len(stored) >= needed)
@@ -64,11 +64,11 @@ def test_m5_a_quorum_of_the_others_has_stored_the_opening(number: int, needed: i
         assert opens(number, stored, 1e9, patience=0) == (len(stored) >= needed), "patience 0 waits for ever"
 
 
-def test_m5_the_members_own_word_counts_for_nothing() -> None:
+def test_m5_a_member_does_not_count_toward_confirming_its_own_log_generation() -> None:
     assert not opens(3, frozenset({OWN, 2}))
 
 
-def test_m5_a_learner_needs_a_quorum_of_the_voters_and_is_never_impatient() -> None:
+def test_m5_a_learner_waits_for_a_quorum_of_voters_without_a_timeout() -> None:
     """It may have voted before: its log may not yet say that it was made a voter, or that it is none any more."""
     learner = Gate(9, False, PATIENCE_SECONDS)
     learner.check(VoterSets(voters(3)), 0.0)
@@ -78,7 +78,7 @@ def test_m5_a_learner_needs_a_quorum_of_the_voters_and_is_never_impatient() -> N
     assert learner.check(VoterSets(voters(3)), 1e9)
 
 
-def test_m5_both_halves_of_a_joint_configuration_count() -> None:
+def test_m5_a_joint_configuration_requires_confirmation_from_both_voter_sets() -> None:
     one = gate()
     joint = VoterSets(frozenset({1, 2, 3}), frozenset({1, 4, 5}))
     one.stored_by |= {2, 3, 4}
@@ -87,7 +87,7 @@ def test_m5_both_halves_of_a_joint_configuration_count() -> None:
     assert one.check(joint, 0.0)
 
 
-def test_m5_who_votes_in_one_half_of_a_joint_configuration_may_run_out_of_patience() -> None:
+def test_m5_the_timeout_applies_to_an_incoming_voter_of_a_joint_configuration() -> None:
     """A member that comes to vote was never let in, as it was not among the outgoing voters: with two of five lost, the
     change could not end."""
     both = VoterSets(frozenset({1, 5, 8, 9, 10}), frozenset({5, 8, 11}))
@@ -103,13 +103,13 @@ def test_m5_who_votes_in_one_half_of_a_joint_configuration_may_run_out_of_patien
     assert not stranger.check(VoterSets(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 2 * PATIENCE_SECONDS)
 
 
-def test_m5_a_node_that_knows_no_voters_waits() -> None:
+def test_m5_a_member_that_knows_no_voters_may_not_vote() -> None:
     one = gate()
     assert not one.check(VoterSets(), 0.0)
     assert not one.check(VoterSets(), 1e9)
 
 
-def test_m5_a_gate_once_open_stays_open() -> None:
+def test_m5_the_permission_to_vote_survives_a_configuration_change() -> None:
     one = gate()
     one.stored_by |= {2, 3}
     assert one.check(VoterSets(voters(3)), 0.0)
@@ -181,19 +181,19 @@ def two_lives(number: int, strict: bool, dead_at_most: int) -> list[str]:
 
 
 @pytest.mark.parametrize("number", [2, 3, 4, 5])
-def test_m5_no_two_lives_whoever_is_away_where_patience_is_off(number: int) -> None:
+def test_m5_without_a_timeout_a_stale_disk_never_votes(number: int) -> None:
     """Strictly: whatever the network does, and however many members are away."""
     assert two_lives(number, strict=True, dead_at_most=number) == []
 
 
 @pytest.mark.parametrize("number", [2, 3, 4, 5])
-def test_m5_no_two_lives_while_no_more_disks_fail_than_the_cluster_bears(number: int) -> None:
+def test_m5_a_stale_disk_never_votes_while_failures_are_within_the_tolerance(number: int) -> None:
     """With patience: the older copy is itself a failed disk, so one member less may be missing beside it."""
     borne = number - majority(number)
     assert two_lives(number, strict=False, dead_at_most=max(0, borne - 1)) == []
 
 
-def test_m5_the_trace_that_patience_cannot_find() -> None:
+def test_m5_with_a_timeout_a_stale_disk_can_vote_if_failures_exceed_the_tolerance() -> None:
     """The decision's trace: three members, one dead for good, one away during the whole newest opening, and the third's
     disk restored. No rule can tell this from an honest restart; it is one failed disk more than three members bear."""
     found = two_lives(3, strict=False, dead_at_most=1)
@@ -202,7 +202,7 @@ def test_m5_the_trace_that_patience_cannot_find() -> None:
 
 
 @pytest.mark.parametrize("number", [3, 5])
-def test_m5_a_cluster_lives_on_with_as_many_dead_as_it_can_bear(number: int) -> None:
+def test_m5_the_timeout_lets_a_member_rejoin_while_a_minority_is_down(number: int) -> None:
     """Liveness: with patience, any member restarts while a quorum with it is there; strictly, it must wait."""
     borne = number - majority(number)
     for dead in combinations(sorted(voters(number) - {OWN}), borne):
@@ -217,7 +217,7 @@ def planted_itself_counted(own: int, ids: frozenset[int]) -> int:
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m5_planted_the_own_word_counted_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m5_the_injected_bug_of_a_member_confirming_itself_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """With the member itself in the quorum that has stored it, an old copy finds a quorum that knows nothing."""
     monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", planted_itself_counted)
     for number in (3, 5):
@@ -225,7 +225,7 @@ def test_m5_planted_the_own_word_counted_is_found(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m5_planted_no_gate_at_all_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m5_the_injected_bug_of_voting_without_confirmation_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A clean old disk votes again."""
     monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", lambda own, ids: 0)
     assert two_lives(3, strict=True, dead_at_most=2)

@@ -35,12 +35,12 @@ JUDGE = HelloValidator(0xC1, 1, frozenset({5}), {2: b"d" * 16}, {2: (7, 99)})
         *(st.integers(0, 2**64 - 1),) * 2,
     )
 )
-def test_a_hello_comes_back_as_it_was(hello: Hello) -> None:
+def test_a_handshake_survives_an_encode_and_decode_round_trip(hello: Hello) -> None:
     assert Hello.decode(hello.encode()) == hello
 
 
 @given(st.one_of(st.binary(), st.binary(max_size=120).map(lambda tail: HELLO.encode()[:20] + tail)))
-def test_arbitrary_bytes_are_refused_or_read(data: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_or_decoded_losslessly(data: bytes) -> None:
     try:
         hello = Hello.decode(data)
     except HelloError:
@@ -48,18 +48,18 @@ def test_arbitrary_bytes_are_refused_or_read(data: bytes) -> None:
     assert hello.encode() == data
 
 
-def test_another_version_is_refused() -> None:
+def test_an_unsupported_handshake_version_is_rejected() -> None:
     data = bytearray(HELLO.encode())
     data[4] += 1
     with pytest.raises(HelloError, match="unsupported peer handshake version 3"):
         Hello.decode(bytes(data))
 
 
-def test_m4_a_member_with_the_right_binding_is_heard() -> None:
+def test_m4_a_member_with_the_expected_disk_uuid_is_accepted() -> None:
     assert JUDGE.refusal(HELLO) is None
 
 
-def test_m4_an_unknown_member_of_the_same_cluster_is_heard() -> None:
+def test_m4_an_unknown_member_of_the_same_cluster_is_accepted() -> None:
     """M4: a lagging member must not block a live quorum."""
     assert JUDGE.refusal(replace(HELLO, from_id=9, disk_uuid=b"x" * 16)) is None
 
@@ -76,14 +76,14 @@ def test_m4_an_unknown_member_of_the_same_cluster_is_heard() -> None:
         ({"nonce": 98}, "runs twice"),
     ],
 )
-def test_m4_m5_who_is_not_heard(change: dict[str, int], reason: str) -> None:
+def test_m4_m5_a_peer_with_a_wrong_id_disk_or_log_generation_is_rejected(change: dict[str, int], reason: str) -> None:
     """M4, M5."""
     refusal = JUDGE.refusal(replace(HELLO, **change))  # type: ignore[arg-type]
     assert refusal is not None
     assert reason in refusal
 
 
-def test_m5_a_later_opening_is_heard() -> None:
+def test_m5_a_newer_log_generation_is_accepted() -> None:
     """M5."""
     assert JUDGE.refusal(replace(HELLO, generation=8, nonce=1)) is None
 
@@ -92,7 +92,9 @@ def test_m5_a_later_opening_is_heard() -> None:
     ("term", "last_index", "heard"),
     [(4, 50, False), (5, 29, False), (5, 30, True), (5, 31, True), (6, 3, True)],
 )
-def test_m5_what_a_member_has_promised_here_its_disk_must_have(term: int, last_index: int, heard: bool) -> None:
+def test_m5_a_peer_that_lost_acknowledged_entries_or_its_term_is_rejected(
+    term: int, last_index: int, heard: bool
+) -> None:
     """A copy of a disk that was taken in the middle of an opening has no lower generation, but a shorter memory. Only a
     leader of a later term takes entries away."""
     judge = replace(JUDGE, receipts={2: (7, 5, 30)})
@@ -103,7 +105,7 @@ def test_m5_what_a_member_has_promised_here_its_disk_must_have(term: int, last_i
     assert judge.refusal(same_opening) is None, "a hello says how the log was opened; promises have been made since"
 
 
-def test_l1_a_hello_tells_what_its_speaker_runs() -> None:
+def test_l1_a_handshake_carries_the_release_and_feature_level() -> None:
     runs = ReleaseInfo("0.2.0", 1, new=True)
     said = replace(HELLO, url=with_fragment(HELLO.url, runs))
     assert Hello.decode(said.encode()).runs == runs
@@ -127,17 +129,19 @@ def test_l1_a_hello_tells_what_its_speaker_runs() -> None:
         ("level=1&release=0.2.0", ReleaseInfo()),
     ],
 )
-def test_l1_a_fragment_that_makes_no_sense_tells_nothing(fragment: str, runs: ReleaseInfo) -> None:
+def test_l1_release_info_in_the_url_is_parsed_or_defaults_to_the_first_release(
+    fragment: str, runs: ReleaseInfo
+) -> None:
     assert replace(HELLO, url=f"http://b:2380#{fragment}").runs == runs
 
 
 @given(st.text(max_size=4000))
-def test_l1_no_url_is_an_error(url: str) -> None:
+def test_l1_parsing_release_info_from_an_arbitrary_url_never_fails(url: str) -> None:
     runs = replace(HELLO, url=url).runs
     assert 0 <= runs.level <= 9999 and len(runs.release) <= 40
 
 
-def test_l4_who_cannot_do_the_clusters_level_is_not_heard_and_told_what_can() -> None:
+def test_l4_a_peer_below_the_cluster_level_is_rejected_with_upgrade_advice() -> None:
     """Release 0.1.0 ends for good at certain words: it must be able to come back when it is upgraded."""
     judge = replace(JUDGE, level=1)
     reason = judge.refusal(HELLO)
@@ -151,5 +155,5 @@ def test_l4_who_cannot_do_the_clusters_level_is_not_heard_and_told_what_can() ->
     assert unknown is not None and "upgrade that member to a release of feature level 9" in unknown
 
 
-def test_l4_an_older_disk_of_an_older_release_hears_of_the_disk() -> None:
+def test_l4_a_stale_disk_is_reported_in_preference_to_an_outdated_release() -> None:
     assert OLDER_DISK in str(replace(JUDGE, level=1).refusal(replace(HELLO, generation=6)))

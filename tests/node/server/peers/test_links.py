@@ -32,13 +32,13 @@ def heartbeat(to: int, term: int = 1) -> Message:
     return Message(MessageType.HEARTBEAT, OWN, to, term)
 
 
-def test_a_link_is_kept_to_every_member_and_to_nobody_else(fixture: Fixture) -> None:
+def test_links_are_kept_only_to_current_members(fixture: Fixture) -> None:
     assert sorted(fixture.transport.links.values()) == [("host-2", 2380), ("host-3", 2381)]
     fixture.peers.set_members({OTHER: "http://moved:1"})
     assert list(fixture.transport.links.values()) == [("moved", 1)]
 
 
-def test_a_link_to_a_member_that_will_move_works_until_it_does(fixture: Fixture) -> None:
+def test_a_link_keeps_the_old_peer_url_until_it_disconnects(fixture: Fixture) -> None:
     link = fixture.up(OTHER)
     moved = {OTHER: "http://host-2:2390", THIRD: "http://host-3:2381"}
     fixture.peers.set_members(moved)
@@ -50,7 +50,7 @@ def test_a_link_to_a_member_that_will_move_works_until_it_does(fixture: Fixture)
     assert sorted(fixture.transport.links.values()) == [("host-2", 2390), ("host-3", 2381)]
 
 
-def test_a_member_that_no_link_can_be_made_to_is_said_once_and_stops_nothing(fixture: Fixture) -> None:
+def test_an_unusable_peer_url_is_logged_once_and_is_not_fatal(fixture: Fixture) -> None:
     """MemberAdd takes any URL, so https in a cluster without certificates must not end its members."""
     engine = _engine.Engine()
 
@@ -71,7 +71,7 @@ def test_a_member_that_no_link_can_be_made_to_is_said_once_and_stops_nothing(fix
     assert sorted(fixture.transport.links.values()) == [("host-2", 2380), ("host-3", 2381)]
 
 
-def test_messages_of_a_turn_for_one_member_are_one_frame(fixture: Fixture) -> None:
+def test_messages_for_one_peer_are_batched_into_one_frame(fixture: Fixture) -> None:
     link = fixture.up(OTHER)
     fixture.peers.send([heartbeat(OTHER), heartbeat(THIRD), heartbeat(OTHER, 2)])
     assert [connection for connection, _ in fixture.transport.sent] == [link]
@@ -81,7 +81,7 @@ def test_messages_of_a_turn_for_one_member_are_one_frame(fixture: Fixture) -> No
     assert receiver.peers.receive([(INBOUND, [frame])], 0.0) == [heartbeat(OTHER), heartbeat(OTHER, 2)]
 
 
-def test_without_an_own_link_the_members_connection_is_the_way_back(fixture: Fixture) -> None:
+def test_an_inbound_connection_is_used_if_there_is_no_outbound_link(fixture: Fixture) -> None:
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(9).encode(), "address"))
     assert fixture.transport.accepted == [INBOUND]
     fixture.peers.send([heartbeat(9)])
@@ -128,7 +128,7 @@ def test_frames_held_for_a_deferred_handshake_are_bounded(fixture: Fixture, monk
     assert fixture.peers.resume_handshakes() == [(link, [frame, frame])]
 
 
-def test_the_own_link_is_preferred_and_its_loss_noticed(fixture: Fixture) -> None:
+def test_the_outbound_link_is_preferred_until_it_disconnects(fixture: Fixture) -> None:
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
     link = fixture.up(OTHER)
     fixture.peers.send([heartbeat(OTHER)])
@@ -137,7 +137,7 @@ def test_the_own_link_is_preferred_and_its_loss_noticed(fixture: Fixture) -> Non
     assert [connection for connection, _ in fixture.transport.sent] == [link, INBOUND]
 
 
-def test_what_is_lost_on_the_way_to_a_member_is_known(fixture: Fixture) -> None:
+def test_peers_with_dropped_messages_are_tracked(fixture: Fixture) -> None:
     """Without a way nothing is even encoded; a full queue and the loss of a link are noted as well."""
     link = fixture.up(OTHER)
     fixture.peers.send([heartbeat(OTHER), heartbeat(THIRD)])
@@ -151,7 +151,7 @@ def test_what_is_lost_on_the_way_to_a_member_is_known(fixture: Fixture) -> None:
     assert fixture.peers.dropped == {OTHER}
 
 
-def test_who_is_refused_is_told_why(fixture: Fixture) -> None:
+def test_a_rejected_peer_receives_the_reason(fixture: Fixture) -> None:
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER, cluster=0xC2).encode(), "address"))
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND + 1, b"GET / HTTP/1.1", "address"))
     assert fixture.transport.rejected[0] == (INBOUND, b"another cluster")
@@ -159,7 +159,7 @@ def test_who_is_refused_is_told_why(fixture: Fixture) -> None:
     assert fixture.peers.receive([(INBOUND, [b"\x01"])], 0.0) == []
 
 
-def test_a_refusal_is_logged_once_a_minute_however_often_it_is_met(fixture: Fixture) -> None:
+def test_repeated_rejections_are_logged_once_a_minute(fixture: Fixture) -> None:
     for number in range(50):
         stranger = hello(OTHER, cluster=0xC2).encode()
         fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND + number, stranger, "address"))
@@ -171,7 +171,7 @@ def test_a_refusal_is_logged_once_a_minute_however_often_it_is_met(fixture: Fixt
     assert len(fixture.transport.rejected) == 51
 
 
-def test_another_member_at_the_address_is_not_taken_for_the_one_sought(fixture: Fixture) -> None:
+def test_a_link_that_reaches_the_wrong_member_is_closed_and_retried(fixture: Fixture) -> None:
     link = fixture.peers.link_ids()[OTHER]
     fixture.peers.handle((_engine.EV_PEER_UP, link, hello(THIRD).encode()))
     assert OTHER not in fixture.peers.connected
@@ -189,7 +189,7 @@ def test_dropped_frames_are_counted(fixture: Fixture) -> None:
     assert fixture.metrics.peer_sent_failures == {OTHER: 1}
 
 
-def test_requests_and_answers_travel(fixture: Fixture) -> None:
+def test_forwarded_requests_and_their_responses_are_delivered(fixture: Fixture) -> None:
     fixture.up(OTHER)
     assert fixture.peers.forward(OTHER, 7, 8, b"add")
     assert not fixture.peers.forward(9, 7, 8, b"add")
@@ -213,7 +213,7 @@ def test_round_trips_are_measured(fixture: Fixture) -> None:
     assert fixture.metrics.round_trips[OTHER].total == 0.25
 
 
-def test_a_member_that_speaks_for_another_is_cut_off(fixture: Fixture) -> None:
+def test_a_message_with_the_sender_id_of_another_member_closes_the_connection(fixture: Fixture) -> None:
     """M4: the hello binds a connection to one member and its disk; a message of another's would walk around that."""
     link = fixture.up(OTHER)
     data = encode_message(Message(MessageType.VOTE_RESPONSE, THIRD, OWN, 7))
@@ -228,7 +228,7 @@ def raft_frame(message: Message) -> bytes:
     return b"\x01" + len(data).to_bytes(4, "little") + data
 
 
-def test_m5_an_earlier_opening_is_not_heard_any_more_once_a_later_one_is(fixture: Fixture) -> None:
+def test_m5_an_inbound_connection_with_a_newer_generation_closes_older_connections(fixture: Fixture) -> None:
     """A disk was copied and both run: the older process may have promised what the newer one does not know. Whoever has
     let the newer one in must not take a late vote of the older one, on whichever connection it is still on its way."""
     vote = raft_frame(Message(MessageType.VOTE_RESPONSE, OTHER, OWN, 7))
@@ -246,7 +246,7 @@ def test_m5_an_earlier_opening_is_not_heard_any_more_once_a_later_one_is(fixture
     assert fixture.peers.link_ids()[OTHER] != link, "the own link is made anew"
 
 
-def test_m5_a_link_that_comes_up_with_a_later_opening_ends_what_the_earlier_one_had(fixture: Fixture) -> None:
+def test_m5_an_outbound_link_with_a_newer_generation_closes_older_connections(fixture: Fixture) -> None:
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
     link = fixture.peers.link_ids()[OTHER]
     fixture.peers.handle((_engine.EV_PEER_UP, link, hello(OTHER, generation=2).encode()))
@@ -266,7 +266,7 @@ def test_m4_every_connection_of_a_removed_member_is_closed(fixture: Fixture) -> 
 
 
 @given(st.binary(max_size=200).map(lambda tail: b"\x01" + tail) | st.binary(max_size=200))
-def test_nonsense_closes_the_connection_and_does_no_more(frame: bytes) -> None:
+def test_a_malformed_frame_only_closes_its_connection(frame: bytes) -> None:
     made = Fixture()
     made.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
     messages = made.peers.receive([(INBOUND, [frame])], 0.0)
@@ -275,7 +275,7 @@ def test_nonsense_closes_the_connection_and_does_no_more(frame: bytes) -> None:
     assert understood or made.transport.closed == [INBOUND]
 
 
-def test_m5_both_ends_of_a_connection_tell_what_they_have_stored(fixture: Fixture) -> None:
+def test_m5_stored_log_generations_are_reported_on_inbound_and_outbound_connections(fixture: Fixture) -> None:
     link = fixture.up(OTHER)
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(THIRD).encode(), "address"))
     assert fixture.transport.told == [link, INBOUND]
@@ -289,14 +289,14 @@ def test_m5_both_ends_of_a_connection_tell_what_they_have_stored(fixture: Fixtur
     assert fixture.transport.closed == [INBOUND]
 
 
-def test_a_node_that_asks_gets_the_members(fixture: Fixture) -> None:
+def test_a_joining_member_receives_the_member_list(fixture: Fixture) -> None:
     asking = replace(hello(0), kind=HelloKind.ASKING, cluster_id=0, to_id=0)
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, asking.encode(), "address"))
     assert fixture.transport.accepted == [INBOUND]
     assert fixture.transport.sent == [(INBOUND, bytes((FrameKind.MEMBERS,)) + members_frame(0xC1, b"configuration"))]
 
 
-def test_an_asking_node_finds_itself_by_its_url() -> None:
+def test_a_joining_member_finds_its_id_by_its_peer_url() -> None:
     from raftkv_node.config import parse_arguments
 
     config = parse_arguments(

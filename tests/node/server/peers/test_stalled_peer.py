@@ -26,7 +26,7 @@ def queued_bytes(node: NodeProcess) -> float:
     return max((float(line.split()[-1]) for line in lines if line.startswith("raftkv_peer_queued_bytes{")), default=0)
 
 
-def test_a_stalled_member_holds_up_nobody_and_its_backlog_is_bounded(tmp_path: Path) -> None:
+def test_a_stalled_member_blocks_no_writes_and_its_backlog_is_bounded(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "disk") as made:
         leader = made.leader()
         stalled = next(one for one in made.members if one is not leader)

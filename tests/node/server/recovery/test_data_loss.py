@@ -56,7 +56,7 @@ def boot_id(node: NodeProcess) -> str:
     return str(document["boot_id"])
 
 
-def test_m15_a_loss_that_was_proven_is_proven_at_each_later_start(node: NodeProcess) -> None:
+def test_m15_proven_data_loss_also_prevents_every_later_start(node: NodeProcess) -> None:
     """Row 9: then the ground of it is gone, as when its disk is attached to another host."""
     same = boot_id(node)
     manifest(node, boot_id="another boot")
@@ -70,7 +70,7 @@ def test_m15_a_loss_that_was_proven_is_proven_at_each_later_start(node: NodeProc
     refused(node, EXIT_PROVEN_LOST, "proven lost", "damaged")
 
 
-def test_m15_the_tools_know_of_a_noted_loss(node: NodeProcess) -> None:
+def test_m15_verify_and_drain_report_recorded_data_loss(node: NodeProcess) -> None:
     """`verify` still says what there is, for whoever has to choose a member to go on with."""
     same = boot_id(node)
     manifest(node, boot_id="another boot")
@@ -117,7 +117,7 @@ def removed(node: NodeProcess) -> None:
         (removed, EXIT_ABSENT, False),
     ],
 )
-def test_m6_d10_a_member_that_is_alone_goes_on_with_what_its_disk_holds(
+def test_m6_d10_a_sole_member_recovers_from_log_buffer_loss_with_force_new_cluster(
     node: NodeProcess, harm: Callable[[NodeProcess], None], code: int, is_kept: bool
 ) -> None:
     """It was told to replace itself, and the flag repeated the refusal."""

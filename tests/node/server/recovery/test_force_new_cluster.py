@@ -46,9 +46,7 @@ STEPS = 12
 
 
 @pytest.mark.parametrize("mode", ["adr", "disk"])
-def test_m6_a_member_that_is_left_alone_becomes_a_new_cluster_and_old_members_are_refused(
-    mode: str, tmp_path: Path
-) -> None:
+def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(mode: str, tmp_path: Path) -> None:
     minimum = () if mode == "adr" else ("--minimum-durability", "process")
     with cluster(tmp_path, 3, mode, minimum) as old:
         put(old.members[0], b"kept", b"1")
@@ -103,7 +101,7 @@ def refused_when_they_come_back(survivor: NodeProcess, lost: list[NodeProcess]) 
     assert get(survivor, b"kept") == b"2"
 
 
-def test_m6_d12_a_member_whose_ring_is_lost_goes_on_with_what_is_on_its_disk(tmp_path: Path) -> None:
+def test_m6_d12_a_member_without_its_log_buffer_forms_a_new_cluster_from_its_disk(tmp_path: Path) -> None:
     """Row 11 (and 9, 10): only a loss that was accepted makes such a disk usable, under new ids."""
     with cluster(tmp_path, 3, "adr") as old:
         put(old.members[0], b"kept", b"1")
@@ -126,7 +124,7 @@ def test_m6_d12_a_member_whose_ring_is_lost_goes_on_with_what_is_on_its_disk(tmp
         assert get(survivor, b"kept") == b"1"
 
 
-def test_m6_what_cannot_be_forced_is_refused(tmp_path: Path) -> None:
+def test_m6_invalid_uses_of_force_new_cluster_are_rejected(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", ("--minimum-durability", "process")) as alone:
         node = alone.members[0]
         assert node.stop() == 0
@@ -139,7 +137,7 @@ def test_m6_what_cannot_be_forced_is_refused(tmp_path: Path) -> None:
         assert (told.returncode, "there is no member" in told.stderr) == (EXIT_USAGE, True)
 
 
-def test_m6_a_founder_with_a_new_disk_is_told_that_its_cluster_runs(tmp_path: Path) -> None:
+def test_m6_a_wiped_initial_member_exits_as_already_bootstrapped(tmp_path: Path) -> None:
     """In etcd's words. Identity from the URL after a wipe: the id is derived again, but not the votes."""
     with cluster(tmp_path, 3, "disk", ("--minimum-durability", "process")) as old:
         wiped = old.members[2]
@@ -238,7 +236,9 @@ def accepting(config: NodeConfig, identity: Identity) -> NodeConfig:
     return replace(config, force_new_cluster_accept_loss=f"{identity.cluster_id:x}")
 
 
-def test_m6_it_is_said_first_and_nothing_is_done_without_consent(member: tuple[NodeConfig, Identity]) -> None:
+def test_m6_possible_data_loss_is_reported_and_nothing_changes_until_it_is_accepted(
+    member: tuple[NodeConfig, Identity],
+) -> None:
     config, identity = member
     said: list[str] = []
     with pytest.raises(ForceError, match="nothing was changed"):
@@ -253,7 +253,9 @@ def test_m6_it_is_said_first_and_nothing_is_done_without_consent(member: tuple[N
     assert (core.last_index, core.commit_index, len(core.configuration.voters)) == (5, 4, 3)
 
 
-def test_m6_new_ids_and_all_old_ones_removed(member: tuple[NodeConfig, Identity]) -> None:
+def test_m6_the_new_cluster_has_new_ids_and_marks_all_old_members_as_removed(
+    member: tuple[NodeConfig, Identity],
+) -> None:
     config, identity = member
     new = force(accepting(config, identity), identity, lambda text: None)
     assert new == load_or_format(config.data_dir, 0, "")
@@ -264,7 +266,7 @@ def test_m6_new_ids_and_all_old_ones_removed(member: tuple[NodeConfig, Identity]
     assert "has already run" in said[0]
 
 
-def test_a_member_that_has_moved_is_looked_for_where_it_is(member: tuple[NodeConfig, Identity]) -> None:
+def test_the_new_cluster_uses_the_updated_peer_url(member: tuple[NodeConfig, Identity]) -> None:
     config, identity = member
     before = Configuration.decode(identity.founding)
     there = encode_attributes(admin_pb2.Identity(member_id=identity.member_id, peer_url="http://moved:1"))
@@ -326,7 +328,7 @@ def test_m6_d15_an_interrupted_installation_of_a_snapshot_is_finished_first(
 
 @pytest.mark.parametrize("old_is_left", [True, False])
 @pytest.mark.parametrize("ring_is_lost", [True, False])
-def test_m6_d15_a_swap_cut_off_between_its_renames_keeps_the_snapshot(
+def test_m6_d15_a_snapshot_installation_interrupted_between_renames_keeps_the_snapshot(
     interrupted: tuple[NodeConfig, Identity], monkeypatch: pytest.MonkeyPatch, old_is_left: bool, ring_is_lost: bool
 ) -> None:
     """With the ring lost an empty backend was made and reported, and then both the old one and the snapshot deleted."""
@@ -350,7 +352,7 @@ def test_m6_d15_a_swap_cut_off_between_its_renames_keeps_the_snapshot(
     store.close(commit=False)
 
 
-def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
+def test_m6_force_new_cluster_is_atomic_across_a_crash_at_any_step(
     member: tuple[NodeConfig, Identity], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Never half and half: before the decision is durable the old member is whole, after it every start goes on."""
@@ -389,7 +391,7 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
         pytest.param(lambda old: (old.cluster_id, old.member_id ^ 1), id="only the member id is new"),
     ],
 )
-def test_m6_planted_bug_is_found(
+def test_m6_the_injected_bug_of_reusing_an_old_id_is_detected(
     member: tuple[NodeConfig, Identity], monkeypatch: pytest.MonkeyPatch, ids: Any
 ) -> None:
     config, identity = member
@@ -399,7 +401,7 @@ def test_m6_planted_bug_is_found(
         check_new_life(identity, new, started(config, new))
 
 
-def test_m6_settings_and_everyone_ever_named_are_carried_over() -> None:
+def test_m6_settings_are_kept_and_all_former_members_are_marked_as_removed() -> None:
     first = initial_cluster_of([("n1", ("http://a:1",)), ("n2", ("http://b:1",))], "t").configuration
     ids = sorted(first.ids)
     later = Configuration(

@@ -118,7 +118,7 @@ def test_d26_volumes_that_fill_together_refuse_growth_until_keys_are_deleted(
         assert [member.stop() for member in members] == [0] * size
 
 
-def test_d26_a_leader_with_room_raises_the_alarm_for_a_full_majority(tmp_path: Path) -> None:
+def test_d26_a_leader_with_free_space_raises_the_alarm_for_a_full_majority(tmp_path: Path) -> None:
     with on_volumes(tmp_path, [4 * VOLUME_BYTES, VOLUME_BYTES, VOLUME_BYTES], "disk") as (cluster, members):
         written = fill(members[:1], bytes)
         assert [count(member) for member in members] == [written] * 3

@@ -237,7 +237,7 @@ SAYS_WHO = (LEVEL_FILE, "identity", "manifest.json", "openings", "proven-lost.js
 
 
 @pytest.mark.parametrize("what", CASES)
-def test_what_a_newer_release_wrote_is_left_to_it(node: NodeProcess, what: str) -> None:
+def test_data_of_a_newer_release_prevents_the_start_and_is_not_modified(node: NodeProcess, what: str) -> None:
     path = CASES[what](node)
     before = contents(node)
     named = "the identity file" if what == "identity" else str(path)
@@ -247,7 +247,7 @@ def test_what_a_newer_release_wrote_is_left_to_it(node: NodeProcess, what: str) 
 
 
 @pytest.mark.parametrize("what", LOG_CASES)
-def test_the_tools_say_the_same(node: NodeProcess, what: str) -> None:
+def test_inspect_and_verify_report_a_newer_format_like_the_member(node: NodeProcess, what: str) -> None:
     path = CASES[what](node)
     refused(node, EXIT_NEWER)
     for tool in (inspect, verify):
@@ -257,7 +257,7 @@ def test_the_tools_say_the_same(node: NodeProcess, what: str) -> None:
 
 
 @pytest.mark.parametrize("what", [LEVEL_FILE, "manifest.json", "identity", "segment", "ring"])
-def test_what_is_of_a_later_version_and_not_whole_is_damaged(node: NodeProcess, what: str) -> None:
+def test_a_newer_format_with_a_bad_checksum_is_reported_as_damage(node: NodeProcess, what: str) -> None:
     path = CASES[what](node)
     data = bytearray(path.read_bytes())
     data[40] ^= 1
@@ -289,7 +289,7 @@ ENTRIES = {
 
 
 @pytest.mark.parametrize("what", ENTRIES)
-def test_an_entry_that_this_release_does_not_know_ends_the_node(node: NodeProcess, what: str) -> None:
+def test_a_member_exits_on_a_log_entry_of_an_unknown_format(node: NodeProcess, what: str) -> None:
     """Skipping it would let members diverge."""
     kind, data, says = ENTRIES[what]
     log, recovered = opened_log(node)
@@ -304,7 +304,7 @@ def test_an_entry_that_this_release_does_not_know_ends_the_node(node: NodeProces
 
 
 @pytest.mark.interpreted("calls a method of the node on a stand-in")
-def test_what_a_worker_finds_ends_the_node_alike() -> None:
+def test_a_member_exits_if_a_worker_finds_a_newer_format() -> None:
     """As a snapshot that a newer leader sends."""
     workers = SimpleNamespace(failures=deque([StoreNewer("a snapshot", "version 2")]), done=deque())
     with pytest.raises(StoreNewer) as caught:
@@ -313,7 +313,7 @@ def test_what_a_worker_finds_ends_the_node_alike() -> None:
 
 
 @pytest.mark.interpreted("a stand-in for the member")
-def test_a_member_ends_when_its_cluster_comes_to_a_level_that_it_cannot_do() -> None:
+def test_a_member_exits_if_the_cluster_reaches_an_unsupported_feature_level() -> None:
     """As one may hear that is started with an older release while the entry is on its way."""
     tracker = cast(ConfigurationTracker, SimpleNamespace(feature_level=FEATURE_LEVEL))
     with pytest.raises(Newer, match=f"feature level {FEATURE_LEVEL + 1}"):

@@ -73,7 +73,7 @@ def watched(node: Operated, revision: int) -> rpc_pb2.WatchResponse:
         return next(one for one in answers if one.canceled or one.events)
 
 
-def test_m6_what_one_member_has_becomes_a_new_cluster_that_others_join(old: Cluster) -> None:
+def test_m6_a_cluster_is_recreated_from_one_member_and_accepts_new_members(old: Cluster) -> None:
     survivor, *lost = old.nodes
     before = put(survivor, "kept", "1")
     for node in old.nodes:
@@ -115,7 +115,7 @@ def test_m6_what_one_member_has_becomes_a_new_cluster_that_others_join(old: Clus
     assert get(survivor, "kept") == "2"
 
 
-def test_m5_a_copy_becomes_a_cluster_of_its_own_beside_the_original_on_the_same_host(old: Cluster) -> None:
+def test_m5_a_copied_disk_forms_a_separate_cluster_on_the_host_of_the_original(old: Cluster) -> None:
     original = old.nodes[0]
     put(original, "kept", "1")
     assert original.stop() == 0
@@ -219,7 +219,7 @@ _NONE = Configuration()
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
-def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
+def test_m6_a_recreation_killed_at_any_step_completes_at_the_next_start(
     member: tuple[NodeConfig, Identity], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_copy: bool
 ) -> None:
     """Of a copy the original may run on the same host: its log buffer is not touched, however often this is cut off."""
@@ -253,7 +253,9 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
     assert cut_off > 4 and ended, (cut_off, ended)
 
 
-def test_m6_only_the_disk_that_was_meant(member: tuple[NodeConfig, Identity], tmp_path: Path) -> None:
+def test_m6_recreation_rejects_an_empty_disk_or_that_of_another_cluster_or_member(
+    member: tuple[NodeConfig, Identity], tmp_path: Path
+) -> None:
     config, identity = member
     other = configured(config.data_dir, "--found-anew", FLAG.replace(f"from={CLUSTER_ID:x}", "from=1"))
     with pytest.raises(RecreateError, match="not to the abandoned cluster 0000000000000001"):

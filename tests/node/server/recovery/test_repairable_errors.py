@@ -67,7 +67,7 @@ PLACES = {
 
 
 @pytest.mark.parametrize("what", PLACES)
-def test_a_file_that_belongs_to_somebody_else(node: Plain, what: str) -> None:
+def test_a_permission_error_is_reported_with_the_file_owner_and_is_recoverable(node: Plain, what: str) -> None:
     """As after a start as another user, or a changed fsGroup: on all members at once."""
     path = PLACES[what](node)
     mode, root = path.stat().st_mode & 0o7777, os.geteuid() == 0
@@ -84,7 +84,7 @@ def test_a_file_that_belongs_to_somebody_else(node: Plain, what: str) -> None:
     wait_until("healthy member", node.healthy)
 
 
-def test_too_little_memory_to_map_the_backend(node: Plain) -> None:
+def test_an_address_space_limit_is_reported_and_is_recoverable(node: Plain) -> None:
     """`ulimit -v`: the file's address space is reserved at once."""
     node.limits = ("prlimit", f"--as={4 << 30}")
     refused(node, EXIT_UNUSABLE, "backend: Cannot allocate memory", "ulimit -v")

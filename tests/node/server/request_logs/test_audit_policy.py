@@ -28,7 +28,7 @@ def put(key: bytes) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v"))
 
 
-def test_a_turn_examines_a_bounded_number_of_operations_and_records_the_other_transactions() -> None:
+def test_transactions_beyond_the_inspection_limit_are_recorded_as_truncated() -> None:
     large = rpc_pb2.TxnRequest(success=[put(b"other")] * 4000).SerializeToString()
     small = rpc_pb2.TxnRequest(success=[put(b"/w/small")]).SerializeToString()
     compare_and_put = rpc_pb2.TxnRequest(

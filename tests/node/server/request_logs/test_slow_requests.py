@@ -88,7 +88,7 @@ def test_each_method_has_its_own_rate_limit_and_omitted_requests_are_counted() -
         (Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="ann", password="SECRET"), (b"", b"")),
     ],
 )
-def test_only_keys_are_read_wherever_the_request_is_cut_off(
+def test_only_keys_are_extracted_from_a_truncated_request(
     method: Method, message: Any, expected: tuple[bytes, bytes]
 ) -> None:
     encoded = message.SerializeToString()
@@ -122,7 +122,7 @@ def test_the_log_is_on_by_default_with_the_threshold_of_etcd() -> None:
         assert parse_arguments(arguments, {}).slow_request_seconds == 0.3
 
 
-def test_the_engine_reports_each_end_once_with_its_status() -> None:
+def test_the_engine_reports_each_finished_call_once_with_its_status() -> None:
     server = Harness(capture_metadata=["token", ":client"])
     for path in (ECHO, FAIL, HANG, CHAT):
         server.engine.report_calls(METHOD_IDS[path], every_end=True, with_client=path == ECHO)

@@ -51,7 +51,7 @@ def put(node: NodeProcess, value: bytes = b"v", times: int = 1) -> None:
             kv.Put(rpc_pb2.PutRequest(key=b"k", value=value), timeout=60, wait_for_ready=True)
 
 
-def test_clients_take_nothing_that_log_and_peers_need(members: Cluster) -> None:
+def test_clients_cannot_exhaust_the_file_descriptors_of_the_log_and_peers(members: Cluster) -> None:
     """300 idle connections on each of three members that may open 256 files."""
     first, second, third = members.members
     with ExitStack() as held:
@@ -83,7 +83,7 @@ def test_clients_take_nothing_that_log_and_peers_need(members: Cluster) -> None:
         assert one.stop() == 0
 
 
-def test_the_limit_is_raised_as_far_as_the_system_allows(tmp_path: Path) -> None:
+def test_the_open_file_limit_is_raised_to_the_hard_limit(tmp_path: Path) -> None:
     members = Cluster(tmp_path, 1, None)
     (node,) = members.members
     node.open_files = (64, 2048)
@@ -99,7 +99,7 @@ def test_the_limit_is_raised_as_far_as_the_system_allows(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("mode", ["disk", "adr"])
-def test_a_log_without_descriptors_waits_for_one(tmp_path: Path, mode: str) -> None:
+def test_writes_wait_while_no_file_descriptor_is_available_for_the_log(tmp_path: Path, mode: str) -> None:
     """They are gone for a while, whoever took them: nothing is acknowledged meanwhile, and the member lives on."""
     with cluster(tmp_path, 1, mode) as made, channel(made.members[0].endpoint) as connection:
         (node,) = made.members

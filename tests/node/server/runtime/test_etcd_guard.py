@@ -88,7 +88,7 @@ def test_etcd_exits_if_the_log_is_in_the_member_directory(tmp_path: Path) -> Non
 
 
 @pytest.mark.long
-def test_an_earlier_release_restarts_with_the_file_next_to_its_log(tmp_path: Path) -> None:
+def test_an_earlier_release_restarts_with_the_guard_file_next_to_its_log(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", make=Released) as running:
         (member,) = running.members
         put(member, b"key", b"value")
@@ -129,7 +129,7 @@ def test_existing_etcd_data_is_kept_and_reported(stopped: NodeProcess) -> None:
 
 
 @pytest.mark.long
-def test_an_earlier_release_starts_retires_and_restores_with_the_file(tmp_path: Path) -> None:
+def test_an_earlier_release_starts_retires_and_restores_with_the_guard_file(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "disk", make=Released) as running:
         (member,) = running.members
         snapshot, file = [member.command()[0], "snapshot"], str(tmp_path / "backup.db")
@@ -169,7 +169,7 @@ def test_a_member_refuses_to_start_if_a_restore_replaced_only_the_member_entry(t
         assert_serves_its_data(member)
 
 
-def test_a_copy_a_new_disk_uuid_or_a_damaged_file_is_no_restore(tmp_path: Path) -> None:
+def test_a_copy_a_new_disk_uuid_or_a_damaged_guard_is_not_mistaken_for_a_restore(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     stored = identity.load_or_format(tmp_path / "data", 0, "n1")
     etcd_guard.create(tmp_path / "data")

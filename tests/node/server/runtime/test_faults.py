@@ -27,21 +27,21 @@ def break_handlers(stepped: SteppedNode, error: Exception) -> None:
     node.probes.handle = node.member.peers.handle = fail
 
 
-def test_calls_that_meet_a_fault_end_with_internal(stepped: SteppedNode) -> None:
+def test_an_exception_in_a_call_handler_returns_an_internal_error(stepped: SteppedNode) -> None:
     break_handlers(stepped, ValueError("a mistake"))
     stepped.call(Method.PUT, 7)
     assert stepped.errors == {7: INTERNAL_FAULT.message}
     assert "a mistake" in stepped.log.getvalue()
 
 
-def test_a_stream_that_meets_a_fault_is_closed_and_forgotten(stepped: SteppedNode) -> None:
+def test_an_exception_in_a_stream_handler_closes_the_stream(stepped: SteppedNode) -> None:
     break_handlers(stepped, KeyError("a mistake"))
     stepped.event(_engine.EV_STREAM_OPEN, 9, Method.WATCH, None)
     stepped.event(_engine.EV_STREAM_MESSAGE, 9, b"?")
     assert (stepped.errors, stepped.node.frontend.watches.count) == ({9: INTERNAL_FAULT.message}, 0)
 
 
-def test_an_http_request_that_meets_a_fault_gets_500(stepped: SteppedNode) -> None:
+def test_an_exception_in_an_http_handler_returns_500(stepped: SteppedNode) -> None:
     break_handlers(stepped, IndexError("a mistake"))
     stepped.event(_engine.EV_HTTP, 5, "GET", "/health", b"", None)
     assert stepped.engine.http == [(500, b"internal error\n")]
@@ -52,13 +52,13 @@ def test_an_http_request_that_meets_a_fault_gets_500(stepped: SteppedNode) -> No
     [StoreError("the backend failed"), InvariantViolation(Invariant.COMMIT_MONOTONIC, "back"), EtcdError(2, "stray")],
     ids=["store", "invariant", "stray answer"],
 )
-def test_what_tells_of_broken_state_ends_the_node(stepped: SteppedNode, error: Exception) -> None:
+def test_errors_that_indicate_broken_state_are_fatal(stepped: SteppedNode, error: Exception) -> None:
     break_handlers(stepped, error)
     with pytest.raises(type(error)):
         stepped.call(Method.PUT, 7)
 
 
-def test_peers_and_administration_are_not_guarded(stepped: SteppedNode) -> None:
+def test_exceptions_in_peer_and_admin_handlers_are_fatal(stepped: SteppedNode) -> None:
     break_handlers(stepped, ValueError("a mistake"))
     with pytest.raises(ValueError, match="a mistake"):
         stepped.event(_engine.EV_PEER_UP, 1, b"")

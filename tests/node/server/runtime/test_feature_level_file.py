@@ -27,7 +27,7 @@ def note(folder: Path) -> tuple[FeatureLevelFile, Workers, io.StringIO]:
     return FeatureLevelFile(folder, workers, Logger(stream=said)), workers, said  # type: ignore[arg-type]
 
 
-def test_l6_it_is_noted_by_a_worker_and_found_by_the_next_start(folder: Path) -> None:
+def test_l6_the_level_is_saved_by_a_worker_and_read_at_the_next_start(folder: Path) -> None:
     made, workers, _ = note(folder)
     assert made.level == 0
     made.raised(0)
@@ -44,7 +44,7 @@ def test_l6_it_is_noted_by_a_worker_and_found_by_the_next_start(folder: Path) ->
     assert document is not None and document["oldest_release"] == "0.5.0"
 
 
-def test_l6_a_failure_is_told_once_and_tried_again(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_l6_a_failed_write_is_logged_once_and_retried(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made, workers, said = note(folder)
 
     def full(*_: object) -> None:
@@ -64,13 +64,13 @@ def test_l6_a_failure_is_told_once_and_tried_again(folder: Path, monkeypatch: py
     assert made.level == FEATURE_LEVEL
 
 
-def test_l6_a_damaged_note_refuses(folder: Path) -> None:
+def test_l6_a_damaged_level_file_is_rejected(folder: Path) -> None:
     (folder / LEVEL_FILE).write_text("{}")
     with pytest.raises(Refused, match="feature-level is damaged"):
         read_feature_level(folder)
 
 
-def test_l6_it_is_never_the_only_file_beside_the_identity(tmp_path: Path) -> None:
+def test_l6_the_level_file_is_not_written_before_the_log_manifest(tmp_path: Path) -> None:
     """0.1.0 would take the folder for a log that was lost."""
     with pytest.raises(AssertionError):
         levels.write_feature_level(levels.Files(), tmp_path, FEATURE_LEVEL)

@@ -31,7 +31,7 @@ def faults(how: str) -> int:
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc's allocator")
-def test_the_memory_of_a_large_answer_is_kept_for_the_next_one() -> None:
+def test_the_memory_of_a_large_response_is_reused_for_the_next_one() -> None:
     plain, tuned = faults("plain"), faults("tuned")
     assert tuned < 6000, "the pages of one answer, once; all fifty need more than a hundred thousand"
     assert tuned < plain or plain < 6000, "where the allocator keeps them anyway there is nothing to win"
@@ -59,5 +59,5 @@ print(busy - resident_mib())
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="glibc's allocator")
-def test_free_memory_goes_back_at_rest_and_not_before() -> None:
+def test_free_memory_is_returned_to_the_os_only_when_idle() -> None:
     assert int(subprocess.run([sys.executable, "-c", AT_REST], check=True, capture_output=True).stdout) >= 20

@@ -25,7 +25,7 @@ PARTS = 12
 _REST_PER_WORK, _BUSY_REST_PER_WORK = huge_pages.PAUSE_RATIO, huge_pages.BUSY_PAUSE_RATIO
 
 
-def test_which_memory_is_taken() -> None:
+def test_only_aligned_anonymous_writable_memory_is_selected() -> None:
     maps = """\
 00400000-0041f000 r--p 00000000 fe:00 1 /usr/bin/python3.11
 01000000-01900000 rw-p 00000000 00:00 0 [heap]
@@ -113,7 +113,7 @@ needs_them = pytest.mark.skipif(not huge_pages.is_enabled(), reason="this system
 
 
 @needs_them
-def test_full_memory_is_collapsed_once_and_keeps_its_bytes(
+def test_dense_memory_is_collapsed_into_huge_pages_once_without_data_changes(
     make_memory: Callable[[int], Memory], pages: HugePages
 ) -> None:
     memory = make_memory(64)
@@ -128,7 +128,7 @@ def test_full_memory_is_collapsed_once_and_keeps_its_bytes(
 
 
 @needs_them
-def test_memory_that_is_mostly_empty_stays_so(make_memory: Callable[[int], Memory], pages: HugePages) -> None:
+def test_sparse_memory_is_not_collapsed_into_huge_pages(make_memory: Callable[[int], Memory], pages: HugePages) -> None:
     memory = make_memory(16 << 10)  # a quarter of the pages
     assert run_pass(pages) == 0
     assert memory.bytes("AnonHugePages") == 0 and memory.holds()
@@ -156,7 +156,9 @@ def kernel(pages: HugePages, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) ->
     return Kernel(pages, monkeypatch)
 
 
-def test_never_is_obeyed(make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel) -> None:
+def test_no_memory_is_collapsed_if_transparent_huge_pages_are_disabled(
+    make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
+) -> None:
     """The kernel itself would do it all the same."""
     make_memory(64)
     huge_pages.ENABLED.write_text("always madvise [never]\n")
@@ -167,7 +169,7 @@ def test_never_is_obeyed(make_memory: Callable[[int], Memory], pages: HugePages,
     assert pages.run_pass() == kernel.calls >= PARTS - 1
 
 
-def test_no_memory_to_spare_is_tried_again_later(
+def test_a_collapse_that_fails_for_lack_of_memory_is_retried_later(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
     make_memory(64)
@@ -178,7 +180,7 @@ def test_no_memory_to_spare_is_tried_again_later(
     assert pages.run_pass() >= PARTS - 1
 
 
-def test_memory_that_is_in_use_is_passed_over(
+def test_a_busy_memory_range_is_skipped_without_aborting_the_pass(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
     """One part that was always in use used to end each pass: nothing behind it was ever collapsed."""
@@ -192,7 +194,7 @@ def test_memory_that_is_in_use_is_passed_over(
 
 
 @pytest.mark.parametrize(("processors", "rest_per_work"), [(0.0, 19), (0.05, 19), (0.2, 99)])
-def test_a_twentieth_of_a_processor_goes_into_it_and_a_hundredth_while_there_is_other_work(
+def test_collapsing_uses_5_percent_of_a_cpu_when_idle_and_1_percent_when_busy(
     make_memory: Callable[[int], Memory],
     pages: HugePages,
     kernel: Kernel,
@@ -214,13 +216,13 @@ def test_a_twentieth_of_a_processor_goes_into_it_and_a_hundredth_while_there_is_
     assert sum(rests) == rest_per_work * 3 * done
 
 
-def test_what_is_in_huge_pages_is_told() -> None:
+def test_huge_page_usage_is_parsed_from_smaps() -> None:
     assert huge_bytes("Rss:  100 kB\nAnonHugePages:      4096 kB\nShmemPmdMapped: 0 kB\n") == 4096 << 10
     assert huge_bytes("Rss:  100 kB\n") == 0
     assert huge_bytes(Path("/proc/self/smaps_rollup").read_text()) >= 0
 
 
-def test_where_the_kernel_refuses_it_is_given_up_and_told(
+def test_missing_kernel_support_is_logged_and_stops_further_attempts(
     make_memory: Callable[[int], Memory],
     pages: HugePages,
     kernel: Kernel,
@@ -238,7 +240,7 @@ def test_where_the_kernel_refuses_it_is_given_up_and_told(
     assert "huge pages are unavailable" in "".join(capfd.readouterr())
 
 
-def test_some_that_are_refused_end_nothing(
+def test_failures_after_a_successful_pass_do_not_disable_huge_pages(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
     """Also when all memory is looked at again."""

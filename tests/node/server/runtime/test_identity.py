@@ -36,30 +36,30 @@ ISSUED = Identity(
 )
 
 
-def test_ids_are_etcds() -> None:
+def test_member_and_cluster_ids_match_etcd() -> None:
     """The ids that an etcd shows that was started without flags."""
     member = member_id(["http://localhost:2380"], "etcd-cluster")
     assert f"{member:x}" == "8e9e05c52164694d"
     assert f"{cluster_id([member]):x}" == "cdf818194e3a8c32"
 
 
-def test_a_later_member_has_an_id_of_its_own_time() -> None:
+def test_the_id_of_an_added_member_depends_on_the_time() -> None:
     assert member_id(["http://a:1"], "t", 1) != member_id(["http://a:1"], "t", 2) != member_id(["http://a:1"], "t")
 
 
-def test_the_file_gives_back_what_was_saved(tmp_path: Path) -> None:
+def test_the_identity_survives_a_save_and_load_round_trip(tmp_path: Path) -> None:
     save(tmp_path, ISSUED)
     assert load_or_format(tmp_path, 9, "other") == ISSUED
 
 
-def test_an_empty_folder_is_formatted_once(tmp_path: Path) -> None:
+def test_an_empty_directory_is_formatted_once(tmp_path: Path) -> None:
     first = load_or_format(tmp_path, 1, "one")
     assert not first.issued
     assert len(first.disk_uuid) == 16
     assert load_or_format(tmp_path, 1, "one") == first
 
 
-def test_a_folder_with_content_but_no_identity_is_left_alone(tmp_path: Path) -> None:
+def test_a_non_empty_directory_without_an_identity_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "manifest").write_bytes(b"x")
     with pytest.raises(IdentityError, match="contains manifest but no identity"):
         load_or_format(tmp_path, 1, "one")
@@ -67,7 +67,7 @@ def test_a_folder_with_content_but_no_identity_is_left_alone(tmp_path: Path) -> 
 
 
 @given(st.integers(0, 10_000), st.integers(1, 255))
-def test_no_damage_passes(position: int, flip: int) -> None:
+def test_any_corrupted_byte_in_the_identity_file_is_detected(position: int, flip: int) -> None:
     data = bytearray(ISSUED.encode())
     data[position % len(data)] ^= flip
     with pytest.raises(IdentityError):
@@ -80,7 +80,7 @@ def test_arbitrary_bytes_are_refused(data: bytes) -> None:
         Identity.decode(data)
 
 
-def test_the_same_identity_is_accepted_again_and_no_other() -> None:
+def test_issuing_an_identity_is_idempotent_and_a_different_one_is_rejected() -> None:
     """M1."""
     empty = Identity(disk_uuid=DISK, number=2, name="demo-2")
     issued = empty.issue(ISSUED)

@@ -101,7 +101,7 @@ def test_a_peer_at_another_address_is_rejected_only_on_request(start, ca, flag, 
     assert ("source address of a peer is not compared" in log.getvalue()) == warns
 
 
-def test_both_mode_still_accepts_plaintext(start):
+def test_client_tls_mode_both_accepts_plaintext(start):
     member = start("--client-tls=both")
     assert (status(member.client, None), status(member.client, client_context())) == (200, 0)
 
@@ -182,7 +182,7 @@ def test_metrics_can_require_a_certificate_while_probes_need_none(start, ca):
     assert [status(member.metrics, client_context(pair), "/metrics") for pair in (known, revoked)] == [200, 0]
 
 
-def test_http_urls_take_http_away_from_the_client_urls(start):
+def test_separate_http_urls_disable_http_on_the_client_urls(start):
     member = start(
         "--listen-client-urls=http://127.0.0.1:{client}", "--listen-client-http-urls=http://127.0.0.1:{http}"
     )
@@ -260,7 +260,7 @@ def test_a_cluster_runs_with_auto_tls_and_without_the_gateway(tmp_path):
             assert status(member.client_port, client_context(), "/v3/kv/range", '{"key": "YQ=="}') == 404
 
 
-def test_the_common_name_is_no_user_without_client_cert_auth(tmp_path, ca):
+def test_the_common_name_does_not_authenticate_without_client_cert_auth(tmp_path, ca):
     own, (port, plain_port, peer_port) = ca.pair("member"), free_ports(3)
     member = NodeProcess("n1", tmp_path, plain_port, peer_port)
     member.arguments = [

@@ -63,7 +63,7 @@ def test_clients_peers_and_metrics_are_served_on_all_addresses(tmp_path: Path, e
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_an_address_that_two_urls_mean_is_listened_on_once(tmp_path: Path, engine: _engine.Engine, order: int) -> None:
+def test_an_address_shared_by_two_urls_is_bound_once(tmp_path: Path, engine: _engine.Engine, order: int) -> None:
     (port, peer) = free_ports(2)
     urls = [f"http://localhost:{port}", f"http://127.0.0.1:{port}"][::order]
     listen(config(tmp_path, ",".join(urls), f"http://127.0.0.1:{peer}"), engine)
@@ -82,7 +82,7 @@ def test_a_port_that_is_taken_on_one_address_is_refused(tmp_path: Path, engine: 
 
 
 @pytest.mark.parametrize("code", [errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL])
-def test_a_family_that_the_machine_lacks_is_left_out(code: int) -> None:
+def test_an_unavailable_address_family_is_skipped(code: int) -> None:
     heard = []
 
     def listen(host: str, port: int, tls: _engine.TlsConfig | None = None) -> int:
@@ -97,7 +97,7 @@ def test_a_family_that_the_machine_lacks_is_left_out(code: int) -> None:
         listen_on_all_addresses(parse_url("http://127.0.0.2:1"), listen, None, set())
 
 
-def test_a_free_port_is_the_same_on_all_addresses(engine: _engine.Engine) -> None:
+def test_port_0_selects_the_same_port_on_all_addresses(engine: _engine.Engine) -> None:
     bound: set[tuple[str, int, bool]] = set()
     listen_on_all_addresses(parse_url("http://localhost:0"), engine.listen_grpc, None, bound)
     assert len({port for _, port, _ in bound}) == 1 and len(bound) == 2

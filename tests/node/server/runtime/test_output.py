@@ -65,7 +65,7 @@ def stream_to(pipe: Pipe, limit_bytes: int) -> tuple[TextIO, Output]:
 
 
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_the_newest_lines_are_kept_and_the_missing_ones_told_once(pipe: Pipe, form: str) -> None:
+def test_a_full_queue_drops_the_oldest_lines_and_reports_their_count_once(pipe: Pipe, form: str) -> None:
     stream, output = stream_to(pipe, 1000)
     logger = Logger(log_format=form, stream=stream)
     logger.info("first")
@@ -87,7 +87,7 @@ def test_the_newest_lines_are_kept_and_the_missing_ones_told_once(pipe: Pipe, fo
     assert logger.dropped_lines == dropped
 
 
-def test_a_reader_that_has_gone_costs_lines_and_no_more() -> None:
+def test_a_closed_pipe_only_drops_log_lines() -> None:
     pipe = Pipe(*os.pipe())
     stream, output = stream_to(pipe, 1000)
     os.close(pipe.reader)
@@ -98,14 +98,14 @@ def test_a_reader_that_has_gone_costs_lines_and_no_more() -> None:
     os.close(pipe.writer)
 
 
-def test_a_pipe_that_others_have_made_impatient_gets_all_the_same(pipe: Pipe) -> None:
+def test_a_full_non_blocking_pipe_loses_no_lines(pipe: Pipe) -> None:
     os.set_blocking(pipe.writer, False)
     stream, _ = stream_to(pipe, 1000)
     print("late", file=stream)
     assert pipe.read_until("late\n") == "late\n"
 
 
-def test_a_signal_may_write_in_the_middle_of_a_line(pipe: Pipe) -> None:
+def test_a_signal_handler_can_log_during_another_log_call(pipe: Pipe) -> None:
     stream, output = stream_to(pipe, 1000)
     logger = Logger(stream=stream)
     heard = 0
@@ -131,7 +131,7 @@ def test_a_signal_may_write_in_the_middle_of_a_line(pipe: Pipe) -> None:
     assert output.dropped_lines > 0
 
 
-def test_everything_that_python_writes_goes_this_way(pipe: Pipe, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stderr_and_python_logging_use_the_output_queue(pipe: Pipe, monkeypatch: pytest.MonkeyPatch) -> None:
     with os.fdopen(os.dup(pipe.writer), "w") as stalled:
         monkeypatch.setattr(sys, "stderr", stalled)
         with outputs():
@@ -166,7 +166,7 @@ def test_a_member_serves_and_stops_while_nobody_reads_its_log(member: NodeProces
     assert member.stop() == 0
 
 
-def test_the_reason_of_an_end_gets_out(member: NodeProcess, pipe: Pipe) -> None:
+def test_a_fatal_error_is_printed_but_a_full_pipe_does_not_block_the_exit(member: NodeProcess, pipe: Pipe) -> None:
     member.arguments = ["--heartbeat-interval", "never"]
     start(member, pipe)
     assert member.wait() == EXIT_USAGE, "it does not wait for ever to say why"

@@ -38,7 +38,7 @@ def niceness(node: NodeProcess) -> dict[str, set[int]]:
     ("ring", "nicer", "flusher"),
     [(True, {"adr-drain", "store-backend"}, set()), (False, {"store-backend"}, {"adr-flush"})],
 )
-def test_drain_and_commits_are_nicer_than_the_turn_and_the_flusher_is_not(
+def test_only_drain_and_backend_threads_run_at_a_lower_priority(
     node: NodeProcess, tmp_path: Path, ring: bool, nicer: set[str], flusher: set[str]
 ) -> None:
     """With a ring both only catch up. In disk mode the log's thread is what an acknowledgement waits for."""

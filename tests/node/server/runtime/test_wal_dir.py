@@ -33,7 +33,7 @@ def write_and_kill(node, *arguments):
     return response.header.revision
 
 
-def test_a_new_log_is_stored_there_and_found_by_a_release_that_ignores_the_setting(node, tmp_path):
+def test_a_new_log_is_stored_in_wal_dir_and_found_without_the_flag(node, tmp_path):
     wal = tmp_path / "disk" / "wal"
     (wal / "lost+found").mkdir(parents=True)
     assert write_and_kill(node, f"--wal-dir={wal}") == 2
@@ -47,7 +47,7 @@ def test_a_new_log_is_stored_there_and_found_by_a_release_that_ignores_the_setti
     assert "mount their volume there" in node.log_text()
 
 
-def test_an_existing_member_ignores_it_and_discovery_until_its_log_is_moved(node, tmp_path):
+def test_an_existing_member_ignores_discovery_and_uses_wal_dir_once_its_log_is_moved(node, tmp_path):
     wal = tmp_path / "wal"
     arguments = f"--wal-dir={wal}", "--discovery-srv=example.invalid"
     assert write_and_kill(node) == 2
@@ -68,7 +68,7 @@ def test_a_mount_point_and_a_log_file_in_the_data_directory_do_not_prevent_the_f
     assert has_segments(wal)
 
 
-def test_it_does_not_hide_a_data_directory_of_etcd(tmp_path):
+def test_wal_dir_does_not_hide_an_etcd_data_directory(tmp_path):
     (tmp_path / "wal").mkdir()
     (tmp_path / "wal" / "0-0.wal").touch()
     config = Settings([f"--data-dir={tmp_path}", f"--wal-dir={tmp_path}/wal"], {}).checked()

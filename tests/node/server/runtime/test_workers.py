@@ -15,7 +15,7 @@ from tests.support.server.processes import wait_until
 SECONDS = 30.0
 
 
-def test_what_takes_long_keeps_nobody_waiting_and_has_a_bound() -> None:
+def test_long_jobs_do_not_block_short_jobs_and_their_queue_is_bounded() -> None:
     woken = threading.Event()
     workers = Workers(1, woken.set)
     began, may_end, done = threading.Event(), threading.Event(), threading.Event()
@@ -38,7 +38,7 @@ def test_what_takes_long_keeps_nobody_waiting_and_has_a_bound() -> None:
         workers.close()
 
 
-def test_a_long_job_that_fails_is_told_to_the_turn_and_the_next_one_is_done() -> None:
+def test_a_failed_long_job_is_reported_and_the_next_job_runs() -> None:
     woken = threading.Event()
     workers = Workers(0, woken.set)
 
@@ -54,7 +54,7 @@ def test_a_long_job_that_fails_is_told_to_the_turn_and_the_next_one_is_done() ->
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux's threads have nice values of their own")
-def test_what_takes_long_still_gets_a_good_part_of_a_busy_processor() -> None:
+def test_long_jobs_run_at_nearly_normal_priority() -> None:
     workers = Workers(0, lambda: None)
     found: SimpleQueue[int] = SimpleQueue()
     workers.submit_long(lambda: found.put(os.getpriority(os.PRIO_PROCESS, threading.get_native_id())))
@@ -63,7 +63,7 @@ def test_what_takes_long_still_gets_a_good_part_of_a_busy_processor() -> None:
     )  # a client waits for its login
 
 
-def test_a_job_apart_ends_with_the_process_at_its_next_rest() -> None:
+def test_shutdown_stops_a_dedicated_job_at_its_next_pause() -> None:
     """It may be reading a database that is closed then."""
     workers, rests = Workers(1, lambda: None), threading.Event()
 

@@ -34,7 +34,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
             node.kill()
 
 
-def test_a_founder_does_not_wait_for_an_election_timeout(tmp_path: Path) -> None:
+def test_the_first_member_leads_without_waiting_for_an_election_timeout(tmp_path: Path) -> None:
     (node,) = (alone := Cluster(tmp_path, 1)).nodes
     node.arguments += ["--election-timeout", "50000"]
     node.start()
@@ -45,7 +45,7 @@ def test_a_founder_does_not_wait_for_an_election_timeout(tmp_path: Path) -> None
         node.kill()
 
 
-def test_l3_a_founder_is_at_its_feature_level_before_anybody_can_add_to_it(tmp_path: Path) -> None:
+def test_l3_the_first_member_bootstraps_at_its_highest_feature_level(tmp_path: Path) -> None:
     """The operator decides on the configuration that it reads: one that changes by itself soon after costs it a try."""
     (node,) = (alone := Cluster(tmp_path, 1)).nodes
     node.start()
@@ -64,7 +64,7 @@ def test_l3_a_founder_is_at_its_feature_level_before_anybody_can_add_to_it(tmp_p
         node.kill()
 
 
-def test_an_empty_node_waits_and_serves_nobody(cluster: Cluster) -> None:
+def test_a_member_without_an_identity_waits_and_rejects_clients(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     described = node.describe()
     assert described.phase == admin_pb2.PHASE_WAITING
@@ -110,7 +110,7 @@ def test_an_identity_is_issued_once(cluster: Cluster) -> None:
     assert refused.value.code() == grpc.StatusCode.INVALID_ARGUMENT
 
 
-def test_three_members_form_open_shrink_and_one_is_retired(cluster: Cluster) -> None:
+def test_a_cluster_of_three_forms_scales_down_and_wipes_the_removed_members(cluster: Cluster) -> None:
     """M2, M7, M8, M9, M10: the whole life of a member."""
     form(cluster)
     for node in cluster.nodes:
@@ -213,7 +213,7 @@ def granted(cluster: Cluster, member_id: int) -> Any:
     return found[0]
 
 
-def test_the_operator_goes_on_while_users_have_to_log_in(cluster: Cluster) -> None:
+def test_the_admin_token_authorizes_only_operator_calls_with_auth_enabled(cluster: Cluster) -> None:
     """Its token counts for its own calls, and for no others; these members' administration is its alone."""
     form(cluster)
     root = enable(cluster.nodes[0])

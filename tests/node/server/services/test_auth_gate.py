@@ -30,7 +30,7 @@ def metadata(token: bytes, *, needs_leader: bool = False) -> tuple[bytes | None,
 
 @pytest.mark.interpreted("a stand-in for the member")
 @pytest.mark.parametrize(("is_learner", "leader_id"), [(False, 0), (True, 7), (True, 0)])
-def test_a_call_goes_on_with_its_own_token_when_one_before_it_is_refused(
+def test_calls_keep_their_own_tokens_when_an_earlier_call_in_the_batch_is_rejected(
     stepped: SteppedNode, monkeypatch: pytest.MonkeyPatch, is_learner: bool, leader_id: int
 ) -> None:
     monkeypatch.setattr(Member, "is_learner", is_learner)

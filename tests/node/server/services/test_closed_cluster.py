@@ -43,7 +43,7 @@ def test_only_the_operator_can_set_up_users_before_the_cluster_opens(tmp_path: P
 
 
 @pytest.mark.interpreted
-def test_a_lagging_member_stays_closed_until_it_has_applied_the_opening() -> None:
+def test_a_lagging_member_rejects_clients_until_it_applies_the_opened_setting() -> None:
     identity = admin_pb2.Identity(member_id=1)
     closed, opened = (bootstrap_configuration(identity, settings(1, opened=value)) for value in (False, True))
     member: Any = Member.__new__(Member)

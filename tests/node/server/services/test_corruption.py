@@ -31,7 +31,7 @@ CORRUPT = rpc_pb2.CORRUPT
         ({1: (7, 5), 2: (8, 5), 3: (7, 5)}, 5, 3, {0}),
     ],
 )
-def test_only_a_majority_tells_whose_data_are_wrong(
+def test_identifying_a_corrupt_member_requires_a_majority_of_equal_hashes(
     hashes: dict[int, tuple[int, int]], members: int, compared: int, wrong: set[int]
 ) -> None:
     found = compare({one: Hash(*hashed) for one, hashed in hashes.items()}, members)
@@ -104,7 +104,7 @@ def test_the_leader_finds_the_member_whose_data_differ(tmp_path: Path) -> None:
         assert "members hold different data" in three.leader().log_text()
 
 
-def test_a_compaction_is_followed_by_a_comparison(tmp_path: Path) -> None:
+def test_hashes_are_compared_after_a_compaction(tmp_path: Path) -> None:
     flags = ("--experimental-compact-hash-check-enabled", "--experimental-compact-hash-check-time", "100ms")
     with cluster(tmp_path, 3, "adr", flags) as three:
         bad = with_wrong_value(three)
@@ -118,7 +118,7 @@ def test_a_compaction_is_followed_by_a_comparison(tmp_path: Path) -> None:
         wait_until("alarm", lambda: alarms(leader) == [(number, CORRUPT)])
 
 
-def test_a_member_whose_data_differ_serves_nobody_when_it_checks_first(tmp_path: Path) -> None:
+def test_the_initial_corruption_check_stops_a_member_with_different_data(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr", ("--experimental-initial-corrupt-check=true",)) as three:
         wait_until("the initial checks", lambda: all(map(serves_clients, three.members)))
         bad = with_wrong_value(three)

@@ -93,7 +93,7 @@ def test_a_large_member_serves_clients_while_its_check_continues() -> None:
     assert "incomplete" not in member.log.getvalue()
 
 
-def test_clients_wait_for_the_own_hash_if_all_others_have_arrived() -> None:
+def test_clients_wait_for_the_local_hash_once_all_peer_hashes_have_arrived() -> None:
     member = StartingMember()
     member.finish_hashes({2: RIGHT, 3: RIGHT})
     member.tick(STARTUP_WAIT_SECONDS)

@@ -107,7 +107,7 @@ def test_damage_fails_the_call_with_the_same_error_as_a_read(rig, tmp_path):
     assert call.results == [DAMAGED]
 
 
-def test_it_starts_after_earlier_compactions_are_applied_and_their_records_are_deleted(rig: Rig) -> None:
+def test_defragmentation_waits_for_earlier_compactions_to_finish(rig: Rig) -> None:
     rig.member.leader_id = 1
     call = rig.request()
     for step in (rig.compact, lambda: rig.reads.pop()(None), rig.driver.sweep, rig.driver.commit):
@@ -122,7 +122,7 @@ def test_it_starts_after_earlier_compactions_are_applied_and_their_records_are_d
     assert state.finished_unix_seconds and not state.active and not state.error
 
 
-def test_it_does_not_wait_for_compactions_forever(rig: Rig) -> None:
+def test_the_wait_for_compactions_times_out(rig: Rig) -> None:
     rig.compact()
     call = rig.request()
     rig.advance(MAX_PURGE_WAIT_SECONDS)
@@ -152,7 +152,7 @@ def test_a_call_joins_the_running_defragmentation_unless_a_compaction_came_betwe
     assert rig.completed == 1 + compacted
 
 
-def test_a_lack_of_space_is_the_response_and_is_reported(rig: Rig) -> None:
+def test_insufficient_space_fails_the_call_and_is_reported(rig: Rig) -> None:
     rig.free = 1000
     call = rig.request(5.0)
     rig.advance()
@@ -176,7 +176,7 @@ def test_a_call_that_ends_during_a_purge_reports_a_lack_of_space(rig: Rig) -> No
     assert rig.completed == 1, "the request stays valid, because the purge may make the copy fit"
 
 
-def test_it_starts_again_after_a_snapshot_has_replaced_the_backend_and_its_directory(rig: Rig) -> None:
+def test_defragmentation_restarts_after_a_snapshot_replaces_the_backend(rig: Rig) -> None:
     call = rig.request()
     rig.service.tick(0.0)
     rig.member.snapshot_receiver.renaming = True

@@ -112,7 +112,7 @@ def name() -> bytes:
 # -- locks -------------------------------------------------------------------------------------------------------------
 
 
-def test_a_lock_goes_from_one_to_the_next_in_the_order_in_which_they_came(client: Client, name: bytes) -> None:
+def test_a_lock_is_granted_in_order_of_arrival(client: Client, name: bytes) -> None:
     leases = [client.grant() for _ in range(4)]
     keys = [key_of(name, lease) for lease in leases]
     first = client.lock(name, leases[0]).result()
@@ -131,14 +131,14 @@ def test_a_lock_goes_from_one_to_the_next_in_the_order_in_which_they_came(client
     assert client.unlock(b"no such key").header.revision == client.unlock(keys[-1]).header.revision - 1
 
 
-def test_the_same_lease_has_the_lock_already(client: Client, name: bytes) -> None:
+def test_locking_again_with_the_same_lease_succeeds_immediately(client: Client, name: bytes) -> None:
     lease = client.grant()
     first = client.lock(name, lease).result()
     assert client.lock(name, lease).result() == first
     assert client.line(name) == [first.key]
 
 
-def test_who_brings_no_lease_gets_one_of_a_minute(client: Client, name: bytes) -> None:
+def test_a_lock_without_a_lease_gets_a_60_second_lease(client: Client, name: bytes) -> None:
     key = client.lock(name).result().key
     lease = int(key.removeprefix(name + b"/"), 16)
     left = client.leases.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))
@@ -146,7 +146,7 @@ def test_who_brings_no_lease_gets_one_of_a_minute(client: Client, name: bytes) -
     client.revoke(lease)
 
 
-def test_who_is_cancelled_while_waiting_leaves_the_line(client: Client, name: bytes) -> None:
+def test_a_cancelled_waiter_leaves_the_lock_queue(client: Client, name: bytes) -> None:
     leases = [client.grant() for _ in range(3)]
     keys = [key_of(name, lease) for lease in leases]
     client.lock(name, leases[0]).result()
@@ -161,7 +161,7 @@ def test_who_is_cancelled_while_waiting_leaves_the_line(client: Client, name: by
     assert last.result().key == keys[2]
 
 
-def test_who_times_out_and_asks_again_with_the_same_lease_waits_on(client: Client, name: bytes) -> None:
+def test_a_cancelled_waiter_can_retry_with_the_same_lease(client: Client, name: bytes) -> None:
     holder, waiter = client.grant(), client.grant()
     held = client.lock(name, holder).result()
     call = client.lock(name, waiter)
@@ -181,7 +181,7 @@ def test_who_times_out_and_asks_again_with_the_same_lease_waits_on(client: Clien
     assert candidate.result().leader.key == key_of(name, holder)
 
 
-def test_a_lease_that_ends_ends_the_wait_and_the_lock(client: Client, name: bytes) -> None:
+def test_revoking_a_lease_fails_its_waiter_or_releases_its_lock(client: Client, name: bytes) -> None:
     holder, waiter, last = (client.grant() for _ in range(3))
     client.lock(name, holder).result()
     ended = client.lock(name, waiter)
@@ -195,7 +195,7 @@ def test_a_lease_that_ends_ends_the_wait_and_the_lock(client: Client, name: byte
     assert next_.result().key == key_of(name, last)
 
 
-def test_locks_are_refused_with_etcds_words(client: Client, name: bytes) -> None:
+def test_lock_errors_match_etcd(client: Client, name: bytes) -> None:
     assert refusal(client.lock(name, 99)) == (UNKNOWN, "etcdserver: requested lease not found")
     assert refusal(lambda: client.unlock(b"")) == (UNKNOWN, "etcdserver: key is not provided")
     assert client.line(name) == []
@@ -227,7 +227,7 @@ def test_a_leader_proclaims_and_resigns_and_the_next_one_leads(client: Client, n
     assert client.leader(name).kv.value == b"bob", "who leads no more can resign, and changes nothing"
 
 
-def test_a_candidate_whose_lease_ends_has_not_won(client: Client, name: bytes) -> None:
+def test_a_campaign_fails_if_its_lease_is_revoked(client: Client, name: bytes) -> None:
     ann, bob = client.grant(), client.grant()
     client.campaign(name, ann, b"ann").result()
     waits = client.campaign(name, bob, b"bob")
@@ -236,7 +236,7 @@ def test_a_candidate_whose_lease_ends_has_not_won(client: Client, name: bytes) -
     assert refusal(waits) == NOT_LEADER
 
 
-def test_elections_are_refused_with_etcds_words(client: Client, name: bytes) -> None:
+def test_election_errors_match_etcd(client: Client, name: bytes) -> None:
     no_field = UNKNOWN, '"leader" field must be provided'
     assert refusal(lambda: client.proclaim(None, b"x")) == refusal(lambda: client.resign(None)) == no_field
     unheld = election_pb2.LeaderKey(name=name, key=name, rev=5, lease=client.grant())
@@ -245,7 +245,7 @@ def test_elections_are_refused_with_etcds_words(client: Client, name: bytes) -> 
     assert refusal(client.campaign(name, 99, b"x")) == missing
 
 
-def test_observers_see_every_leader_with_all_that_it_says(client: Client, name: bytes) -> None:
+def test_observers_receive_every_leader_and_proclamation(client: Client, name: bytes) -> None:
     ann, bob = client.grant(), client.grant()
     early = client.observe(name)
     won = client.campaign(name, ann, b"0").result()
@@ -267,7 +267,7 @@ def test_observers_see_every_leader_with_all_that_it_says(client: Client, name: 
     late.cancel()
 
 
-def test_a_slow_observer_gets_all_of_it_when_it_reads_on(client: Client, name: bytes) -> None:
+def test_a_slow_observer_misses_no_proclamation(client: Client, name: bytes) -> None:
     leader = client.campaign(name, client.grant(), b"").result().leader
     slow = client.observe(name)
     assert next(slow).kv.value == b""
@@ -279,7 +279,7 @@ def test_a_slow_observer_gets_all_of_it_when_it_reads_on(client: Client, name: b
 
 
 @pytest.mark.parametrize("messages", [[], [b"\xff"]])
-def test_an_observer_that_does_not_say_what_it_wants_is_told_so(client: Client, messages: list[bytes]) -> None:
+def test_a_missing_or_malformed_observe_request_is_rejected(client: Client, messages: list[bytes]) -> None:
     observe = client.channel.stream_stream("/v3electionpb.Election/Observe", lambda raw: raw, lambda raw: raw)
     refused = refusal(lambda: list(observe(iter(messages), timeout=20)))
     assert refused == (grpc.StatusCode.INTERNAL, "grpc: error unmarshalling request")
@@ -288,7 +288,7 @@ def test_an_observer_that_does_not_say_what_it_wants_is_told_so(client: Client, 
 # -- disturbances ------------------------------------------------------------------------------------------------------
 
 
-def test_who_waits_outlives_the_leader_and_a_cluster_without_one(tmp_path: Path) -> None:
+def test_a_lock_waiter_survives_a_leader_failure_and_a_lost_quorum(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr") as made:
         leader = made.leader()
         ours, other = (one for one in made.members if one is not leader)
@@ -321,7 +321,7 @@ def test_who_waits_outlives_the_leader_and_a_cluster_without_one(tmp_path: Path)
         assert waits.result().key == next(observer).kv.key == keys[1]
 
 
-def test_a_member_that_stops_says_so_and_the_place_in_the_line_is_kept(tmp_path: Path) -> None:
+def test_a_waiter_keeps_its_queue_position_when_its_member_shuts_down(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr") as made:
         stopping, staying = (Client(one) for one in made.members[:2])
         leases = [staying.grant() for _ in range(3)]
@@ -340,7 +340,7 @@ def test_a_member_that_stops_says_so_and_the_place_in_the_line_is_kept(tmp_path:
 
 
 @pytest.mark.parametrize("kind", ["lock", "campaign"])
-def test_a_call_cancelled_at_a_stalled_member_keeps_the_lock_that_its_repetition_got(
+def test_a_late_cancellation_does_not_release_the_lock_acquired_by_a_retry(
     three: Cluster, name: bytes, kind: str
 ) -> None:
     leader = three.leader()

@@ -15,7 +15,7 @@ def asked(node: Any, target: str) -> tuple[int, str]:
     return answers[0]
 
 
-def test_a_node_that_waits_for_its_identity_is_not_called_corrupt() -> None:
+def test_a_member_waiting_for_its_identity_is_unready_but_not_reported_as_corrupt() -> None:
     waiting = SimpleNamespace(member=None)
     assert asked(waiting, "/readyz") == (
         503,

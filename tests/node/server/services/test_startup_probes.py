@@ -11,7 +11,7 @@ from raftkv_node.server.services.startup_probes import MIN_PROGRESS_FAULTS, STAL
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 
 
-def test_a_start_of_any_length_is_alive_while_it_makes_progress() -> None:
+def test_liveness_succeeds_during_a_long_start_while_it_makes_progress() -> None:
     progress = StartupProgress(0.0, 0)
     alive = [progress.is_alive(60.0 * minute, minute * MIN_PROGRESS_FAULTS) for minute in range(120)]
     assert alive == [False] * 5 + [True] * 115

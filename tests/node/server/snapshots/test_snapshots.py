@@ -118,7 +118,7 @@ def away(started: Cluster) -> tuple[NodeProcess, NodeProcess]:
 
 
 @pytest.mark.parametrize("mode", ["adr", "disk"])
-def test_a_member_that_was_away_for_long_catches_up_by_a_snapshot_under_load(tmp_path: Path, mode: str) -> None:
+def test_a_lagging_member_catches_up_from_a_snapshot_under_load(tmp_path: Path, mode: str) -> None:
     with cluster(tmp_path, 3, mode, SMALL_LOG) as started:
         leader, follower = away(started)
         with Writer(leader.endpoint).running() as writer:
@@ -147,7 +147,7 @@ def test_a_member_that_was_away_for_long_catches_up_by_a_snapshot_under_load(tmp
         } == set()
 
 
-def test_a_follower_killed_while_it_receives_and_installs_comes_back(tmp_path: Path) -> None:
+def test_a_follower_killed_during_a_snapshot_transfer_recovers(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr", SMALL_LOG) as started:
         leader, follower = away(started)
         for pause in (0.3, 0.6, 0.9, 1.2):

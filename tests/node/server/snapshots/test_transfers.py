@@ -181,7 +181,7 @@ def test_a_round_trip_that_fits_the_election_timeout_causes_no_resends(scene: Sc
     assert distant.metrics.snapshots.sent_bytes == scene.metrics.snapshots.sent_bytes
 
 
-def test_a_snapshot_arrives_whole_and_its_end_is_the_cores(scene: Scene) -> None:
+def test_a_transfer_completes_only_when_raft_acknowledges_the_snapshot(scene: Scene) -> None:
     scene.run()
     assert scene.arrived
     assert scene.receiver.restored[0].index == 100
@@ -192,7 +192,7 @@ def test_a_snapshot_arrives_whole_and_its_end_is_the_cores(scene: Scene) -> None
     assert scene.metrics.snapshots.sent == {RECEIVER: 1}
 
 
-def test_pieces_are_bounded_in_bytes_and_in_flight(scene: Scene) -> None:
+def test_chunk_size_and_bytes_in_flight_are_bounded(scene: Scene) -> None:
     answered, most = 0, 0
 
     def keep(message: Message) -> bool:
@@ -217,7 +217,7 @@ def test_one_response_acknowledges_several_chunks(scene: Scene) -> None:
     assert scene.arrived and responses < (len(scene.sent) - responses) / 1.5
 
 
-def test_a_broken_link_is_gone_on_with_where_it_broke(scene: Scene) -> None:
+def test_a_transfer_resumes_after_a_link_failure(scene: Scene) -> None:
     taken = 0
 
     def breaks(message: Message) -> bool:
@@ -241,7 +241,7 @@ def test_a_broken_link_is_gone_on_with_where_it_broke(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_losses_doubles_and_disorder_change_nothing(scene: Scene, seed: int) -> None:
+def test_a_transfer_survives_lost_duplicated_and_reordered_messages(scene: Scene, seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(3000):
         if scene.arrived:
@@ -277,7 +277,7 @@ def test_a_receiver_that_was_restarted_refuses_the_rest_and_a_new_transfer_begin
     assert scene.arrived and len(scene.sources) == 2
 
 
-def test_a_newer_snapshot_supersedes_and_an_older_one_does_not(scene: Scene) -> None:
+def test_only_a_newer_transfer_supersedes_the_current_one(scene: Scene) -> None:
     scene.workers.work()
     scene.workers.work()
     first = list(scene.network)
@@ -307,7 +307,7 @@ def test_a_transfer_is_cancelled_once_the_log_has_caught_up(scene: Scene) -> Non
         assert any((scene.folder / "receiver").rglob("data.mdb")) == is_needed
 
 
-def test_pieces_of_an_older_transfer_do_not_end_the_newer_one(scene: Scene) -> None:
+def test_chunks_of_an_older_transfer_do_not_cancel_the_newer_one(scene: Scene) -> None:
     scene.workers.work()
     scene.workers.work()
     old = [message for message in scene.network if message.type == MessageType.SNAPSHOT]
@@ -330,7 +330,7 @@ def damaged(message: Message) -> Message:
     return Message(*front, b"!" + data[1:], entries)
 
 
-def test_a_damaged_piece_is_dropped_and_sent_again(scene: Scene) -> None:
+def test_a_damaged_chunk_is_dropped_and_resent(scene: Scene) -> None:
     hit = False
 
     def damage() -> None:
@@ -350,7 +350,7 @@ def test_a_damaged_piece_is_dropped_and_sent_again(scene: Scene) -> None:
     assert hit and scene.arrived
 
 
-def test_a_transfer_that_gets_nowhere_or_takes_too_long_lets_the_backend_go(scene: Scene) -> None:
+def test_a_stalled_or_overlong_transfer_fails_and_releases_the_backend(scene: Scene) -> None:
     scene.run(lambda message: False)
     scene.tick(sending_module.STALL_SECONDS)
     assert scene.core.failed == [RECEIVER] and scene.sending.running == 0
@@ -368,7 +368,7 @@ def test_a_transfer_that_gets_nowhere_or_takes_too_long_lets_the_backend_go(scen
     assert len(scene.core.failed) == 2 and scene.sending.running == 0
 
 
-def test_a_large_backend_has_the_time_that_a_slow_way_takes(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_transfer_timeout_grows_with_the_database_size(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """A member at the end of a slow way could never be sent more than the way carries in ten minutes: its transfer was
     given up each time, though it went on, and began anew."""
     monkeypatch.setattr(sending_module, "BASE_TIMEOUT_SECONDS", 100.0)
@@ -401,7 +401,7 @@ def test_the_sender_waits_for_a_receiver_that_takes_minutes_to_build_its_index(s
     assert scene.arrived
 
 
-def test_at_most_so_many_snapshots_are_sent_at_a_time(scene: Scene) -> None:
+def test_the_number_of_concurrent_transfers_is_limited(scene: Scene) -> None:
     peers = range(10, 10 + sending_module.MAX_TRANSFERS + 3)
     scene.core.wanted |= set(peers)
     for peer in peers:
@@ -410,7 +410,7 @@ def test_at_most_so_many_snapshots_are_sent_at_a_time(scene: Scene) -> None:
     assert len(scene.core.failed) == 4
 
 
-def test_a_lead_that_ends_ends_its_transfers(scene: Scene) -> None:
+def test_losing_leadership_cancels_all_transfers(scene: Scene) -> None:
     scene.workers.work()
     scene.core.wanted.clear()
     scene.core.is_leader = False
@@ -420,7 +420,7 @@ def test_a_lead_that_ends_ends_its_transfers(scene: Scene) -> None:
     assert scene.sources[0].done
 
 
-def test_a_disk_without_room_refuses_and_the_member_goes_on(scene: Scene) -> None:
+def test_a_full_disk_fails_the_transfer_and_a_retry_succeeds(scene: Scene) -> None:
     def full() -> SnapshotSink:
         raise OSError(28, "No space left on device")
 
@@ -434,7 +434,7 @@ def test_a_disk_without_room_refuses_and_the_member_goes_on(scene: Scene) -> Non
     assert scene.arrived
 
 
-def test_a_snapshot_of_a_newer_release_ends_the_node(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_in_a_newer_format_is_a_fatal_error(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """No other try would help: it is told at once, and not asked for again and again."""
     with monkeypatch.context() as newer:
         newer.setattr(snapshot_module, "FORMAT_VERSION", 2)
@@ -444,7 +444,7 @@ def test_a_snapshot_of_a_newer_release_ends_the_node(scene: Scene, monkeypatch: 
         scene.run()
 
 
-def test_a_snapshot_that_is_of_no_use_any_more_is_thrown_away(scene: Scene) -> None:
+def test_an_obsolete_snapshot_is_discarded(scene: Scene) -> None:
     scene.receiver.takes = False
     scene.run()
     assert scene.places.discarded == 1 and not scene.receiving.in_progress

@@ -47,7 +47,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
         rpc_pb2.RangeRequest(key=b"k01", range_end=b"\0", serializable=True),
     ],
 )
-def test_an_answer_in_parts_is_the_same(server: Server, request_: rpc_pb2.RangeRequest) -> None:
+def test_a_chunked_response_equals_the_unchunked_response(server: Server, request_: rpc_pb2.RangeRequest) -> None:
     server.send(1, request_)
     server.finish()
     assert server.engine.responses and not server.engine.parts, "as long as there is room"
@@ -66,7 +66,7 @@ def test_a_sort_target_without_an_order_is_sorted_and_not_sent_in_parts(server: 
     assert server.keys_of(1) == [b"k0000", b"k0100"]
 
 
-def test_a_slow_client_is_waited_for_and_others_wait_in_line(server: Server) -> None:
+def test_slow_clients_pause_their_responses_and_other_calls_wait_for_a_slot(server: Server) -> None:
     server.engine.unread_by_connection = UNREAD
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in range(MAX_CHUNKED_RESPONSES + 3):
@@ -96,7 +96,9 @@ def test_a_slow_client_is_waited_for_and_others_wait_in_line(server: Server) -> 
     assert all(server.response(call_id).count == KEYS for call_id in range(1000, 1004))
 
 
-def test_answers_that_come_to_nothing(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunked_responses_fail_on_compaction_size_limit_overload_and_shutdown(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     server.engine.unread_by_connection = UNREAD
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     server.send(2, rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=500))

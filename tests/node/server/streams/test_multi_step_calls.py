@@ -72,7 +72,7 @@ def with_space_for(calls: int) -> MultiStepCalls:
     return MultiStepCalls(Workers(0, lambda: None), new_queues().clients, calls * multi_step_calls.RUNNING_CALL_BYTES)
 
 
-def test_a_call_goes_from_step_to_step(world: World, calls: MultiStepCalls) -> None:
+def test_a_call_runs_its_steps_in_order(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     world.resume["make"](b"a")
@@ -82,9 +82,7 @@ def test_a_call_goes_from_step_to_step(world: World, calls: MultiStepCalls) -> N
     assert not calls.closed(1)
 
 
-def test_a_change_is_awaited_before_its_client_has_gone_and_then_taken_back(
-    world: World, calls: MultiStepCalls
-) -> None:
+def test_a_cancelled_call_waits_for_its_pending_write_and_then_undoes_it(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     assert calls.closed(1)
@@ -97,7 +95,7 @@ def test_a_change_is_awaited_before_its_client_has_gone_and_then_taken_back(
     assert client.answers == [REQUEST_CANCELED]
 
 
-def test_an_error_is_raised_where_the_call_is(world: World, calls: MultiStepCalls) -> None:
+def test_a_failed_step_runs_the_cleanup_and_returns_its_error(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     world.resume["make"](b"a")
@@ -106,7 +104,7 @@ def test_an_error_is_raised_where_the_call_is(world: World, calls: MultiStepCall
     assert client.answers == [TOO_MANY_REQUESTS]
 
 
-def test_a_mistake_concerns_its_caller_alone(calls: MultiStepCalls, world: World) -> None:
+def test_an_exception_fails_only_its_own_call(calls: MultiStepCalls, world: World) -> None:
     def wrong() -> Steps[bytes]:
         yield world.step("wait")
         raise KeyError("planted")
@@ -118,7 +116,7 @@ def test_a_mistake_concerns_its_caller_alone(calls: MultiStepCalls, world: World
     assert "planted" in repr(calls._workers.failures.popleft())
 
 
-def test_the_end_of_a_member_ends_what_waits_and_takes_nothing_back(world: World, calls: MultiStepCalls) -> None:
+def test_shutdown_fails_waiting_calls_without_undoing_their_writes(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     world.resume["make"](b"a")
@@ -128,7 +126,7 @@ def test_the_end_of_a_member_ends_what_waits_and_takes_nothing_back(world: World
     assert len(client.answers) == 1
 
 
-def test_when_too_many_wait_those_that_end_waits_are_still_taken(world: World) -> None:
+def test_non_blocking_calls_are_accepted_when_too_many_calls_are_waiting(world: World) -> None:
     calls = with_space_for(2)
     clients = [Client(number) for number in range(4)]
     for client in clients[:3]:

@@ -108,7 +108,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
     made.store.close(commit=False)
 
 
-def test_all_pieces_and_a_good_end(server: Server) -> None:
+def test_a_stream_sends_all_chunks_and_closes_with_ok(server: Server) -> None:
     server.open(7)
     assert server.work() > 10
     answer = server.answer(7)
@@ -133,7 +133,7 @@ def test_a_linearizable_stream_waits_for_the_quorum(server: Server) -> None:
     assert server.transport.ended[8] == (14, "etcdserver: server stopped")
 
 
-def test_a_slow_client_is_waited_for(server: Server) -> None:
+def test_a_stream_pauses_for_a_slow_client(server: Server) -> None:
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(7)
     assert server.work() == 1, "nothing more is read while so much is queued"
@@ -146,7 +146,7 @@ def test_a_slow_client_is_waited_for(server: Server) -> None:
     assert server.answer(7).count == 100 and server.transport.ended == {7: (0, "")}
 
 
-def test_a_client_that_is_faster_than_the_turn_is_not_waited_for_in_vain(server: Server) -> None:
+def test_an_early_drain_notification_does_not_stall_the_stream(server: Server) -> None:
     """The engine may have sent a piece, and have said so, before the turn hears that it was handed over."""
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(7)
@@ -162,7 +162,7 @@ def test_a_client_that_is_faster_than_the_turn_is_not_waited_for_in_vain(server:
     assert server.answer(7).count == 100
 
 
-def test_history_that_is_compacted_meanwhile_ends_the_stream(server: Server) -> None:
+def test_compacting_the_revision_of_a_stream_fails_the_stream(server: Server) -> None:
     server.open(7)
     server.work(2)
     server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"k99", value=b"new"))
@@ -171,7 +171,7 @@ def test_history_that_is_compacted_meanwhile_ends_the_stream(server: Server) -> 
     assert server.transport.ended == {7: (COMPACTED.grpc_code, COMPACTED.message)}
 
 
-def test_clients_that_go_away(server: Server) -> None:
+def test_reading_stops_when_the_client_disconnects(server: Server) -> None:
     server.open(7)
     assert server.streams.closed(7) and not server.streams.closed(7)
     assert server.work() == 1, "what was ordered is thrown away, and nothing follows"
@@ -183,7 +183,7 @@ def test_clients_that_go_away(server: Server) -> None:
     assert server.transport.ended == {}
 
 
-def test_requests_that_are_refused(server: Server) -> None:
+def test_invalid_requests_are_rejected(server: Server) -> None:
     def ended(call_id: int) -> EtcdError:
         return EtcdError(*server.transport.ended[call_id])
 
@@ -272,7 +272,7 @@ def test_a_waiting_stream_evicts_the_one_that_is_stalled_for_longest(
     assert server.answer(1).count == server.answer(3).count == 100, "a slow client loses nothing"
 
 
-def test_a_stop_waits_for_streams_that_move(server: Server) -> None:
+def test_shutdown_waits_only_for_streams_that_make_progress(server: Server) -> None:
     assert not server.streams.active
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(1)
@@ -285,7 +285,7 @@ def test_a_stop_waits_for_streams_that_move(server: Server) -> None:
     assert server.streams.active
 
 
-def test_many_streams_have_small_pieces(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunks_shrink_as_the_number_of_streams_grows(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """All of them, also those that began when there were few."""
     monkeypatch.setattr(range_streams, "TOTAL_CHUNK_BYTES", 2400)
     monkeypatch.setattr(range_streams, "MIN_CHUNK_BYTES", 300)
@@ -312,7 +312,7 @@ def test_many_streams_have_small_pieces(server: Server, monkeypatch: pytest.Monk
     assert all(server.answer(call_id).count == 100 for call_id in range(8))
 
 
-def test_a_stream_that_waits_for_the_server_keeps_its_place(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stream_that_waits_for_a_worker_keeps_its_slot(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RangeStreams, "slots", 1)
     server.open(1)  # its piece is ordered, and no worker has the time
     server.now = 10 * range_streams.STALL_SECONDS
@@ -322,7 +322,9 @@ def test_a_stream_that_waits_for_the_server_keeps_its_place(server: Server, monk
     assert server.answer(1).count == server.answer(2).count == 100
 
 
-def test_a_fault_in_a_piece_ends_its_stream_only(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exception_while_reading_a_chunk_fails_only_its_stream(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     server.open(1)
     with monkeypatch.context() as patch:
         patch.setattr(Cursor, "read", lambda *_: int("a mistake"))
@@ -338,7 +340,7 @@ def test_a_fault_in_a_piece_ends_its_stream_only(server: Server, monkeypatch: py
     assert server.answer(2).count == 100
 
 
-def test_streams_end_with_the_leader_or_the_member(server: Server) -> None:
+def test_streams_fail_on_leader_loss_or_shutdown(server: Server) -> None:
     server.open(1, needs_leader=True)
     server.open(2)
     server.streams.cancel_without_leader(NO_LEADER)
@@ -358,7 +360,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
     made.kill()
 
 
-def test_a_node_streams_more_than_it_could_hold_for_a_slow_client(node: NodeProcess) -> None:
+def test_streaming_large_ranges_to_slow_clients_uses_bounded_memory(node: NodeProcess) -> None:
     """60 MB of values for eight clients that do not read: a few MB of memory each, and the others are served."""
     with channel(node.endpoint) as connection:
         kv = rpc_pb2_grpc.KVStub(connection)
@@ -395,7 +397,7 @@ def test_a_node_streams_more_than_it_could_hold_for_a_slow_client(node: NodeProc
         assert 'grpc_method="RangeStream"' in node.get("/metrics")[1]
 
 
-def test_a_streams_answers_are_those_of_the_range(node: NodeProcess) -> None:
+def test_range_stream_returns_the_same_result_as_range(node: NodeProcess) -> None:
     with channel(node.endpoint) as connection:
         kv = rpc_pb2_grpc.KVStub(connection)
         for n in range(30):

@@ -81,7 +81,9 @@ def _memory(member: NodeProcess) -> int:
     return memory_bytes(member.process.pid, "RssAnon")
 
 
-def test_a_watch_of_the_past_gets_all_however_much_that_is(member: NodeProcess, connection: grpc.Channel) -> None:
+def test_a_large_watch_replay_delivers_all_events_with_bounded_memory(
+    member: NodeProcess, connection: grpc.Channel
+) -> None:
     expected = _put(connection, b"past/")
     before = _memory(member)
     watch = Watch(connection, b"past/", start_revision=expected[0][0])
@@ -91,7 +93,7 @@ def test_a_watch_of_the_past_gets_all_however_much_that_is(member: NodeProcess, 
 
 
 @pytest.mark.parametrize("fragment", [False, True])
-def test_a_deletion_with_all_that_was_there_before(
+def test_a_large_deletion_delivers_all_previous_values_with_bounded_memory(
     member: NodeProcess, connection: grpc.Channel, fragment: bool
 ) -> None:
     _put(connection, b"gone/")
@@ -109,7 +111,7 @@ def test_a_deletion_with_all_that_was_there_before(
     assert len(events) == MANY and all(event.prev_kv.value == VALUE for event in events)
 
 
-def test_watchers_that_stand_still_for_a_while_miss_nothing(member: NodeProcess, connection: grpc.Channel) -> None:
+def test_stalled_watchers_miss_no_events(member: NodeProcess, connection: grpc.Channel) -> None:
     """They cost little, and neither others on their connection nor others on the member are held up."""
     stopped = [Watch(connection, b"still/") for _ in range(5)]
     reading = Watch(connection, b"still/")
@@ -126,7 +128,7 @@ def test_watchers_that_stand_still_for_a_while_miss_nothing(member: NodeProcess,
     assert reading.read().watch_id == -1
 
 
-def test_what_they_cost_is_given_back(member: NodeProcess) -> None:
+def test_queued_bytes_are_released_once_watchers_catch_up(member: NodeProcess) -> None:
     with _connect(member) as made:
         watches = [Watch(made, b"back/") for _ in range(3)]
         _put(made, b"back/", 60)

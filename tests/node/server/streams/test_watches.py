@@ -144,7 +144,7 @@ def test_a_client_with_too_many_watches_is_refused_and_others_are_not(server: Se
     assert (limited.hub.watcher_bytes, limited.hub.watcher_bytes_by_client) == (0, {})
 
 
-def test_pieces_follow_as_the_client_takes_them(server: Server) -> None:
+def test_chunks_are_sent_at_the_pace_of_the_client(server: Server) -> None:
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.put_many()
@@ -157,7 +157,7 @@ def test_pieces_follow_as_the_client_takes_them(server: Server) -> None:
     assert events(server, 7) == COUNT
 
 
-def test_a_client_that_is_faster_than_the_turn_is_not_waited_for_in_vain(server: Server) -> None:
+def test_an_early_drain_notification_does_not_stall_the_stream(server: Server) -> None:
     """The engine may have sent a piece, and have said so, before the turn hears that it was handed over."""
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
@@ -172,7 +172,9 @@ def test_a_client_that_is_faster_than_the_turn_is_not_waited_for_in_vain(server:
     assert events(server, 7) == COUNT
 
 
-def test_workers_that_have_too_much_to_do_leave_it_to_the_turn(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_event_loop_sends_the_chunks_if_the_worker_queue_is_full(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def full(*_: object) -> None:
         raise Full
 
@@ -184,7 +186,7 @@ def test_workers_that_have_too_much_to_do_leave_it_to_the_turn(server: Server, m
     assert events(server, 7) == COUNT
 
 
-def test_a_client_that_has_a_part_of_what_is_compacted_has_to_begin_anew(server: Server) -> None:
+def test_compacting_a_partly_sent_revision_fails_the_stream(server: Server) -> None:
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.put_many()
@@ -202,7 +204,7 @@ def test_a_client_that_has_a_part_of_what_is_compacted_has_to_begin_anew(server:
     assert server.watches.count == 0
 
 
-def test_a_revision_that_no_message_can_hold_ends_its_stream_alone(
+def test_a_revision_above_the_maximum_message_size_fails_the_stream(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watches, "MAX_MESSAGE_BYTES", 10_000_000)
@@ -214,7 +216,7 @@ def test_a_revision_that_no_message_can_hold_ends_its_stream_alone(
     assert server.transport.ended == {7: (error.grpc_code, error.message)} and server.watches.count == 0
 
 
-def test_very_many_events_of_one_turn_are_handed_over_in_between(
+def test_a_large_fan_out_of_events_is_flushed_early_and_respects_the_queue_limit(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And when clients leave too much of them, the rest waits in the store."""
@@ -242,7 +244,7 @@ def listen(server: Server, *keys: bytes, **wishes: Any) -> tuple[list[rpc_pb2.Wa
     return heard, end
 
 
-def test_the_member_itself_hears_the_first_thing_and_no_more(server: Server) -> None:
+def test_an_internal_watch_delivers_only_its_first_response(server: Server) -> None:
     heard, _ = listen(server, b"a", b"b")
     unheard, end = listen(server, b"b")
     assert not server.watches.flush(), "that a watch was created is no news"
@@ -256,7 +258,7 @@ def test_the_member_itself_hears_the_first_thing_and_no_more(server: Server) -> 
     assert not server.transport.sent
 
 
-def test_what_the_member_itself_could_hear_only_in_pieces_it_has_to_look_for(server: Server) -> None:
+def test_an_internal_watch_gets_an_empty_response_for_a_very_large_revision(server: Server) -> None:
     heard, _ = listen(server, b"k", range_end=b"l")
     server.put_many()
     server.turn()
@@ -265,7 +267,7 @@ def test_what_the_member_itself_could_hear_only_in_pieces_it_has_to_look_for(ser
     assert server.watches.count == 0 and not server.transport.sent
 
 
-def test_the_member_itself_hears_that_history_is_gone(server: Server) -> None:
+def test_an_internal_watch_reports_a_compacted_start_revision(server: Server) -> None:
     for _ in range(9):
         server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"a"))
     server.apply(commands.COMPACT, rpc_pb2.CompactionRequest(revision=8))
