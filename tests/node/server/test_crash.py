@@ -1,10 +1,9 @@
-"""No acknowledged write is lost and no linearizable read is stale, whoever dies: the short form.
+"""Short crash tests: no acknowledged write is lost and no linearizable read is stale, whichever members fail.
 
-Several clients write and read their own keys without pause. Each value is a sequence number that only grows, so two
-things can be checked without knowing the order of anything else: what a read returns is at least what was acknowledged
-before it began, and at the end each key holds its last acknowledged value, or the one after it whose fate was unknown.
-A write of unknown fate may take effect at any later time; so it is the last one of its key, and the client goes on with
-another.
+Several clients continually write and read their own keys. Each value is an increasing sequence number, which allows two
+checks without a global order. A read must return at least the value acknowledged before it started. At the end, each
+key must hold its last acknowledged value, or the next value if that write's outcome is unknown. Such a write may take
+effect at any later time, so the client continues with a new key.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ KEYS_PER_CLIENT = 4
 
 @dataclass
 class Client:
-    """One writer and reader of its own keys, through one member after the other."""
+    """A client that writes and reads its own keys, rotating through the members."""
 
     number: int
     endpoints: list[str]
@@ -75,7 +74,7 @@ class Client:
 
 
 class Load:
-    """All clients in threads."""
+    """Runs each client in a thread."""
 
     def __init__(self, under_test: Cluster) -> None:
         endpoints = [one.endpoint for one in under_test.members]
@@ -100,7 +99,7 @@ class Load:
             thread.join(30)
 
     def check(self, under_test: Cluster) -> None:
-        """Every key on every member, linearizably and, once applied, serializably."""
+        """Checks every key on every member with a linearizable read and then a serializable read."""
         for one in self.clients:
             assert not one.stale, one.stale[:5]
         for member in under_test.members:
@@ -181,7 +180,7 @@ def test_crashes_lose_no_acknowledged_write(mode: str, tmp_path: Path) -> None:
 
 
 def test_a_paused_leader_answers_no_stale_read(tmp_path: Path) -> None:
-    """A leader that was stopped for longer than an election takes must not answer from what it knew."""
+    """A leader that was paused for longer than an election must not serve reads from its old state."""
     with cluster(tmp_path, 3, "adr") as under_test:
         load = Load(under_test)
         try:
@@ -199,9 +198,11 @@ def test_a_paused_leader_answers_no_stale_read(tmp_path: Path) -> None:
 
 
 def test_etcd_20418_a_resumed_isolated_leader_serves_no_stale_read(tmp_path: Path) -> None:
-    """It was stopped, others have written since, and nobody tells it: whoever might is stopped now, and what was on its
-    way ended with earlier processes. Until an election timeout is over it takes itself for the leader; a read that it
-    answers is stale."""
+    """The other members elect a leader and write while the old leader is paused, and are then paused themselves.
+
+    No message about the new term reaches the old leader. It considers itself the leader for an election timeout, and
+    any read that it served would be stale.
+    """
 
     def read(stub: rpc_pb2_grpc.KVStub, seconds: float) -> bytes:
         return bytes(stub.Range(rpc_pb2.RangeRequest(key=b"k"), timeout=seconds, wait_for_ready=True).kvs[0].value)
@@ -233,7 +234,7 @@ def test_etcd_20418_a_resumed_isolated_leader_serves_no_stale_read(tmp_path: Pat
 
 
 def test_a_member_restarts_without_log_replay_after_a_clean_shutdown(tmp_path: Path) -> None:
-    """D9: SIGTERM ends with code 0, the lead is handed on, and the next start replays nothing."""
+    """D9: on SIGTERM, the member transfers leadership and exits with code 0. The next start replays nothing."""
     with cluster(tmp_path, 3, "adr") as under_test:
         load = Load(under_test)
         try:
@@ -265,7 +266,7 @@ def test_a_second_process_on_the_same_directories_is_rejected(tmp_path: Path) ->
 
 
 def test_a_lagging_member_catches_up_from_the_log_files_of_the_leader(tmp_path: Path) -> None:
-    """What it lacks has left the leader's memory: it is read back from ring and segments."""
+    """The missing entries are no longer in the leader's memory, so it reads them from its log buffer and segments."""
     with cluster(tmp_path, 3, "adr") as under_test:
         away = next(one for one in under_test.members if not one.leads())
         away.kill()

@@ -1,4 +1,4 @@
-"""The backend on a network file system, which LMDB forbids: nobody begins there, and nobody is stranded."""
+"""LMDB does not support network file systems. New clusters are rejected there, but existing ones keep running."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WARNING = "the data directory is on a network file system"
 
 
 class Remote(NodeProcess):
-    """A member whose machine says that its folders are on NFS, once it was moved there."""
+    """A member whose mount table reports NFS while `on_nfs` is set."""
 
     on_nfs = True
 
@@ -59,7 +59,7 @@ def node(tmp_path: Path) -> Iterator[Remote]:
 
 
 def test_a_new_cluster_refuses_to_start_on_nfs(node: Remote) -> None:
-    """Whatever durability is asked for: it is not about what survives a crash."""
+    """The rejection is independent of --minimum-durability."""
     for level in ("power", "process"):
         node.arguments[2:] = ["--minimum-durability", level]
         refused(node, EXIT_DURABILITY, str(node.data_dir), "nfs4", "new cluster", "local disk")

@@ -1,4 +1,4 @@
-"""Mistakes that a review of the node has found, each by the name of what went wrong."""
+"""Regression tests for bugs that a review of the member found."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.support.values import incompressible
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[list[NodeProcess]]:
-    """Three members' places, in disk mode; none is started."""
+    """Three members in disk mode that are not started."""
     ports = free_ports(6)
     made = [NodeProcess(f"n{i + 1}", tmp_path / f"n{i + 1}", ports[2 * i], ports[2 * i + 1]) for i in range(3)]
     for one in made:
@@ -65,7 +65,7 @@ def test_a_member_with_an_identity_but_a_deleted_log_refuses_to_start(nodes: lis
 
 
 def test_m1_m4_a_wiped_member_does_not_come_back_under_its_old_id(nodes: list[NodeProcess]) -> None:
-    """By hand a member finds its id by its URL; the others know the disk that it had and do not hear the new one."""
+    """A standalone member finds its ID by its URL. Its peers know the old disk UUID and reject the new one."""
     first, second = nodes[:2]
     first.start()
     wait_until("healthy member", first.healthy)
@@ -87,7 +87,7 @@ def test_m1_m4_a_wiped_member_does_not_come_back_under_its_old_id(nodes: list[No
 
 
 def test_a_log_error_during_bootstrap_exits_with_its_specific_code(nodes: list[NodeProcess]) -> None:
-    """The operator tells the refusals apart by the exit code; it was 72 until the next start."""
+    """The operator distinguishes errors by exit code. Regression: the code was 72 until the next start."""
     member = nodes[0]
     ring = member.folder / "ring"
     ring.mkdir(parents=True)
@@ -107,7 +107,7 @@ def test_a_log_error_during_bootstrap_exits_with_its_specific_code(nodes: list[N
 
 
 def test_two_processes_on_one_directory_do_not_overwrite_the_identity(nodes: list[NodeProcess]) -> None:
-    """The log's lock comes with the identity: before it, a Join to the second process replaced the first one's."""
+    """The log is locked only once there is an identity. Regression: a second process overwrote it on Join."""
     first, second = nodes[0], replace(nodes[1], folder=nodes[0].folder)
     identity = admin_pb2.Identity(cluster_id=0xC1, member_id=0xA1, number=1, peer_url=first.peer_url)
     for member in (first, second):
@@ -133,7 +133,7 @@ def test_two_processes_on_one_directory_do_not_overwrite_the_identity(nodes: lis
 
 
 def test_m5_a_stale_disk_is_detected_even_after_the_peer_restarts(nodes: list[NodeProcess], tmp_path: Path) -> None:
-    """M5: a volume restored from a snapshot is found out by peers that were restarted meanwhile, too."""
+    """M5: peers detect a volume that was restored from a snapshot, even if they have restarted since."""
     first, second, _ = nodes
     initial = f"n1={first.peer_url},n2={second.peer_url}"
     for member in (first, second):
@@ -151,7 +151,7 @@ def test_m5_a_stale_disk_is_detected_even_after_the_peer_restarts(nodes: list[No
     first.start()
     second.start()
     assert second.wait() == EXIT_MISMATCH, second.log_text()
-    second.start()  # with a generation that nobody has heard of
+    second.start()  # This start has a generation that no peer knows.
     assert second.wait() == EXIT_MISMATCH, second.log_text()
     assert "was a volume restored?" in second.log_text()
 
@@ -204,7 +204,7 @@ def test_m5_a_peer_generation_that_fails_to_save_is_not_reported_as_stored(tmp_p
 
 
 def test_the_volume_of_another_member_number_is_rejected(nodes: list[NodeProcess]) -> None:
-    """A claim that is mounted into another member's pod would let that pod speak as the claim's member."""
+    """A PVC that is mounted in the wrong pod would let that pod impersonate the PVC's member."""
     member = nodes[0]
     member.arguments = ["--operated", "--number", "1"]
     member.start()
@@ -231,7 +231,7 @@ def test_a_backend_io_error_reports_the_free_disk_space(tmp_path: Path, monkeypa
 
 
 def test_puts_are_rejected_at_the_quota_until_space_is_freed(nodes: list[NodeProcess]) -> None:
-    """At its quota a member refuses what makes the backend larger, before LMDB is full and every member stops."""
+    """A member must reject growth at its quota, because a full LMDB would stop every member."""
     member = nodes[0]
     member.arguments += ["--quota-backend-bytes", str(2 << 20)]
     member.start()
@@ -270,7 +270,7 @@ def test_transactions_without_puts_are_accepted_at_the_quota() -> None:
 
 
 def test_a_request_larger_than_a_quarter_of_the_log_buffer_succeeds(nodes: list[NodeProcess]) -> None:
-    """What --max-request-bytes allows fits into the log buffer, whatever its size and however full it was."""
+    """Any request within --max-request-bytes fits in the log buffer, regardless of the buffer's size and usage."""
     member = nodes[0]
     ring = member.folder / "ring"
     ring.mkdir(parents=True)
@@ -290,7 +290,7 @@ def test_a_request_larger_than_a_quarter_of_the_log_buffer_succeeds(nodes: list[
 
 
 def test_large_unknown_protobuf_fields_do_not_crash_the_member(nodes: list[NodeProcess]) -> None:
-    """A call whose known fields are small may bring more than --max-request-bytes: none of that reaches the log."""
+    """Unknown fields can make a small request exceed --max-request-bytes. They must not reach the log."""
     member = nodes[0]
     ring = member.folder / "ring"
     ring.mkdir(parents=True)
@@ -311,7 +311,7 @@ def test_large_unknown_protobuf_fields_do_not_crash_the_member(nodes: list[NodeP
 
 @pytest.mark.interpreted("a stand-in for the core")
 def test_a_full_worker_queue_fails_a_log_read_without_crashing_the_leader() -> None:
-    """When the workers take no more jobs, a slow member's entries are fetched later; the node lives on."""
+    """If the worker queue is full, the entries for a slow member are fetched later."""
 
     class Core:
         commit_index = 0
@@ -331,7 +331,7 @@ def test_a_full_worker_queue_fails_a_log_read_without_crashing_the_leader() -> N
 
 
 def test_a_reentrant_log_write_raises_no_error() -> None:
-    """A signal's handler logs; the stream says "reentrant call" when it interrupts the turn's own line."""
+    """The stream raises "reentrant call" if a signal handler logs during another log call."""
 
     class Busy:
         def write(self, text: str) -> int:

@@ -1,4 +1,4 @@
-"""What one call does to the others of its connection: nothing, whatever its client sends."""
+"""Calls that share a connection do not affect each other."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def put(connection: grpc.Channel, key: bytes, value: bytes = b"v") -> None:
 
 
 def watch(connection: grpc.Channel, key: bytes) -> Iterator[rpc_pb2.WatchResponse]:
-    """A watch whose client says what it wants and closes its side; returned once it stands."""
+    """Creates a watch, half-closes its stream, and returns the stream."""
     wanted = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=key))
     stream: Iterator[rpc_pb2.WatchResponse] = rpc_pb2_grpc.WatchStub(connection).Watch(iter([wanted]), timeout=120)
     assert next(stream).created
@@ -38,7 +38,7 @@ def watch(connection: grpc.Channel, key: bytes) -> Iterator[rpc_pb2.WatchRespons
 
 
 def test_a_watch_continues_after_the_client_half_closes_the_stream(connection: grpc.Channel) -> None:
-    """Clients that have no more to ask half-close the stream, and etcd goes on telling them."""
+    """Clients half-close the stream after their last request, and etcd keeps sending events."""
     stream = watch(connection, b"half-closed")
     for value in (b"1", b"2"):
         put(connection, b"half-closed", value)
@@ -46,7 +46,7 @@ def test_a_watch_continues_after_the_client_half_closes_the_stream(connection: g
 
 
 def test_oversized_puts_do_not_cancel_watches_on_the_same_connection(connection: grpc.Channel) -> None:
-    """They are refused one by one; each left frames behind that counted as misbehaviour, until all calls were ended."""
+    """Regression: leftover frames of rejected puts counted as protocol abuse, which closed the connection."""
     stream = watch(connection, b"watched")
     for _ in range(200):
         with pytest.raises(grpc.RpcError) as refused:

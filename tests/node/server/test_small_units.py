@@ -1,4 +1,4 @@
-"""Small pure parts: names, HTTP endpoints, histograms, log lines."""
+"""Unit tests of name resolution, HTTP endpoints, histograms and log lines."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def test_health_probe_and_version_responses_match_etcd() -> None:
 
 
 class Changing:
-    """Figures that the turn changes while they are read, so many times."""
+    """A collector whose metrics change during the first `times` collections."""
 
     def __init__(self, times: int) -> None:
         self.times = times

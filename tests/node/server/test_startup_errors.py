@@ -1,4 +1,4 @@
-"""Bad input: each gets one clear sentence and an exit code of its own, and nothing is lost."""
+"""Each startup error has a one-line message and a specific exit code, and loses no data."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.support.server.startup_errors import _read_only_mounts, refused, ring
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
-    """A member alone, with a ring in an ordinary folder; not started."""
+    """A sole member with a log buffer in an ordinary directory. It is not started."""
     client, peer = free_ports(2)
     made = NodeProcess("n1", tmp_path / "n1", client, peer)
     ring = tmp_path / "ring"
@@ -47,7 +47,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
 
 
 def drained(node: NodeProcess) -> bool:
-    """Whether the member has brought anything from its ring to disk."""
+    """Returns whether the member has drained any data from its log buffer to disk."""
     found = re.search(r"adr_drain_bytes_total ([0-9.e+]+)", node.get("/metrics")[1])
     return found is not None and float(found[1]) > 0
 
@@ -78,7 +78,7 @@ def test_a_file_in_place_of_the_data_directory_prevents_the_start(node: NodeProc
 @pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")
 @pytest.mark.parametrize("folder", ["data", "ring"])
 def test_a_read_only_disk_prevents_the_start_and_loses_no_data(node: NodeProcess, folder: str) -> None:
-    """As after an error of the medium; it loses nothing, and goes on when the disk can be written again."""
+    """A media error can cause this. The member starts again once the disk is writable."""
     used(node)
     place = node.data_dir if folder == "data" else ring_file(node).parents[2]
     files = {path: path.read_bytes() for path in place.rglob("*") if path.is_file()}
@@ -99,7 +99,7 @@ def test_durability_below_the_minimum_prevents_the_start(node: NodeProcess) -> N
 
 
 def test_a_failed_first_start_does_not_persist_its_bootstrap_flags(node: NodeProcess) -> None:
-    """Who mends the flags gets the member that they describe, not the one of the first try."""
+    """After the flags are corrected, the member's IDs derive from the new flags."""
     level = node.arguments.index("--minimum-durability") + 1
     node.arguments[level] = "power"
     refused(node, EXIT_DURABILITY)
@@ -141,7 +141,7 @@ def test_a_truncated_log_buffer_is_reported_as_corrupt(node: NodeProcess) -> Non
 
 def test_a_damaged_log_segment_is_reported_as_corrupt(node: NodeProcess) -> None:
     node.start()
-    # A member can be ready before anything was drained, and what is behind the drained position is in the ring.
+    # A member can be ready before its first drain, and undrained data is recovered from the log buffer.
     wait_until("something is drained", lambda: node.healthy() and drained(node))
     node.kill()
     with min((node.data_dir / "wal").iterdir()).open("r+b") as file:
@@ -152,7 +152,7 @@ def test_a_damaged_log_segment_is_reported_as_corrupt(node: NodeProcess) -> None
 
 @pytest.mark.parametrize("damaged", ["wal", "backend", "identity"])
 def test_m10_a_drained_log_buffer_is_kept_for_a_disk_that_is_damaged(node: NodeProcess, damaged: str) -> None:
-    """Once the member is removed, whoever starts there next would clear it away."""
+    """Otherwise, after the member's removal, the next member to start on the host would delete the buffer."""
     node.start()
     wait_until("healthy member", node.healthy)
     assert node.stop() == 0
@@ -183,7 +183,7 @@ def test_a_damaged_backend_is_reported_as_corrupt(node: NodeProcess) -> None:
 
 
 def test_the_log_buffer_of_another_cluster_is_rejected_and_not_modified(node: NodeProcess, tmp_path: Path) -> None:
-    """Its file at this member's place: refused, and left as it was."""
+    """The foreign file is placed in this member's log buffer directory."""
     used(node)
     own = ring_file(node)
     foreign = NodeProcess("n1", tmp_path / "other", *free_ports(2))
@@ -213,7 +213,7 @@ def test_sigterm_and_sigint_exit_with_code_0(node: NodeProcess) -> None:
 
 @pytest.mark.parametrize("inner", ["", "member"])
 def test_an_etcd_data_directory_is_rejected_with_migration_advice(node: NodeProcess, inner: str) -> None:
-    """It is whole, and etcd's: whoever moves to RaftKV is told how, and can go back."""
+    """The error explains how to migrate. The directory is unchanged, so etcd can still use it."""
     program = etcd_programs() / "etcd"
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     node.folder.mkdir(parents=True)
@@ -229,7 +229,7 @@ def test_an_etcd_data_directory_is_rejected_with_migration_advice(node: NodeProc
 
 
 def test_a_directory_with_unrelated_files_is_rejected(node: NodeProcess) -> None:
-    """Nothing of it is corrupt, and nobody is to replace it."""
+    """Unrelated files are a usage error. Reporting corruption would cause the member to be replaced."""
     node.data_dir.mkdir(parents=True)
     (node.data_dir / "letters").write_text("dear")
     refused(node, EXIT_USAGE, "contains letters but no identity", "nothing was changed", "empty")

@@ -1,4 +1,4 @@
-"""The common name of a client's certificate as the user, as with etcd, and the ways past it that were found there."""
+"""Authentication by the common name of a client certificate, including bypasses that were found in etcd."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from tests.support.server.processes import NodeProcess, free_ports, wait_until
 from tests.support.server.users import SECONDS, refusal
 
 DENIED = (grpc.StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")
-NOBODY = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
-VOID = (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
+NO_USER = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
+INVALID_TOKEN = (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
 
 
 class _Member(NodeProcess):
@@ -31,11 +31,11 @@ class _Member(NodeProcess):
 
 
 class Secured:
-    """A member that asks for certificates, and clients that show one."""
+    """A member that requires client certificates, with helpers to call it."""
 
     def __init__(self, folder: Path) -> None:
         self.authority = Authority(folder)
-        server = self.authority.pair("server", subject="root")  # who runs the server is no user by that
+        server = self.authority.pair("server", subject="root")  # This name must not grant root access.
         self.member = _Member("n1", folder / "n1", *free_ports(2))
         self.member.arguments = [
             *(
@@ -56,7 +56,7 @@ class Secured:
             yield made
 
     def call(self, pair: Pair, service: str, rpc: str, request: Any, *metadata: tuple[str, str]) -> Any:
-        """A call by who has this certificate."""
+        """Sends a request with the given client certificate."""
         with self.channel(pair) as connection:
             stub = getattr(rpc_pb2_grpc, f"{service}Stub")(connection)
             return getattr(stub, rpc)(request, timeout=SECONDS, metadata=metadata, wait_for_ready=True)
@@ -67,12 +67,12 @@ class Secured:
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
-    """root has a certificate and a password, ann a certificate only."""
+    """A member on which root has a certificate and a password, and ann has only a certificate."""
     made = Secured(tmp_path_factory.mktemp("names"))
     made.member.start()
     try:
         anybody = made.authority.pair("anybody")
-        wait_until("member", lambda: _answers(made, anybody))
+        wait_until("member", lambda: _responds(made, anybody))
         for name, options in ("root", {}), ("ann", {"no_password": True}):
             user = rpc_pb2.AuthUserAddRequest(name=name, password="pw", options=auth_pb2.UserAddOptions(**options))
             made.call(anybody, "Auth", "UserAdd", user)
@@ -87,7 +87,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
         made.member.kill()
 
 
-def _answers(secured: Secured, pair: Pair) -> bool:
+def _responds(secured: Secured, pair: Pair) -> bool:
     try:
         secured.put(pair, b"k")
     except grpc.RpcError:
@@ -123,13 +123,13 @@ def test_a_token_takes_precedence_over_a_certificate(secured: Secured) -> None:
     login = rpc_pb2.AuthenticateRequest(name="root", password="pw")
     token = secured.call(ann, "Auth", "Authenticate", login).token
     assert secured.put(ann, b"b", ("token", token)).header.revision
-    assert refusal(secured.put, root, b"b", ("token", "void")) == VOID
+    assert refusal(secured.put, root, b"b", ("token", "void")) == INVALID_TOKEN
 
 
 def test_cve_2018_16886_a_certificate_does_not_authenticate_gateway_requests(secured: Secured) -> None:
-    """Neither that of another gateway, which says that it is one, nor one that was shown to ours."""
+    """This covers the certificate of an external gateway and a certificate presented to the built-in gateway."""
     root = secured.authority.pair("root")
-    assert refusal(secured.put, root, b"b", ("grpcgateway-accept", "*/*")) == NOBODY
+    assert refusal(secured.put, root, b"b", ("grpcgateway-accept", "*/*")) == NO_USER
     context = ssl.create_default_context(cafile=secured.authority.file)
     context.load_cert_chain(root.cert, root.key)
     connection = http.client.HTTPSConnection("localhost", secured.member.client_port, timeout=SECONDS, context=context)
@@ -137,7 +137,7 @@ def test_cve_2018_16886_a_certificate_does_not_authenticate_gateway_requests(sec
     for headers in {}, {"Grpc-Metadata-Common-Name": "root"}:
         connection.request("POST", "/v3/kv/put", body, headers)
         answer = connection.getresponse()
-        assert (answer.status, json.loads(answer.read())["message"]) == (400, NOBODY[1])
+        assert (answer.status, json.loads(answer.read())["message"]) == (400, NO_USER[1])
 
 
 def test_a_header_cannot_override_the_certificate_common_name(secured: Secured) -> None:
@@ -147,7 +147,7 @@ def test_a_header_cannot_override_the_certificate_common_name(secured: Secured) 
 
 
 def test_the_common_name_must_match_the_user_name_exactly(secured: Secured) -> None:
-    """No part of it, and no other writing."""
+    """Neither a substring nor a different spelling matches."""
     for number, name in enumerate(("root\0.example", "root ", "Root", "root,ann", "root/ann")):
         pair = secured.authority.pair(name.replace("\0", "0").replace("/", "-") + str(number), subject=name)
         assert refusal(secured.put, pair, b"b") == DENIED, name

@@ -1,4 +1,4 @@
-"""Files of certificates that are replaced in the ways that people and programs replace them."""
+"""Reloading of certificate files, for each common way of replacing them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.engine.certificates import Authority, Pair
 
 
 class Port:
-    """A port's certificates, looked at as the node's thread does it."""
+    """The certificates of one port, checked for changes as in a running member."""
 
     def __init__(self, folder: Path, authority: str) -> None:
         self.log = io.StringIO()
@@ -42,12 +42,12 @@ def authority(tmp_path: Path) -> Authority:
 
 @pytest.fixture
 def folder(tmp_path: Path, authority: Authority) -> Path:
-    """Where the certificate is, as Kubernetes lays out a Secret's volume."""
+    """A certificate directory with the layout of a Kubernetes Secret volume."""
     volume = tmp_path / "volume"
     volume.mkdir()
     for name in ("tls.crt", "tls.key"):
         (volume / name).symlink_to(f"..data/{name}")
-    swap(volume, authority.pair("one"))
+    update_secret(volume, authority.pair("one"))
     return volume
 
 
@@ -56,8 +56,8 @@ def port(folder: Path, authority: Authority) -> Port:
     return Port(folder, authority.file)
 
 
-def swap(volume: Path, pair: Pair) -> None:
-    """Both files at once: they lie in a new folder, and a link is put into the old one's place."""
+def update_secret(volume: Path, pair: Pair) -> None:
+    """Replaces both files atomically by pointing the `..data` link to a new directory."""
     fresh = volume / f"..{len(list(volume.iterdir()))}"
     fresh.mkdir()
     (fresh / "tls.crt").write_bytes(Path(pair.cert).read_bytes())
@@ -72,7 +72,7 @@ def test_certificates_are_reloaded_when_kubernetes_updates_the_secret(
     before = port.until
     port.check()
     assert port.log.getvalue() == ""
-    swap(folder, authority.pair("two", (-1, 30)))
+    update_secret(folder, authority.pair("two", (-1, 30)))
     port.check()
     assert port.until > before
     assert "renewed certificates are in use port=client certificate_until=" in port.log.getvalue()
@@ -89,7 +89,7 @@ def test_the_old_certificate_is_used_until_the_new_certificate_and_key_match(
     port.check()
     port.check()
     assert port.until == before
-    assert port.log.getvalue() == "", "it is being replaced"
+    assert port.log.getvalue() == "", "a replacement in progress is not logged"
     (folder / "tls.key").write_bytes(Path(pair.key).read_bytes())
     port.check()
     assert port.until > before
@@ -115,7 +115,7 @@ def test_invalid_certificate_files_are_logged_once_and_loaded_when_fixed(
     assert port.until == before
     (line,) = port.log.getvalue().splitlines()
     assert "cannot use the renewed certificates, keeping the old ones" in line and reason in line
-    swap(folder, authority.pair("two", (-1, 30)))
+    update_secret(folder, authority.pair("two", (-1, 30)))
     port.check()
     assert port.until > before
 
@@ -125,7 +125,7 @@ def test_an_expired_or_not_yet_valid_certificate_does_not_replace_a_valid_one(
     port: Port, folder: Path, authority: Authority, days: tuple[int, int]
 ) -> None:
     before = port.until
-    swap(folder, authority.pair("two", days))
+    update_secret(folder, authority.pair("two", days))
     for _ in range(3):
         port.check(GRACE_SECONDS)
     assert port.until == before
@@ -133,12 +133,12 @@ def test_an_expired_or_not_yet_valid_certificate_does_not_replace_a_valid_one(
 
 
 def test_an_expired_certificate_is_logged_once_and_can_be_renewed(folder: Path, authority: Authority) -> None:
-    swap(folder, authority.pair("one", (-9, -2)))
+    update_secret(folder, authority.pair("one", (-9, -2)))
     port = Port(folder, authority.file)
     port.check()
     port.check()
     assert port.log.getvalue().count("the certificate has expired: renew its file") == 1
-    swap(folder, authority.pair("two"))
+    update_secret(folder, authority.pair("two"))
     port.check()
     assert "renewed certificates are in use" in port.log.getvalue()
 
@@ -153,7 +153,7 @@ def test_a_changed_ca_bundle_is_reloaded(port: Port, authority: Authority, tmp_p
 
 
 def test_an_invalid_ca_file_is_tolerated_if_the_member_has_no_certificate(tmp_path: Path, authority: Authority) -> None:
-    """A member without a certificate of its own checks others by them, if any speaks TLS."""
+    """A member without a certificate needs the CA only to verify peers that use TLS."""
     file = tmp_path / "authorities"
     file.write_text("to be written")
     kept = PortCertificates("peer", TlsSettings(ca_file=file))
@@ -164,7 +164,7 @@ def test_an_invalid_ca_file_is_tolerated_if_the_member_has_no_certificate(tmp_pa
     assert [kind for kind, _ in kept.expirations()] == ["authority"]
 
 
-class Failing:
+class FailingEngine:
     """An engine whose clients all fail."""
 
     def __init__(self) -> None:
@@ -176,7 +176,7 @@ class Failing:
 
 
 def test_logging_of_failed_handshakes_is_rate_limited() -> None:
-    engine, log = Failing(), io.StringIO()
+    engine, log = FailingEngine(), io.StringIO()
     lines = FailureLog(engine, Logger(stream=log))
     engine.failures = [("peer", "10.0.0.1:99", "EOF", 3)]
     lines.check(1.0)
@@ -195,7 +195,7 @@ def test_logging_of_failed_handshakes_is_rate_limited() -> None:
 
 
 def test_client_failures_do_not_suppress_peer_failures() -> None:
-    engine, log = Failing(), io.StringIO()
+    engine, log = FailingEngine(), io.StringIO()
     engine.failures = [(side, f"10.0.{n}.1:1", "EOF", 1) for side in ("client", "request") for n in range(64)]
     engine.failures += [("peer", "10.1.0.1:1", "EOF", 1), ("link", "10.1.0.1:1", "EOF", 1)]
     FailureLog(engine, Logger(stream=log)).check(1.0)

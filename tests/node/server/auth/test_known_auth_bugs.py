@@ -1,4 +1,4 @@
-"""Ways past etcd's permissions that were found in 2026: none of them is one here."""
+"""Regression tests for authorization bypasses that were found in etcd in 2026."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from tests.support.server.processes import Cluster, channel, cluster
 from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_user, enable, refusal
 
 DENIED = (grpc.StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")
-NOBODY = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
-WHOLE: dict[int, Any] = {
+NO_USER = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
+VALID_REQUESTS: dict[int, Any] = {
     Method.RANGE: r.RangeRequest(key=b"k"),
     Method.RANGE_STREAM: r.RangeRequest(key=b"k"),
     Method.PUT: r.PutRequest(key=b"k"),
@@ -27,7 +27,7 @@ WHOLE: dict[int, Any] = {
     Method.PROCLAIM: election_pb2.ProclaimRequest(leader=election_pb2.LeaderKey(key=b"k", lease=7)),
     Method.RESIGN: election_pb2.ResignRequest(leader=election_pb2.LeaderKey(key=b"k")),
 }
-"""Requests that make no sense when they are empty."""
+"""Valid requests for the methods that reject an empty request."""
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def ann(one: Cluster) -> Client:
-    """She may do what she likes with the keys from a to b, and read the key m."""
+    """A user who may read and write the range [a, b) and read the key m."""
     root = enable(one.members[0])
     add_user(root, "ann", (READWRITE, b"a", b"b"), (READ, b"m", b""))
     root.lease.LeaseGrant(r.LeaseGrantRequest(ID=7, TTL=600))
@@ -63,7 +63,7 @@ def test_cve_2026_33343_nested_transactions_require_permissions(ann: Client) -> 
 
 
 def test_cve_2026_44283_a_put_in_a_transaction_requires_the_permissions_of_a_put(ann: Client) -> None:
-    """To read what was there before, and to write all that has the lease."""
+    """`prev_kv` requires read permission. A lease requires write permission on all of its keys."""
     for put in (
         r.PutRequest(key=b"secret", prev_kv=True),
         r.PutRequest(key=b"a", lease=7),
@@ -77,25 +77,25 @@ def test_cve_2026_44283_a_put_in_a_transaction_requires_the_permissions_of_a_put
     "method", [one for one in Method if ACCESS.get(one) != Access.PUBLIC], ids=lambda one: one.path
 )
 def test_cve_2026_33413_every_non_public_rpc_requires_authentication(one: Cluster, ann: Client, method: Method) -> None:
-    """Whatever is added to the registry needs the role root until it has a rule."""
-    request = WHOLE.get(method, method.request())
-    told = (grpc.StatusCode.UNKNOWN, NOBODY[1]) if method.service in (LOCKS, ELECTION) else NOBODY
+    """A new method requires the root role until it has an access rule."""
+    request = VALID_REQUESTS.get(method, method.request())
+    expected = (grpc.StatusCode.UNKNOWN, NO_USER[1]) if method.service in (LOCKS, ELECTION) else NO_USER
     with channel(one.members[0].endpoint) as connection:
         if method == Method.WATCH:
             create = r.WatchRequest(create_request=r.WatchCreateRequest(key=b"k"))
             answer = next(Client(one.members[0]).stream(iter([create])))
-            assert answer.canceled and answer.cancel_reason.endswith(NOBODY[1])
+            assert answer.canceled and answer.cancel_reason.endswith(NO_USER[1])
             return
         encode, plain = type(request).SerializeToString, bytes
         if method.kind == UNARY:
             call = connection.unary_unary(method.path, encode, plain)
-            assert refusal(lambda: call(request, timeout=SECONDS)) == told
+            assert refusal(lambda: call(request, timeout=SECONDS)) == expected
         elif method.kind == BIDI_STREAM:
             talk = connection.stream_stream(method.path, encode, plain)
-            assert refusal(lambda: list(talk(iter([request]), timeout=SECONDS))) == told
+            assert refusal(lambda: list(talk(iter([request]), timeout=SECONDS))) == expected
         else:
             listen = connection.unary_stream(method.path, encode, plain)
-            assert refusal(lambda: list(listen(request, timeout=SECONDS))) == told
+            assert refusal(lambda: list(listen(request, timeout=SECONDS))) == expected
 
 
 def test_ghsa_xg4h_6gfc_h4m8_a_single_key_permission_does_not_cover_an_open_range(ann: Client) -> None:

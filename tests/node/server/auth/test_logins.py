@@ -1,4 +1,4 @@
-"""Users of a cluster of real members: who logs in at one may call all, and nobody else may."""
+"""Authentication and authorization across the members of a real cluster."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_use
 
 Code = grpc.StatusCode
 DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")
-NOBODY = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
-VOID = (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+NO_USER = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
+INVALID_TOKEN = (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
 PASSWORD = "correct-horse-battery-staple"
 
 
@@ -73,11 +73,11 @@ def test_role_grants_and_user_deletions_apply_on_every_member_immediately(three:
             assert user.auth.UserList(rpc_pb2.AuthUserListRequest()).users
         root.auth.UserDelete(rpc_pb2.AuthUserDeleteRequest(name=name))
         for user in tokens:
-            assert refusal(user.kv.Range, range_of(b"a/")) == VOID
+            assert refusal(user.kv.Range, range_of(b"a/")) == INVALID_TOKEN
 
 
 def test_snapshot_permission_is_checked_at_the_request_not_when_the_stream_opens(three: Cluster, root: Client) -> None:
-    """The stream may have been open for long."""
+    """A client may open the stream long before it sends the request."""
     add_user(root, "saver")
     root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="saver", role="root"))
     saver = root.log_in("saver")
@@ -93,7 +93,7 @@ def test_snapshot_permission_is_checked_at_the_request_not_when_the_stream_opens
         rpc_pb2.SnapshotResponse.FromString,
     )
     pieces = save(requests(), timeout=SECONDS, metadata=saver.metadata)
-    time.sleep(0.5)  # it is opened by then; else the test is only weaker
+    time.sleep(0.5)  # Lets the stream open. If it opens later, the test is weaker but passes.
     root.auth.UserRevokeRole(rpc_pb2.AuthUserRevokeRoleRequest(name="saver", role="root"))
     ask.set()
     with pytest.raises(grpc.RpcError) as failure:
@@ -102,7 +102,7 @@ def test_snapshot_permission_is_checked_at_the_request_not_when_the_stream_opens
 
 
 def test_a_call_forwarded_to_the_leader_keeps_its_user(three: Cluster, root: Client) -> None:
-    """Members send such calls on."""
+    """Followers forward these calls to the leader."""
     ann = root.log_in("ann", PASSWORD)
     lease = root.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
     root.kv.Put(put(b"secret", lease=lease))
@@ -111,17 +111,17 @@ def test_a_call_forwarded_to_the_leader_keeps_its_user(three: Cluster, root: Cli
     for member in three.members:
         assert refusal(root.at(member).cluster.MemberRemove, remove)[1] == "etcdserver: member not found"
         assert refusal(ann.at(member).cluster.MemberRemove, remove) == DENIED
-        assert refusal(Client(member).cluster.MemberRemove, remove) == NOBODY
+        assert refusal(Client(member).cluster.MemberRemove, remove) == NO_USER
         assert list(root.at(member).lease.LeaseTimeToLive(ask).keys) == [b"secret"]
         assert refusal(ann.at(member).lease.LeaseTimeToLive, ask) == DENIED
         assert refusal(ann.at(member).lease.LeaseLeases, rpc_pb2.LeaseLeasesRequest()) == DENIED
         assert ann.at(member).lease.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=lease)).grantedTTL == 600
-        assert refusal(Client(member).lease.LeaseTimeToLive, ask) == NOBODY
+        assert refusal(Client(member).lease.LeaseTimeToLive, ask) == NO_USER
     root.lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
 
 
 def test_a_watch_is_cancelled_when_its_read_permission_is_revoked(three: Cluster, root: Client) -> None:
-    """etcd would go on."""
+    """etcd keeps such a watch open."""
     add_user(root, "bob", (READ, b"b/", b"b0"), (READ, b"c", b""))
     for member in three.members:
         bob = Client(member).log_in("bob")
@@ -171,15 +171,19 @@ def test_keep_alive_and_range_streams_check_the_permissions_of_their_user(three:
         at, nobody = ann.at(member), Client(member)
         assert keep(at, own) == 600
         assert refusal(keep, at, foreign) == DENIED
-        assert refusal(keep, nobody, own) == NOBODY
-        assert refusal(keep, Client(member, "void"), own) == VOID
+        assert refusal(keep, nobody, own) == NO_USER
+        assert refusal(keep, Client(member, "void"), own) == INVALID_TOKEN
         assert pieces(at, b"a0")[-1].range_response.count >= 1
-        for client, end, error in ((at, b"a1", DENIED), (nobody, b"a0", NOBODY), (Client(member, "void"), b"a0", VOID)):
+        for client, end, error in (
+            (at, b"a1", DENIED),
+            (nobody, b"a0", NO_USER),
+            (Client(member, "void"), b"a0", INVALID_TOKEN),
+        ):
             assert refusal(pieces, client, end) == error
 
 
 def test_the_admin_api_of_a_standalone_cluster_requires_the_root_role(three: Cluster, root: Client) -> None:
-    """Without users it asks for nothing."""
+    """With authentication disabled, this API requires no credentials."""
     ann = root.log_in("ann", PASSWORD)
     with channel(three.leader().endpoint) as connection:
         stub = admin_pb2_grpc.AdminStub(connection)
@@ -188,11 +192,11 @@ def test_the_admin_api_of_a_standalone_cluster_requires_the_root_role(three: Clu
             metadata = client.metadata if client is not None else ()
             return stub.RemoveMember(admin_pb2.RemoveMemberRequest(member_id=1), timeout=SECONDS, metadata=metadata)
 
-        assert refusal(remove, None) == NOBODY
+        assert refusal(remove, None) == NO_USER
         assert refusal(remove, ann) == DENIED
-        assert refusal(remove, root)[0] == Code.ABORTED, "it was decided at another index"
+        assert refusal(remove, root)[0] == Code.ABORTED, "authorized, but the configuration index is stale"
         assert stub.Describe(admin_pb2.DescribeRequest(), timeout=SECONDS, metadata=root.metadata).version
-        assert refusal(stub.Describe, admin_pb2.DescribeRequest()) == NOBODY
+        assert refusal(stub.Describe, admin_pb2.DescribeRequest()) == NO_USER
 
 
 def test_passwords_and_tokens_are_not_written_to_disk(three: Cluster, root: Client) -> None:
@@ -208,14 +212,14 @@ def test_passwords_and_tokens_are_not_written_to_disk(three: Cluster, root: Clie
         for file in files:
             with suppress(FileNotFoundError):  # The running member renames its temporary files.
                 contents[file] = file.read_bytes()
-        assert any(b"a/written" in data for data in contents.values()), "this looks where the log is"
+        assert any(b"a/written" in data for data in contents.values()), "the searched files include the log"
         for file, data in contents.items():
             assert PASSWORD.encode() not in data, file
             assert ann.token.encode() not in data, file
 
 
 def test_password_checks_do_not_block_other_requests(tmp_path: Path) -> None:
-    """The turn goes on meanwhile."""
+    """The event loop keeps running while bcrypt checks a password."""
     with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", "13")) as one:
         nobody = Client(one.members[0])
         nobody.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="pw"))
@@ -235,7 +239,7 @@ def test_password_checks_do_not_block_other_requests(tmp_path: Path) -> None:
         assert [one.exception() is None for one in logins] == [True, False, True]
 
 
-def restarted(member: NodeProcess) -> None:
+def restart(member: NodeProcess) -> None:
     member.kill()
     member.start()
     wait_until("healthy member", member.healthy)
@@ -243,8 +247,8 @@ def restarted(member: NodeProcess) -> None:
 
 def test_authentication_stays_enabled_after_a_restart(three: Cluster, root: Client) -> None:
     member = next(one for one in three.members if one is not three.leader())
-    restarted(member)
-    assert refusal(Client(member).kv.Range, range_of(b"a/")) == NOBODY
+    restart(member)
+    assert refusal(Client(member).kv.Range, range_of(b"a/")) == NO_USER
     ann = Client(member).log_in("ann", PASSWORD)
     assert ann.kv.Range(range_of(b"a/", b"a0")).count
 
@@ -269,7 +273,7 @@ def test_enabling_authentication_cancels_anonymous_watches(tmp_path: Path) -> No
         stream, idle = nobody.watch(watch(b"k")), nobody.watch()
         assert next(stream).created
         root = enable(one.members[0])
-        assert refusal(next, stream)[0] == Code.UNAVAILABLE, "clients open another one"
+        assert refusal(next, stream)[0] == Code.UNAVAILABLE, "clients reopen the stream on this code"
         idle.cancel()
         root.kv.Put(put(b"k"))
         again = nobody.watch(watch(b"k", start_revision=1))

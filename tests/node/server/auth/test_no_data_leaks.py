@@ -1,8 +1,8 @@
-"""Whatever users ask for, nothing that a member answers holds a byte of keys that they may not read.
+"""Randomized check that no response leaks a key or value that the user may not read.
 
-Every key names itself in its value, and looks like nothing else, so that any trace of it in an answer, event or error
-is found there. Random users ask random things, and root changes their permissions in between. Of each call it is known
-from a second, naive reading of the permissions whether it has to be refused.
+Each key has a distinctive pattern and appears in its own value, so a leak is detectable in any response, event or
+error. Users send random requests while root changes their permissions. An independent, simple model of the permissions
+predicts which calls must be denied.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Op, Compare = rpc_pb2.RequestOp, rpc_pb2.Compare
 
 
 class Interval(NamedTuple):
-    """Keys from `start` on and before `end`, if there is one."""
+    """The key range [start, end). It is unbounded if `end` is None."""
 
     start: bytes
     end: bytes | None
@@ -47,13 +47,13 @@ class Interval(NamedTuple):
 
 
 class Permissions:
-    """Of one user, as they were granted."""
+    """The permissions granted to one user."""
 
     def __init__(self) -> None:
         self.granted: dict[tuple[bytes, bytes], int] = {}
 
     def may(self, kind: int, key: bytes, range_end: bytes = b"") -> bool:
-        """Whether he may do that with every key there could be. A gap can begin only where a permission ends."""
+        """Returns whether the whole range is permitted. A gap can start only at the end of a permission."""
         asked = Interval.of(key, range_end)
         mine = [Interval.of(*keys) for keys, granted in self.granted.items() if granted in (kind, READWRITE)]
         points = [asked.start, *(one.end for one in mine if one.end is not None and asked.holds(one.end))]
@@ -67,7 +67,7 @@ class Permissions:
 
 
 class World:
-    """A member, its users, and what is known of both."""
+    """A member, its users, and a model of their state."""
 
     def __init__(self, root: Client, seed: int) -> None:
         self.random = random.Random(seed)
@@ -75,12 +75,12 @@ class World:
         self.users = {name: root.log_in(name) for name in NAMES}
         self.permissions = {name: Permissions() for name in NAMES}
         self.history: dict[str, list[tuple[int, Permissions]]] = {name: [(0, Permissions())] for name in NAMES}
-        """Permissions from a revision of the key space on."""
+        """Each user's permissions, with the revision from which they apply."""
         self.lease_keys: dict[int, set[bytes]] = {lease: set() for lease in LEASES}
         self.watches: list[tuple[str, int, Watch]] = []
         self.refused = self.served = 0
 
-    # -- what root does -----------------------------------------------------------------------------------------------
+    # -- requests of root ---------------------------------------------------------------------------------------------
 
     def fill(self) -> None:
         for lease in LEASES:
@@ -118,17 +118,17 @@ class World:
             mine.granted[key, end] = kind
         self.history[name].append((answer.header.revision, mine.copy()))
 
-    # -- what users ask -----------------------------------------------------------------------------------------------
+    # -- requests of users --------------------------------------------------------------------------------------------
 
     def interval(self, mine: Permissions | None = None) -> tuple[bytes, bytes]:
-        """A key or a range, which may be open or upside down; often exactly what somebody has a permission for."""
+        """Returns a random key or range, possibly unbounded or inverted. It often equals a granted range."""
         if mine is not None and mine.granted and self.random.random() < 0.5:
             return self.random.choice(list(mine.granted))
         key = self.random.choice(BOUNDS)
         return key, b"" if self.random.random() < 0.4 else self.random.choice(BOUNDS)
 
     def key(self, mine: Permissions) -> bytes:
-        """Often one of those for which somebody has a permission."""
+        """Returns a random key, preferring keys in a granted range."""
         own = [key for key in KEYS if any(Interval.of(*keys).holds(key) for keys in mine.granted)]
         return self.random.choice(own if own and self.random.random() < 0.7 else KEYS)
 
@@ -153,7 +153,7 @@ class World:
         return rpc_pb2.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev), allowed
 
     def txn(self, mine: Permissions, depth: int = 0) -> tuple[rpc_pb2.TxnRequest, bool]:
-        """What is nested in it is in the way of nothing else: at most one write in each branch."""
+        """Returns a random transaction. Each branch has at most one write, to avoid duplicate keys."""
         request, allowed = rpc_pb2.TxnRequest(), True
         if self.random.random() < 0.4:
             key, end = self.interval(mine)
@@ -170,7 +170,7 @@ class World:
         return request, allowed
 
     def ask(self) -> None:
-        """One call of one user."""
+        """Sends a random request as a random user."""
         name = self.random.choice(NAMES)
         user, mine = self.users[name], self.permissions[name]
         kind = self.random.choice(
@@ -224,12 +224,12 @@ class World:
             self.look(name, message.SerializeToString(), self.permissions[name])
 
     def look(self, name: str, answer: bytes, mine: Permissions) -> None:
-        """No trace of a key that he may not read."""
+        """Asserts that the user may read every key that appears in the response."""
         for key in set(TRACE.findall(answer)):
             assert mine.may(READ, key), (name, key, answer, mine.granted)
 
     def look_at_leases(self) -> None:
-        """Which keys live by which lease now."""
+        """Refreshes the set of keys attached to each lease."""
         for lease in LEASES:
             found = self.root.lease.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))
             self.lease_keys[lease] = set(found.keys)
@@ -248,7 +248,7 @@ class World:
             self.watches.append((name, len(self.history[name]), made))
 
     def finish(self) -> int:
-        """Looks at all that the watches have told; how many events those were."""
+        """Checks the events of all watches, and returns their number."""
         for key in KEYS:
             self.put(key)
         events = 0
@@ -264,7 +264,7 @@ class World:
 
 
 class Watch:
-    """A stream with one watch, whose answers are gathered."""
+    """A stream with one watch that collects its events."""
 
     def __init__(self, client: Client, create: rpc_pb2.WatchCreateRequest) -> None:
         self._requests: SimpleQueue[Any] = SimpleQueue()
@@ -286,7 +286,7 @@ class Watch:
                 return
 
     def finish(self) -> list[Any]:
-        """All events until now: the watch was ended, or says that there are no more."""
+        """Returns all events once the watch is cancelled or has reported its progress."""
         progress = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
         while not self._finished.wait(0.05):
             self._requests.put(progress)
@@ -319,4 +319,4 @@ def test_no_response_contains_data_that_the_user_may_not_read(root: Client) -> N
         else:
             world.ask()
     assert world.finish() > STEPS / 10
-    assert min(world.refused, world.served) > STEPS / 10, "both happen often"
+    assert min(world.refused, world.served) > STEPS / 10, "both outcomes must be frequent"

@@ -1,4 +1,4 @@
-"""Tokens that are signed: etcd's `--auth-token=jwt`, key by key, and in a cluster whose members share one."""
+"""JWT authentication (`--auth-token=jwt`) with each key type, and in a cluster that shares a key."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from tests.support.server.processes import Cluster, cluster, wait_until
 from tests.support.server.users import READWRITE, Client, add_user, enable, refusal
 
 Code = grpc.StatusCode
-VOID = (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+INVALID_TOKEN = (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
 OUTDATED = (Code.INVALID_ARGUMENT, "etcdserver: revision of auth store is old")
 PEM = serialization.Encoding.PEM
 CURVES = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}
@@ -47,7 +47,7 @@ def private_key(method: str) -> Any:
 
 
 def key_files(folder: Path, method: str, name: str = "key") -> dict[str, str]:
-    """Options with files for a method."""
+    """Creates key files for a signing method, and returns the options that name them."""
     private, public = folder / f"{name}.{method}", folder / f"{name}.{method}.pub"
     if method.startswith("HS"):
         private.write_bytes(b"a secret that is as long as the longest of these methods wants it to be..")
@@ -60,18 +60,18 @@ def key_files(folder: Path, method: str, name: str = "key") -> dict[str, str]:
     return {"priv-key": str(private), "pub-key": str(public)}
 
 
-def wanted(method: str, **options: str) -> AuthToken:
+def token_config(method: str, **options: str) -> AuthToken:
     text = "".join(f",{name.replace('_', '-')}={value}" for name, value in options.items())
     return parse_arguments([f"--auth-token=jwt,sign-method={method}{text}"], {}).auth_token
 
 
 def with_files(folder: Path, method: str, only: str = "", **more: str) -> AuthToken:
     files = {name: file for name, file in key_files(folder, method).items() if not only or name == only}
-    return wanted(method, **files, **more)
+    return token_config(method, **files, **more)
 
 
-def whose(tokens: SignedTokens, token: str | bytes, now: float = NOW) -> str:
-    """The user that a token is of; empty: it is not good."""
+def token_user(tokens: SignedTokens, token: str | bytes, now: float = NOW) -> str:
+    """Returns the token's user, or an empty string if the token is invalid."""
     proof = tokens.proof_of(token if isinstance(token, bytes) else token.encode(), now)
     accounts = AuthState()
     accounts.sessions.tick(now, 300)
@@ -82,37 +82,37 @@ def whose(tokens: SignedTokens, token: str | bytes, now: float = NOW) -> str:
 
 
 with TemporaryDirectory() as made:
-    ANY = SignedTokens(with_files(Path(made), "HS256"))
-"""For tests that need no key of their own."""
+    SHARED_SIGNER = SignedTokens(with_files(Path(made), "HS256"))
+"""A shared signer for tests that need no specific key."""
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_tokens_of_each_signing_method_verify_with_the_same_key(tmp_path: Path, method: str) -> None:
     files = key_files(tmp_path, method)
-    token = SignedTokens(wanted(method, **files)).sign("ann", 7)
-    other = SignedTokens(wanted(method, **files))
-    assert whose(other, token) == "ann"
+    token = SignedTokens(token_config(method, **files)).sign("ann", 7)
+    other = SignedTokens(token_config(method, **files))
+    assert token_user(other, token) == "ann"
     assert revision_of(other.proof_of(token.encode(), NOW)) == 7
     assert jwt.get_unverified_header(token) == {"alg": method, "typ": "JWT"}
     claims = jwt.decode(token, options={"verify_signature": False})
     assert claims.keys() == {"username", "revision", "exp"}
     assert 290 < claims["exp"] - time.time() <= 300
     if "pub-key" in files:
-        checks = SignedTokens(wanted(method, pub_key=files["pub-key"]))
-        assert (checks.signs, whose(checks, token)) == (False, "ann")
-    assert whose(SignedTokens(with_files(tmp_path, method, ttl="1h")), token[:-4] + "AAAA") == ""
+        checks = SignedTokens(token_config(method, pub_key=files["pub-key"]))
+        assert (checks.signs, token_user(checks, token)) == (False, "ann")
+    assert token_user(SignedTokens(with_files(tmp_path, method, ttl="1h")), token[:-4] + "AAAA") == ""
 
 
 def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> None:
-    """Else who has the public key could sign with it, or nobody needed to sign."""
+    """Otherwise an unsigned token, or a token signed with the public key, would be accepted."""
     files = key_files(tmp_path, "RS256")
-    tokens = SignedTokens(wanted("RS256", **files))
+    tokens = SignedTokens(token_config("RS256", **files))
     private = Path(files["priv-key"]).read_bytes()
     claims = {"username": "root", "revision": 1}
-    assert whose(tokens, jwt.encode(claims, private, "RS256")) == "root"
+    assert token_user(tokens, jwt.encode(claims, private, "RS256")) == "root"
     for method in ("RS384", "PS256"):
-        assert whose(tokens, jwt.encode(claims, private, method)) == ""
-    assert whose(tokens, jwt.encode(claims, None, "none")) == ""
+        assert token_user(tokens, jwt.encode(claims, private, method)) == ""
+    assert token_user(tokens, jwt.encode(claims, None, "none")) == ""
 
     def part(value: dict[str, Any]) -> bytes:
         return urlsafe_b64encode(json.dumps(value).encode()).rstrip(b"=")
@@ -120,7 +120,7 @@ def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> 
     signed = part({"alg": "HS256", "typ": "JWT"}) + b"." + part(claims)
     algorithm = jwt.get_algorithm_by_name("HS256")
     forged = signed + b"." + urlsafe_b64encode(algorithm.sign(signed, Path(files["pub-key"]).read_bytes())).rstrip(b"=")
-    assert whose(tokens, forged) == ""
+    assert token_user(tokens, forged) == ""
 
 
 @pytest.mark.parametrize(
@@ -143,21 +143,21 @@ def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> 
 def test_a_token_with_missing_or_invalid_claims_is_rejected(tmp_path: Path, claims: dict[str, Any]) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256"))
     secret = (tmp_path / "key.HS256").read_bytes()
-    assert whose(tokens, jwt.encode(claims, secret, "HS256")) == ""
-    assert whose(tokens, jwt.encode({"username": "ann", "revision": 1.0, "aud": "x"}, secret, "HS256")) == "ann"
+    assert token_user(tokens, jwt.encode(claims, secret, "HS256")) == ""
+    assert token_user(tokens, jwt.encode({"username": "ann", "revision": 1.0, "aud": "x"}, secret, "HS256")) == "ann"
 
 
 @settings(max_examples=100, deadline=None, derandomize=True, database=None)
 @given(st.binary(max_size=100) | st.builds(lambda head: b64encode(head) + b".e30.AA", st.binary(max_size=60)))
 def test_arbitrary_bytes_are_rejected_as_a_token(sent: bytes) -> None:
-    assert whose(ANY, sent) == ""
+    assert token_user(SHARED_SIGNER, sent) == ""
 
 
 def test_cve_2025_30204_deeply_nested_and_very_long_tokens_are_rejected() -> None:
-    """One of many periods took much memory."""
+    """In this CVE, a token with many periods caused a large allocation."""
     deep = b64encode(b"[" * 5000)
     for sent in (deep + b".e30.AA", b"." * 8000, b"." * 1_000_000, b"e30." + deep + b".AA"):
-        assert whose(ANY, sent) == ""
+        assert token_user(SHARED_SIGNER, sent) == ""
 
 
 def test_the_token_cache_is_bounded_and_respects_expiry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,10 +168,10 @@ def test_the_token_cache_is_bounded_and_respects_expiry(tmp_path: Path, monkeypa
     monkeypatch.setattr(jwt, "decode", lambda token, *a, **k: checked.append(token) or decode(token, *a, **k))
     sent = [tokens.sign(f"user{number}", 1).encode() for number in range(4)]
     for token in (*sent[:3], *sent[:3]):
-        assert whose(tokens, token).startswith("user")
+        assert token_user(tokens, token).startswith("user")
     assert checked == sent[:3]
     for token in sent * 2:
-        assert whose(tokens, token).startswith("user")
+        assert token_user(tokens, token).startswith("user")
     assert len(tokens._cache) == 3
     proof = tokens.proof_of(sent[3], NOW)
     accounts = AuthState()
@@ -198,7 +198,7 @@ def test_unusable_key_files_are_rejected_with_the_reason(tmp_path: Path) -> None
     rs, es, ed, hs = (key_files(tmp_path, method) for method in ("RS256", "ES256", "EdDSA", "HS256"))
     foreign = key_files(tmp_path, "RS256", "foreign")
     (tmp_path / "empty").touch()
-    for method, files, said in (
+    for method, files, message in (
         ("RS256", {"priv-key": str(tmp_path / "none")}, "none cannot be read: No such file or directory"),
         ("RS256", {"priv-key": hs["priv-key"]}, "key.HS256 contains no PEM private key"),
         ("RS256", {"pub-key": hs["priv-key"]}, "key.HS256 contains no PEM public key or certificate"),
@@ -209,12 +209,12 @@ def test_unusable_key_files_are_rejected_with_the_reason(tmp_path: Path) -> None
         ("HS256", {"priv-key": rs["priv-key"]}, "key.RS256 contains an asymmetric key, but HS256 requires a shared"),
         ("HS256", {"priv-key": str(tmp_path / "empty")}, "empty is empty"),
     ):
-        with pytest.raises(ValueError, match=said):
-            SignedTokens(wanted(method, **files))
+        with pytest.raises(ValueError, match=message):
+            SignedTokens(token_config(method, **files))
 
 
 def test_invalid_auth_token_options_are_reported_with_the_reason() -> None:
-    for text, said in (
+    for text, message in (
         ("jwt", "sign-method is '', but must be one of HS256, "),
         ("jwt,sign-method=none,priv-key=k", "sign-method is 'none'"),
         ("jwt,sign-method=RS256", "jwt requires priv-key, or pub-key if tokens are issued elsewhere"),
@@ -227,9 +227,9 @@ def test_invalid_auth_token_options_are_reported_with_the_reason() -> None:
     ):
         with pytest.raises(ConfigError, match="--auth-token: ") as refused:
             parse_arguments([f"--auth-token={text}"], {})
-        assert said in str(refused.value)
-    (said,) = unheeded(["--auth-token=jwt,sign-method=HS256,priv-key=k,tll=1h"], {})
-    assert said == (("--auth-token",), "Unknown option tll; did you mean ttl?")
+        assert message in str(refused.value)
+    (message,) = unheeded(["--auth-token=jwt,sign-method=HS256,priv-key=k,tll=1h"], {})
+    assert message == (("--auth-token",), "Unknown option tll; did you mean ttl?")
 
 
 # -- in a cluster ------------------------------------------------------------------------------------------------------
@@ -293,7 +293,7 @@ def test_an_invalid_token_is_rejected_by_every_member(three: Cluster, root: Clie
     forged = jwt.encode({"username": "root", "revision": 1 << 40}, "x" * 32, "HS256")
     for member in three.members:
         for token in ("void", forged, root.token[:-4] + "AAAA"):
-            assert refusal(Client(member, token).kv.Range, rpc_pb2.RangeRequest(key=b"a/")) == VOID
+            assert refusal(Client(member, token).kv.Range, rpc_pb2.RangeRequest(key=b"a/")) == INVALID_TOKEN
 
 
 def test_the_json_gateway_accepts_a_signed_bearer_token(three: Cluster, root: Client) -> None:

@@ -1,4 +1,4 @@
-"""A cluster whose members and clients know each other by certificates, and a metrics port that asks for none."""
+"""A cluster with mutual TLS for peers and clients, and a plaintext metrics port."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.server.processes import START_SECONDS, NodeProcess, free_port
 
 @dataclass
 class TlsNode(NodeProcess):
-    """A member with https URLs; its metrics are plain."""
+    """A member with HTTPS URLs and a plaintext metrics port."""
 
     metrics_port: int = 0
 
@@ -36,7 +36,7 @@ class TlsNode(NodeProcess):
         ]
 
     def get(self, path: str) -> tuple[int, str]:
-        """By the metrics port, without a certificate."""
+        """Sends a GET request to the metrics port without a certificate."""
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.metrics_port}{path}", timeout=5) as answer:
                 return int(answer.status), answer.read().decode()
@@ -46,7 +46,7 @@ class TlsNode(NodeProcess):
 
 @dataclass
 class Secured:
-    """The members, and what their clients need."""
+    """A TLS cluster and the certificates for its clients."""
 
     members: list[TlsNode]
     authority: Authority
@@ -61,7 +61,7 @@ class Secured:
 
 @contextmanager
 def running(root: Path) -> Iterator[Secured]:
-    """Three members that check each other and their clients."""
+    """Runs three members that verify peer and client certificates."""
     (root / "other").mkdir()
     authority, other = Authority(root), Authority(root / "other", "stranger")
     server, peer, client = authority.pair("server"), authority.pair("peer"), authority.pair("client", serves=False)
@@ -117,7 +117,7 @@ def test_clients_without_a_known_certificate_are_not_served(secured: Secured) ->
 
 @pytest.mark.parametrize("pair", [None, "stranger", "client"])
 def test_the_peer_port_requires_a_peer_certificate(secured: Secured, pair: str | None) -> None:
-    """Whatever is said there: the connection ends before an answer. A client's certificate is of the same authority."""
+    """The connection closes without a response, even for a client certificate from the same CA."""
     context = ssl.create_default_context(cafile=secured.authority.file)
     if pair:
         context.load_cert_chain(getattr(secured, pair).cert, getattr(secured, pair).key)
@@ -159,25 +159,25 @@ def test_etcdctl_connects_with_a_client_certificate(secured: Secured) -> None:
 
 
 def test_the_ca_can_be_rotated_without_a_restart(tmp_path: Path) -> None:
-    """As people do it: both authorities are trusted, certificates are renewed, the old authority is taken out."""
+    """The usual procedure is to trust both CAs, renew the certificates, and then remove the old CA."""
     with running(tmp_path) as secured:
         (tmp_path / "new").mkdir()
         successor = Authority(tmp_path / "new", "successor")
         trusted, old = Path(secured.authority.file), Path(secured.authority.file).read_bytes()
 
-        def taken_up(what: str, times: int) -> None:
+        def wait_for_reload(what: str, times: int) -> None:
             for member in secured.members:
                 wait_until(f"{what} on {member.name}", lambda one=member: one.log_text().count("are in use") >= times)
 
         trusted.write_bytes(old + Path(successor.file).read_bytes())
-        taken_up("both authorities", 2)  # of the port for clients and of that for members
+        wait_for_reload("both authorities", 2)  # One reload each for the client port and the peer port.
         for name in ("server", "peer"):
             renewed = successor.pair(name)
             for fresh, place in ((renewed.cert, f"{name}.crt"), (renewed.key, f"{name}.key")):
                 (tmp_path / place).write_bytes(Path(fresh).read_bytes())
-        taken_up("the renewed certificates", 4)
+        wait_for_reload("the renewed certificates", 4)
         trusted.write_bytes(Path(successor.file).read_bytes())
-        taken_up("the new authority alone", 6)
+        wait_for_reload("the new authority alone", 6)
 
         renewed_clients = Secured(secured.members, successor, successor.pair("client"), secured.client)
         first, *others = secured.members

@@ -1,4 +1,4 @@
-"""A living cluster of hand-started members goes over to TLS, and back, one member at a time."""
+"""Enabling and disabling TLS in a running standalone cluster, one member at a time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.server.processes import NodeProcess, cluster, wait_until
 
 pytestmark = pytest.mark.slow
 STEPS = (("both", "both"), ("required", "both"), ("both", "both"), ("url", "url"))
-"""Of peers and clients."""
+"""The peer and client TLS modes of each step."""
 
 
 def _flags(authority: Authority, pair: Pair, peers: str, clients: str) -> list[str]:

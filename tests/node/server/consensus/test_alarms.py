@@ -1,4 +1,4 @@
-"""Alarms by hand and by themselves: what they refuse on which member, where they are told, and when they go."""
+"""Manual and automatic alarms: the requests that they reject, their reporting, and their clearing."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def call(at: NodeProcess, service: str, rpc: str, request: Any) -> Any:
-    """An answer, or the error's code and text."""
+    """Returns the response, or the error's code and message."""
     with channel(at.endpoint) as connection:
         stub = getattr(rpc_pb2_grpc, f"{service}Stub")(connection)
         try:
@@ -60,14 +60,14 @@ def put(at: NodeProcess, key: bytes = b"k", value: bytes = b"v") -> Any:
     return call(at, "KV", "Put", rpc_pb2.PutRequest(key=key, value=value))
 
 
-def works(answer: Any) -> bool:
+def succeeded(answer: Any) -> bool:
     return not isinstance(answer, tuple)
 
 
 def test_a_nospace_alarm_rejects_puts_on_every_member_until_it_is_disarmed(three: Cluster) -> None:
     first, second, third = three.members
     own = call(first, "Maintenance", "Status", rpc_pb2.StatusRequest()).header.member_id
-    assert works(put(first))
+    assert succeeded(put(first))
     assert alarm(first, action=Alarm.ACTIVATE, memberID=own, alarm=NOSPACE) == [(own, NOSPACE)]
     assert alarm(second, action=Alarm.ACTIVATE, memberID=own, alarm=NOSPACE) == [(own, NOSPACE)]
     request = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))
@@ -76,8 +76,8 @@ def test_a_nospace_alarm_rejects_puts_on_every_member_until_it_is_disarmed(three
         assert put(one) == NO_SPACE
         assert call(one, "KV", "Txn", rpc_pb2.TxnRequest(failure=[request])) == NO_SPACE
         assert call(one, "Lease", "LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)) == NO_SPACE
-        assert works(call(one, "KV", "Txn", rpc_pb2.TxnRequest(success=[delete])))
-        assert works(call(one, "KV", "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"x")))
+        assert succeeded(call(one, "KV", "Txn", rpc_pb2.TxnRequest(success=[delete])))
+        assert succeeded(call(one, "KV", "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"x")))
         assert alarm(one) == alarm(one, alarm=NOSPACE) == [(own, NOSPACE)]
         assert alarm(one, alarm=CORRUPT) == []
         errors = call(one, "Maintenance", "Status", rpc_pb2.StatusRequest()).errors
@@ -87,12 +87,12 @@ def test_a_nospace_alarm_rejects_puts_on_every_member_until_it_is_disarmed(three
         wait_until("line in the log", lambda one=one: "alarm raised alarm=NOSPACE" in one.log_text())  # type: ignore[misc]
     assert alarm(third, action=Alarm.DEACTIVATE, memberID=own, alarm=NOSPACE) == [(own, NOSPACE)]
     assert alarm(third, action=Alarm.DEACTIVATE, memberID=own, alarm=NOSPACE) == []
-    assert all(works(put(one)) and alarm(one) == [] for one in three.members)
+    assert all(succeeded(put(one)) and alarm(one) == [] for one in three.members)
 
 
 def test_a_corrupt_alarm_makes_the_cluster_read_only(three: Cluster) -> None:
     first, second, _ = three.members
-    assert works(put(first))
+    assert succeeded(put(first))
     lease = call(first, "Lease", "LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)).ID
     assert alarm(first, action=Alarm.ACTIVATE, memberID=123, alarm=CORRUPT) == [(123, CORRUPT)]
     refused: list[tuple[str, str, Any]] = [
@@ -107,7 +107,7 @@ def test_a_corrupt_alarm_makes_the_cluster_read_only(three: Cluster) -> None:
     assert call(second, "KV", "Range", rpc_pb2.RangeRequest(key=b"k")).count == 1
     assert "[-]data_corruption failed: alarm activated: CORRUPT" in second.get("/readyz")[1]
     assert alarm(second, action=Alarm.DEACTIVATE, memberID=123, alarm=CORRUPT) == [(123, CORRUPT)]
-    assert works(call(second, "Lease", "LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease)))
+    assert succeeded(call(second, "Lease", "LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease)))
 
 
 def test_an_automatic_nospace_alarm_survives_a_restart_and_clears_after_compaction(three: Cluster) -> None:
@@ -126,12 +126,12 @@ def test_an_automatic_nospace_alarm_survives_a_restart_and_clears_after_compacti
     call(other, "KV", "Compact", rpc_pb2.CompactionRequest(revision=deleted.header.revision, physical=True))
     wait_until("room", lambda: alarm(other) == [])
     three.wait_healthy()
-    assert all(works(put(one, value=VALUE)) for one in three.members)
+    assert all(succeeded(put(one, value=VALUE)) for one in three.members)
 
 
 @pytest.mark.interpreted("applies without a replica")
 def test_an_alarm_for_a_removed_member_is_kept_with_or_without_a_restart(tmp_path: Path) -> None:
-    """An alarm may name a member that was removed before. It stands on all members, or on none."""
+    """An alarm may name a removed member. It must be active on all members or on none."""
     first = initial_configuration([1, 2, 7]).change(ConfigurationChange(remove=frozenset({7}))).leave()
     later = replace(first, settings=b"later")
     request = Alarm(action=Alarm.ACTIVATE, memberID=7, alarm=CORRUPT).SerializeToString()
@@ -139,19 +139,19 @@ def test_an_alarm_for_a_removed_member_is_kept_with_or_without_a_restart(tmp_pat
     found = []
     for restarts in (False, True):
         store = Store.open(tmp_path / str(restarts), start_thread=False)
-        apply = applying(store)
+        apply = new_applier(store)
         apply(EntryType.CONFIG, first.encode())
         apply(EntryType.NORMAL, alarm_entry)
         if restarts:
-            apply = applying(store)
+            apply = new_applier(store)
         apply(EntryType.CONFIG, later.encode())
         found.append(dict(store.alarms.raised))
         store.close()
     assert found[0] == found[1] == {(CORRUPT, 7): False}
 
 
-def applying(store: Store) -> Callable[[EntryType, bytes], None]:
-    """A member's applier as it is when its process begins."""
+def new_applier(store: Store) -> Callable[[EntryType, bytes], None]:
+    """Returns a function that applies entries like a newly started member."""
     replica: Any = SimpleNamespace(
         committed=deque(), applied=lambda index: None, installing=False, latency=WriteLatency(Metrics(), lambda: 0.0)
     )
@@ -176,11 +176,11 @@ def applying(store: Store) -> Callable[[EntryType, bytes], None]:
     return apply
 
 
-# -- what a member decides --------------------------------------------------------------------------------------------
+# -- automatic alarms -------------------------------------------------------------------------------------------------
 
 
-class Turns:
-    """A member's alarms, and a log that applies at once what they propose."""
+class AlarmHarness:
+    """A member's alarms, with a log that applies proposals immediately."""
 
     def __init__(self) -> None:
         self.store: Any = SimpleNamespace(alarms=Alarms())
@@ -205,11 +205,11 @@ class Turns:
 
 
 @pytest.fixture
-def turns() -> Turns:
-    return Turns()
+def turns() -> AlarmHarness:
+    return AlarmHarness()
 
 
-def test_no_alarm_is_proposed_below_feature_level_1(turns: Turns) -> None:
+def test_no_alarm_is_proposed_below_feature_level_1(turns: AlarmHarness) -> None:
     turns.quota.exceeded = True
     turns.alarms.tick(1, 0, True, ())
     assert (turns.proposed, turns.alarms.names) == ([], {"NOSPACE"})
@@ -217,14 +217,14 @@ def test_no_alarm_is_proposed_below_feature_level_1(turns: Turns) -> None:
     assert [one.action for one in turns.proposed] == [Alarm.ACTIVATE]
 
 
-def test_a_lost_alarm_proposal_is_retried_at_an_interval(turns: Turns) -> None:
+def test_a_lost_alarm_proposal_is_retried_at_an_interval(turns: AlarmHarness) -> None:
     turns.quota.exceeded = turns.lost = True
     for tenth in range(int(RETRY_SECONDS * 20) + 2):
         turns.alarms.tick(1 + tenth / 10, 1, False, ())
     assert len(turns.proposed) == 3
 
 
-def test_an_alarm_activated_by_a_client_is_not_cleared_automatically(turns: Turns) -> None:
+def test_an_alarm_activated_by_a_client_is_not_cleared_automatically(turns: AlarmHarness) -> None:
     turns.raised(1)
     turns.raised(1, commands.ALARM)
     turns.raised(1)
@@ -232,8 +232,8 @@ def test_an_alarm_activated_by_a_client_is_not_cleared_automatically(turns: Turn
     assert turns.proposed == []
 
 
-def test_a_disarmed_alarm_is_not_raised_again_while_small_writes_fit(turns: Turns) -> None:
-    """One write was too large for what is left of the quota. Small ones are not."""
+def test_a_disarmed_alarm_is_not_raised_again_while_small_writes_fit(turns: AlarmHarness) -> None:
+    """One write exceeded the remaining quota, but smaller writes still fit."""
     turns.store.quota_bytes, turns.store.db_size_in_use_bytes = 1 << 20, 0
     turns.store.exceeds_quota = lambda size_bytes: size_bytes > 500
     turns.quota.refused(50_000)
@@ -246,7 +246,7 @@ def test_a_disarmed_alarm_is_not_raised_again_while_small_writes_fit(turns: Turn
     assert (turns.alarms.names, len(turns.proposed)) == (set(), 1)
 
 
-def test_the_leader_clears_the_automatic_alarm_of_a_disconnected_member(turns: Turns) -> None:
+def test_the_leader_clears_the_automatic_alarm_of_a_disconnected_member(turns: AlarmHarness) -> None:
     turns.raised(2)
     turns.raised(3)
     turns.raised(4, commands.ALARM)

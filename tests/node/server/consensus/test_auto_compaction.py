@@ -1,4 +1,4 @@
-"""Automatic compaction: what is kept, for how long, and who compacts."""
+"""Automatic compaction: retention, schedule, and the leader's role."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.server.processes import channel, cluster, wait_until
 MINUTE, HOUR = 60, 3600
 
 
-def made(mode: str, retention: str) -> AutoCompaction:
+def new_compactor(mode: str, retention: str) -> AutoCompaction:
     return auto_compaction(
         parse_arguments([f"--auto-compaction-mode={mode}"], {"ETCD_AUTO_COMPACTION_RETENTION": retention})
     )
@@ -27,7 +27,7 @@ def made(mode: str, retention: str) -> AutoCompaction:
 def compactions(
     compaction: AutoCompaction, minutes: int, leads: Callable[[int], bool] = lambda _: True, writes_end: int = 1 << 60
 ) -> list[tuple[int, int]]:
-    """Minutes and the revisions that were compacted then, with one revision a minute, the first one in minute 0."""
+    """Returns the minute and revision of each compaction. One revision is written per minute from minute 0."""
     found: list[tuple[int, int]] = []
     for minute in range(minutes):
         revision = 1 + min(minute, writes_end)
@@ -39,46 +39,46 @@ def compactions(
 
 @pytest.mark.parametrize("retention", ["1", "1h", "60m"])
 def test_the_history_of_the_last_hour_is_kept(retention: str) -> None:
-    found = compactions(made("periodic", retention), 300)
-    assert 3 <= len(found) <= 5, "once an hour, from the end of the first one on"
+    found = compactions(new_compactor("periodic", retention), 300)
+    assert 3 <= len(found) <= 5, "one compaction per hour after the first hour"
     assert all(55 <= minute - at <= 67 for minute, at in found)
 
 
 def test_the_compaction_interval_is_the_retention_capped_at_one_hour() -> None:
-    day = compactions(made("periodic", "24h"), 30 * 60)
+    day = compactions(new_compactor("periodic", "24h"), 30 * 60)
     assert all(24 * 60 - 7 <= minute - at <= 24 * 60 + 7 for minute, at in day)
     assert 5 <= len(day) <= 7
-    assert len(compactions(made("periodic", "5m"), 61)) >= 10
+    assert len(compactions(new_compactor("periodic", "5m"), 61)) >= 10
 
 
 def test_revision_mode_keeps_the_configured_number_of_revisions() -> None:
-    found = compactions(made("revision", "1000"), 1100)
+    found = compactions(new_compactor("revision", "1000"), 1100)
     assert found[0][0] >= 1000
     assert all(at == 1 + minute - 1000 for minute, at in found)
     assert len(found) == 19
 
 
 def test_compaction_is_skipped_without_new_writes() -> None:
-    assert compactions(made("periodic", "1h"), 2000, writes_end=0) == []
-    assert compactions(made("revision", "10"), 2000, writes_end=5) == []
-    assert [at for _, at in compactions(made("periodic", "1h"), 1000, writes_end=90)][-1] == 91
+    assert compactions(new_compactor("periodic", "1h"), 2000, writes_end=0) == []
+    assert compactions(new_compactor("revision", "10"), 2000, writes_end=5) == []
+    assert [at for _, at in compactions(new_compactor("periodic", "1h"), 1000, writes_end=90)][-1] == 91
 
 
 def test_a_new_leader_compacts_without_waiting_another_retention_period() -> None:
-    found = compactions(made("periodic", "1h"), 200, leads=lambda minute: minute >= 130)
+    found = compactions(new_compactor("periodic", "1h"), 200, leads=lambda minute: minute >= 130)
     assert 130 <= found[0][0] <= 136, "an hour after its start, not after its election"
     assert found[0][1] == 61
 
 
 def test_a_lost_compaction_proposal_is_retried_soon() -> None:
-    compaction = made("periodic", "10h")
+    compaction = new_compactor("periodic", "10h")
     asked = [minute for minute in range(700) if compaction.tick(1000 + minute * MINUTE, 1 + minute, -1, True)]
     assert asked[:3] == [660, 666, 672]
 
 
 @pytest.mark.parametrize("retention", ["0", "0h", ""])
 def test_a_zero_or_empty_retention_disables_auto_compaction(retention: str) -> None:
-    assert compactions(made("periodic", retention), 1000) == []
+    assert compactions(new_compactor("periodic", retention), 1000) == []
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_a_zero_or_empty_retention_disables_auto_compaction(retention: str) -> N
 )
 def test_an_invalid_mode_or_retention_is_rejected(mode: str, retention: str, says: str) -> None:
     with pytest.raises(ConfigError, match=says):
-        made(mode, retention)
+        new_compactor(mode, retention)
 
 
 def test_only_the_leader_compacts_and_an_idle_cluster_appends_no_entries(tmp_path: Path) -> None:
@@ -115,7 +115,7 @@ def test_only_the_leader_compacts_and_an_idle_cluster_appends_no_entries(tmp_pat
             wait_until("compaction", compacted)
             assert kv.Range(rpc_pb2.RangeRequest(key=b"k", revision=newest), timeout=30).kvs[0].value == b"19"
             indexes = []
-            for _ in range(3):  # the time is told once, a second behind what was written last
+            for _ in range(3):  # One timestamp entry follows a second after the last write.
                 quiet_until = time.monotonic() + 1.5
                 wait_until("end of another second", lambda until=quiet_until: time.monotonic() >= until)
                 indexes.append(status(rpc_pb2.StatusRequest(), timeout=30).raftIndex)

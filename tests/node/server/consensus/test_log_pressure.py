@@ -1,4 +1,4 @@
-"""A member whose disk stalls, with all of its parts in one thread: D6 as clients, operators and dashboards see it."""
+"""Backpressure (D6) on a member whose disk stalls, as seen in responses, health checks and metrics."""
 
 from __future__ import annotations
 
@@ -61,18 +61,18 @@ def test_d6_a_full_log_buffer_blocks_writes_but_not_reads_until_the_disk_recover
     take = lone.member.writes.take
     lone.member.writes.take = lambda *given, **named: taken.append(named["small"]) or take(*given, **named)  # type: ignore[method-assign, func-returns-value]
     lone.put()
-    assert taken == [True], "from 75% on entries are made smaller"
+    assert taken == [True], "entries shrink from 75% usage"
     until(lambda: lone.turn(0.0) or any(ALARM_STALLED in alarm for alarm in lone.describe().alarms))
-    assert lone.health() == {"health": "true", "reason": ""}, "writes still go on"
+    assert lone.health() == {"health": "true", "reason": ""}, "writes still succeed"
 
     lone.fill(PRESSURE_FULL)
     durable, waiting = log.durable_lsn, lone.put(LOAD)
     for _ in range(5):
         lone.turn()
-    assert not engine.answers.keys() & set(waiting), "from 90% on proposals wait"
+    assert not engine.answers.keys() & set(waiting), "proposals wait from 90% usage"
     assert log.durable_lsn == durable
     assert log.pressure() < 1.0
-    assert lone.get() in engine.answers, "reads go on"
+    assert lone.get() in engine.answers, "reads continue"
     until(lambda: lone.turn(0.0) or ALARM_FULL in log.alarms())
     assert lone.health() == {"health": "false", "reason": f"ALARM {ALARM_FULL}"}
     assert lone.health(f"/health?exclude={ALARM_FULL}")["health"] == "true"

@@ -1,4 +1,4 @@
-"""D17: what apply needs is fetched ahead, by a worker, and apply waits in front of the entry meanwhile."""
+"""D17: a worker prefetches the records that an entry needs, and apply waits for them."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Pool:
         self.jobs.append(job)
 
     def run(self) -> None:
-        """The jobs, in another thread, and then what they want done in the turn."""
+        """Runs the jobs in another thread, and then their event loop callbacks."""
         while self.jobs:
             thread = threading.Thread(target=self.jobs.popleft())
             thread.start()
@@ -65,7 +65,7 @@ class Pool:
 
 
 class Responses:
-    """What clients are answered."""
+    """Records the responses to clients."""
 
     def __init__(self) -> None:
         self.answers: dict[int, bytes] = {}
@@ -92,7 +92,7 @@ class Recorder(Listener):
 
 
 class Bench:
-    """A store whose values are on disk, with the applier before it."""
+    """An applier and a store without a value cache."""
 
     def __init__(self, path: Path, keys: int = KEYS) -> None:
         self.store = Store.open(path, value_cache_bytes=0, start_thread=False)
@@ -143,13 +143,13 @@ class Bench:
         return Entry(1, self.index, EntryType.NORMAL, data)
 
     def foreign(self, *requests: Message) -> Entry:
-        """An entry of another member, committed."""
+        """Commits an entry that another member proposed."""
         entry = self.entry(OTHER, 1, requests)
         self.replica.committed.append((entry, monotonic()))
         return entry
 
     def own(self, *requests: Message) -> list[int]:
-        """An own entry that went through the log; the ids of its calls."""
+        """Commits an entry that this member proposed, and returns its call IDs."""
         ids = []
         for request in requests:
             self.calls += 1
@@ -162,7 +162,7 @@ class Bench:
         return ids
 
     def apply(self) -> bool:
-        """A turn's part: everything that can be applied; whether there is work for the next turn at once."""
+        """Applies all ready entries. Returns whether more work is ready immediately."""
         return self.applier.run(monotonic() + 60, Recorder(self))
 
     @property
@@ -195,7 +195,7 @@ def range_op(key: bytes, range_end: bytes = b"", **more: Any) -> Any:
 
 def test_d17_an_uncached_previous_value_is_prefetched_before_apply(bench: Bench) -> None:
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
-    assert bench.pool.fetches == 1, "when it entered the log"
+    assert bench.pool.fetches == 1, "the prefetch starts when the entry is appended"
     bench.pool.run()
     assert not bench.apply()
     assert put(bench.answers.answers[call]).prev_kv.value == VALUE
@@ -205,7 +205,7 @@ def test_d17_an_uncached_previous_value_is_prefetched_before_apply(bench: Bench)
 
 def test_d17_apply_waits_for_a_prefetch_without_blocking_the_event_loop(bench: Bench) -> None:
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
-    assert not bench.apply(), "nothing to do at once: the worker wakes the node"
+    assert not bench.apply(), "no work is ready until the worker finishes"
     assert not bench.answers.answers
     bench.pool.run()
     bench.apply()
@@ -236,7 +236,7 @@ def test_d17_a_transaction_of_another_member_prefetches_only_compared_values(ben
     bench.foreign(rpc_pb2.TxnRequest(compare=[compare_value(b"k003", VALUE)], success=[range_op(b"k", b"l")]))
     bench.foreign(rpc_pb2.PutRequest(key=b"k004", ignore_value=True))
     assert not bench.apply()
-    assert bench.pool.fetches == 2, "behind the one that waits the next is fetched, too"
+    assert bench.pool.fetches == 2, "the entry after the waiting entry is prefetched too"
     bench.pool.run()
     bench.apply()
     assert bench.store.applied_index == bench.index
@@ -246,7 +246,7 @@ def test_d17_a_transaction_of_another_member_prefetches_only_compared_values(ben
 def test_d17_revision_comparisons_select_the_transaction_branch_to_prefetch(bench: Bench) -> None:
     guarded = rpc_pb2.Compare(key=b"k003", target=rpc_pb2.Compare.MOD, mod_revision=5)
     bench.own(rpc_pb2.TxnRequest(compare=[guarded], success=[put_op(b"k003", b"new")], failure=[range_op(b"k003")]))
-    assert bench.pool.fetches == 0, "k003 is of revision 5: its value is not needed"
+    assert bench.pool.fetches == 0, "k003 has revision 5, so its value is not needed"
     bench.apply()
     (call,) = bench.own(
         rpc_pb2.TxnRequest(compare=[guarded], success=[put_op(b"k003", b"x")], failure=[range_op(b"k004")])
@@ -300,7 +300,7 @@ def test_d17_history_that_a_transaction_reads_is_fetched(bench: Bench) -> None:
 def test_d17_a_key_that_changes_in_between_is_fetched_again(bench: Bench) -> None:
     bench.foreign(rpc_pb2.PutRequest(key=b"k003", value=b"between"))
     (call,) = bench.own(rpc_pb2.PutRequest(key=b"k003", value=b"new", prev_kv=True))
-    bench.pool.run()  # brings what the key was before the first entry
+    bench.pool.run()  # Fetches the value from before the first entry.
     bench.apply()
     bench.commit()
     bench.pool.run()
@@ -355,7 +355,7 @@ def test_d17_a_failed_prefetch_falls_back_to_a_read_that_counts_as_a_cache_miss(
     for _ in range(3):
         bench.pool.run()
         bench.apply()
-    assert bench.pool.fetches == 2, "tried twice, not for ever"
+    assert bench.pool.fetches == 2, "the prefetch is retried only once"
     assert put(bench.answers.answers[call]).prev_kv.value == VALUE
     assert bench.misses == 1
 
@@ -385,7 +385,7 @@ def test_d17_the_wait_for_a_prefetch_times_out(bench: Bench) -> None:
     assert put(bench.answers.answers[call]).prev_kv.value == VALUE
     assert bench.misses == 1
     bench.pool.run()
-    assert bench.prefetcher.held_bytes == 0, "what comes too late is thrown away"
+    assert bench.prefetcher.held_bytes == 0, "a late result is discarded"
 
 
 def test_d17_a_running_prefetch_has_a_longer_timeout_than_a_queued_one(
@@ -492,7 +492,7 @@ def test_d17_a_replaced_log_entry_is_prefetched_again(bench: Bench) -> None:
     bench.apply()
     assert bench.store.applied_index == old.index
     versions = [bench.store.mvcc.index.entries[key].version for key in (b"k003", b"k004")]
-    assert versions == [1, 2], "the old entry was not applied, neither by its bytes nor by its parsed requests"
+    assert versions == [1, 2], "the replaced entry must not be applied"
     assert bench.misses == 0
     assert bench.prefetcher.held_bytes == 0
 

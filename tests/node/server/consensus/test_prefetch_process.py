@@ -24,7 +24,7 @@ sys.exit(main())
 
 
 def wait_committed(nodes: list[NodeProcess], applied_index: float) -> None:
-    """Until everything up to an entry is applied, and out of the backend's queue."""
+    """Waits until all entries up to an index are applied and committed to the backend."""
     for node in nodes:
         wait_until(
             f"commit of {node.name}",
@@ -71,7 +71,7 @@ def test_d17_members_without_a_value_cache_prefetch_and_stay_consistent(
             for one in made.members:
                 fetched = one.metric("raftkv_apply_fetched_records_total")
                 assert fetched > KEYS / 2
-                # A machine that is too busy to run a worker in time makes a few.
+                # A busy machine may run a worker too late, which causes a few misses.
                 assert one.metric("raftkv_apply_cache_misses_total") < fetched / 4
         hashes = set()
         for one in made.members:

@@ -1,4 +1,4 @@
-"""Writes and reads on their way, without a node: batching, bounds, and every way in which they end."""
+"""The write and read queues: batching, limits, timeouts, cancellation and retries."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_waiting_writes_form_one_entry_with_consecutive_sequence_numbers() -> No
 
 
 def test_only_an_entry_with_a_single_request_may_exceed_the_batch_size_limit() -> None:
-    """The log buffer relies upon it: what does not fit into the rest of an entry waits for the next one."""
+    """The log buffer relies on this limit. A request that does not fit waits for the next entry."""
     queue = writes()
     queue.accept(PUT, [1], [b"a" * 60], 0.0)
     queue.accept(DELETE_RANGE, [2], [b"b" * 90], 0.0)
@@ -123,7 +123,7 @@ def test_a_rejected_proposal_fails_with_leader_changed() -> None:
 
 
 def test_m16_only_proposals_lost_in_a_term_change_are_proposed_again() -> None:
-    """An entry of a later term is applied: what was handed over before, and not applied, is not in the log."""
+    """Once an entry of a later term is applied, unapplied proposals of earlier terms cannot be in the log."""
     queue = writes()
     queue.passed_index = 9
     queue.accept(PUT, [1, 2], [b"a", b"b"], 0.0)
@@ -135,7 +135,7 @@ def test_m16_only_proposals_lost_in_a_term_change_are_proposed_again() -> None:
     own.submitted_term = 3
     queue.accept(PUT, [5], [b"e"], 0.4)
     assert queue.passed(10, term=3) == []
-    assert (queue.pending, queue.waiting) == (4, 1), "an entry of the same term tells nothing"
+    assert (queue.pending, queue.waiting) == (4, 1), "an entry of the same term proves no loss"
     assert queue.passed(11, term=3) == []
     assert queue.settle(own.first_seq) is own
     assert queue.passed(12, term=3) == []
@@ -159,7 +159,7 @@ def test_m16_unsubmitted_proposals_and_those_of_the_current_term_stay_pending() 
 
 
 def test_m16_proposals_that_a_snapshot_may_contain_time_out_without_a_retry() -> None:
-    """A snapshot may have the effect of what was handed over: it is not proposed again."""
+    """The snapshot may include the effect of the proposal, so a retry could apply it twice."""
     queue = writes()
     queue.passed_index = 9
     queue.accept(PUT, [1, 2], [b"a", b"b"], 0.0)
@@ -201,7 +201,7 @@ def test_all_unfinished_writes_fail_at_shutdown() -> None:
 
 
 class Answered:
-    """Keeps what resumed reads were told."""
+    """Records the results of reads."""
 
     def __init__(self) -> None:
         self.told: list[EtcdError | None] = []
@@ -226,7 +226,7 @@ def test_concurrent_reads_share_one_read_index_request_and_wait_for_apply() -> N
 
 
 def test_a_late_response_to_a_failed_read_index_request_is_ignored() -> None:
-    """A context is never used twice: an answer may be older than the read that it would be taken for."""
+    """Each attempt has a new context, because a late response may be older than the read."""
     reads, answered = Reads(7.0), Answered()
     reads.add(answered, 0.0)
     first = reads.next_attempt(0.0, has_leader=True)
@@ -311,7 +311,7 @@ def test_reads_that_wait_for_the_applied_index_time_out() -> None:
 
 
 def test_a_call_does_not_inherit_the_deadline_of_a_much_older_call() -> None:
-    """Without a leader they gather."""
+    """Calls of different ages accumulate while there is no leader."""
     reads, ended = Reads(7.0), dict[str, EtcdError | None]()
     for name, came in (("first", 0.0), ("with it", 0.4), ("late", 6.9)):
         reads.add(partial(ended.__setitem__, name), came)

@@ -1,4 +1,4 @@
-"""A backend at its quota: it is told where people and probes look, and goes by itself once there is room."""
+"""The backend quota: reporting of NOSPACE, and automatic recovery once space is freed."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_an_exceeded_quota_is_reported_in_health_status_metrics_and_log(member: 
         assert health("/health?exclude=NOSPACE") == HEALTHY
         assert (member.get("/livez")[0], member.get("/readyz")[0]) == (200, 200), "reads are served"
         own = status().header.member_id
-        assert list(status().errors) == [f"memberID:{own} alarm:NOSPACE "], "to the letter as etcd"
+        assert list(status().errors) == [f"memberID:{own} alarm:NOSPACE "], "must equal etcd's text"
         assert member.metric("raftkv_backend_no_space") == 1
         (alarm,) = describe(admin_pb2.DescribeRequest(), timeout=30).alarms
         assert alarm.startswith("NOSPACE: ")
@@ -84,23 +84,23 @@ def test_the_quota_alarm_stays_active_until_the_rejected_write_would_fit() -> No
     assert quota.exceeded
     room = 1199
     quota.check()
-    assert quota.exceeded, "a client that tries again is refused again"
+    assert quota.exceeded, "a retry would be rejected again"
     room = 1200
     quota.check()
     assert not quota.exceeded
     room = 1100
     quota.check()
-    assert not quota.exceeded, "what was refused once does not count for ever"
+    assert not quota.exceeded, "the size of the rejected write is forgotten"
     room = -1
     quota.check()
-    assert quota.exceeded, "full before anybody was refused"
+    assert quota.exceeded, "the alarm does not require a rejected write"
     assert len(lines.getvalue().splitlines()) == 3
     room = 0
     quota.check()
     quota.refused(store.quota_bytes)
     room = store.quota_bytes // 5
     quota.check()
-    assert not quota.exceeded, "a request that no empty backend would take does not keep it up"
+    assert not quota.exceeded, "a request that can never fit does not keep the alarm active"
 
 
 def test_the_writes_of_a_batch_that_fit_the_quota_are_accepted() -> None:
@@ -111,7 +111,7 @@ def test_the_writes_of_a_batch_that_fit_the_quota_are_accepted() -> None:
 
 
 def test_data_being_committed_is_not_counted_twice_against_the_quota(tmp_path: Path) -> None:
-    """Near its quota a member refused writes for a moment after each commit, although there was room."""
+    """Regression: near its quota, a member briefly rejected writes after each commit although they fit."""
     store = Store.open(tmp_path, start_thread=False, quota_backend_bytes=QUOTA_BYTES)
     payload = rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20)).SerializeToString()
     store.apply(1, 1, commands.Batch(1, 1, bytes((commands.PUT,)), [payload]))

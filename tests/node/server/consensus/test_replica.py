@@ -1,4 +1,4 @@
-"""The replica between core and log, where the log buffer is small."""
+"""`Replica`, which connects the Raft core to the log, with a small log buffer."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RING_BYTES = 8192 + (16 << 10)
 
 
 def follower(folder: Path) -> tuple[Replica, RingLog, list[Message]]:
-    """Member 2 of three on a ring that nobody drains but the test."""
+    """Returns member 2 of three, with a log buffer that only the test drains."""
     (folder / "data").mkdir()
     (folder / "pmem").mkdir()
     log, _ = adr.Log.open(
@@ -78,8 +78,10 @@ def test_a_batch_larger_than_the_log_buffer_is_acknowledged_once_fully_durable(t
 
 @pytest.mark.parametrize("survive", [1, 2])
 def test_a_crash_during_an_append_does_not_commit_the_entries_it_would_replace(tmp_path: Path, survive: int) -> None:
-    """A hard state stood in front of the entries that its commit index was about. Where a crash left it alone, entries
-    of an older term at their places counted as committed, and were applied. Found by the simulation."""
+    """Regression, found by the simulation: the hard state was written before the entries that it committed.
+
+    After a crash between the two, entries of an older term at those indexes were applied as committed.
+    """
     replica, log, _ = follower(tmp_path)
     replica.step([append(1, 4)])
     replica.advance()
@@ -117,7 +119,7 @@ def test_the_commit_index_is_persisted_with_the_next_batch(tmp_path: Path) -> No
 
 
 def test_the_leader_sends_entries_before_it_appends_them_to_its_own_log(tmp_path: Path) -> None:
-    """The others work while the leader writes its own log: on a lone put that is what it waits for."""
+    """The followers write in parallel with the leader, which lowers the latency of a single put."""
     replica, log, sent = follower(tmp_path)
     there: list[tuple[int, int]] = []
     replica._flush = lambda: there.append((sent[-1].entries.items[-1].index, log.last_index))
@@ -141,8 +143,10 @@ def test_the_leader_sends_entries_before_it_appends_them_to_its_own_log(tmp_path
 
 
 def test_an_old_entry_is_read_even_if_its_predecessor_exceeds_the_fetch_limit(tmp_path: Path) -> None:
-    """A member that lagged behind the memory was never brought up again where two large entries followed each other:
-    the one before the first, read for its term, used up the bytes of the fetch."""
+    """Regression: two consecutive large entries kept a lagging member from catching up.
+
+    The preceding entry, which is read only for its term, used up the byte limit of the fetch.
+    """
     (tmp_path / "data").mkdir()
     options = adr.LogOptions(data_dir=tmp_path / "data", identity=adr.Identity(1, 1, 1, bytes(16)))
     log, _ = adr.Log.open(options)

@@ -1,4 +1,4 @@
-"""The time in the log: when a leader says it, and that it only ever rises."""
+"""Timestamp entries in the log: their schedule and their monotonicity."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftkv_node.store import commands
 
 
 class _Raft:
-    """A leader's log, of which only the length counts."""
+    """A fake leader that records the proposed timestamps."""
 
     def __init__(self) -> None:
         self.term, self.last_index = 3, 10
@@ -38,14 +38,14 @@ def test_a_timestamp_is_proposed_only_after_new_entries_and_at_most_once_a_secon
     raft, store = _Raft(), SimpleNamespace(applied_term=2, newest_time=0)
     marks = Timestamps(raft, store, lambda: clock.milliseconds)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
-    assert raft.proposed == []  # what the leader before has said may not be applied here yet
+    assert raft.proposed == []  # The previous leader's timestamps may not be applied yet.
     store.applied_term = 3
     marks.tick(1.1, 0)
-    assert raft.proposed == []  # members of the release before would stop at it
+    assert raft.proposed == []  # Members of the previous release would exit on this entry.
     marks.tick(1.1, 1)
     clock.milliseconds = 6000
     marks.tick(5.0, 1)
-    assert raft.proposed == [(11, 5000)]  # nothing has come since
+    assert raft.proposed == [(11, 5000)]  # No entry was appended since.
     raft.last_index += 1
     marks.tick(5.1, 1)
     raft.last_index += 1

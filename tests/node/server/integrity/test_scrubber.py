@@ -55,7 +55,7 @@ def data_dir(stopped, tmp_path):
     return shutil.copytree(stopped, tmp_path / "data")
 
 
-def spoil(data_dir, pattern):
+def corrupt_files(data_dir, pattern):
     return sum(replace_bytes(path, b"revision 7", b"revision 6") for path in data_dir.rglob(pattern))
 
 
@@ -114,7 +114,7 @@ def test_an_interval_of_zero_disables_the_scrubber(harness):
 
 
 def test_a_pass_finds_damaged_history(harness, data_dir):
-    spoil(data_dir, "data.mdb")
+    corrupt_files(data_dir, "data.mdb")
     harness.run(DAY)
     assert harness.member.store.backend.damaged_ids() == [record_id(7)]
 
@@ -149,7 +149,7 @@ def test_a_damaged_free_list_is_repaired_by_an_idle_member(tmp_path):
 
 
 def test_a_damaged_log_is_reported_at_each_retry_and_makes_the_scrub_overdue(harness, data_dir):
-    spoil(data_dir, "*.seg")
+    corrupt_files(data_dir, "*.seg")
     harness.run(3 * DAY)
     harness.run(scrubber.RETRY_SECONDS)
     assert len(harness.log_damage) == 2 and harness.scrubber.is_overdue
@@ -159,9 +159,9 @@ def test_a_damaged_log_stops_a_member_only_if_the_others_have_a_quorum(tmp_path)
     with cluster(tmp_path, 3, "disk", ("--scrub-interval=1s",)) as running:
         first, second, _ = running.members
         put(first, b"revision 7")
-        wait_until("damage", lambda: spoil(first.data_dir, "*.seg"))
+        wait_until("damage", lambda: corrupt_files(first.data_dir, "*.seg"))
         assert first.wait() == 67
-        wait_until("damage", lambda: spoil(second.data_dir, "*.seg"))
+        wait_until("damage", lambda: corrupt_files(second.data_dir, "*.seg"))
         wait_until("report", lambda: "the log is damaged" in second.log_text())
         wait_until("health", second.healthy)
 
@@ -173,7 +173,7 @@ def test_d30_two_members_with_damaged_logs_do_not_rely_on_each_other(tmp_path):
         put(leader, b"revision 7")
         paused.signal(signal.SIGSTOP)
         for member in (leader, follower):
-            wait_until("damage", lambda member=member: spoil(member.data_dir, "*.seg"))
+            wait_until("damage", lambda member=member: corrupt_files(member.data_dir, "*.seg"))
         time.sleep(3)  # Both scrubs find the damage, and wait for the response of the paused member.
         paused.signal(signal.SIGCONT)
         for member in (leader, follower):
@@ -192,7 +192,7 @@ def test_d24_verify_reads_the_log_from_the_device(data_dir, capsys):
 def test_verify_names_damaged_revisions_and_changes_nothing(data_dir, capsys):
     assert cli.main(["verify", str(data_dir)]) == 0
     assert capsys.readouterr().out == "log: intact\ndatabase: intact\n"
-    spoil(data_dir, "data.mdb")
+    corrupt_files(data_dir, "data.mdb")
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
     assert cli.main(["verify", "--json", str(data_dir)]) == 67
     database = json.loads(capsys.readouterr().out)["database"]
@@ -201,7 +201,7 @@ def test_verify_names_damaged_revisions_and_changes_nothing(data_dir, capsys):
 
 
 def test_d24_verify_reports_a_damaged_log_and_survives_a_truncated_database(data_dir, capsys):
-    spoil(data_dir, "*.seg")
+    corrupt_files(data_dir, "*.seg")
     with (data_dir / "backend" / "data.mdb").open("r+b") as file:
         file.truncate(8192)
     assert cli.main(["verify", str(data_dir)]) == 67

@@ -1,4 +1,4 @@
-"""The streams on which leases are kept alive: with a leader that answers, is silent, or leads no more."""
+"""Keep-alive streams with a leader that responds, does not respond, or has lost leadership."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TIMEOUT_SECONDS = 7.0
 
 
 class Follower:
-    """A member's streams. Its leader is the test."""
+    """The keep-alive streams of a follower. The test acts as the leader."""
 
     def __init__(self, folder: Path) -> None:
         self.store = Store.open(folder, cluster_id=1, member_id=2, start_thread=False)
@@ -32,9 +32,9 @@ class Follower:
         self.leads = False
         self.reachable = True
         self.asked: list[tuple[list[int], Callable[[Any], None]]] = []
-        """What the leader was asked, and where its answer goes."""
+        """The batches sent to the leader, with their response callbacks."""
         self.sent: dict[int, list[tuple[int, int]]] = {}
-        """By call the leases and seconds that its client was told."""
+        """The lease IDs and TTLs sent to clients, by call ID."""
         self.headers: list[int] = []
         self.closed: dict[int, tuple[int, str]] = {}
         self.queued_bytes = 0
@@ -76,7 +76,7 @@ def member(tmp_path: Path) -> Iterator[Follower]:
     made.store.close(commit=False)
 
 
-def ended_by(error: EtcdError) -> tuple[int, str]:
+def status_of(error: EtcdError) -> tuple[int, str]:
     return error.grpc_code, error.message
 
 
@@ -89,16 +89,16 @@ def test_keep_alives_are_batched_to_the_leader_and_each_client_gets_its_own_ttls
     member.store.apply(1, 1, Batch(9, 1, bytes((commands.PUT,)), [rpc_pb2.PutRequest(key=b"k").SerializeToString()]))
     answer(pack_numbers([60, 0, 60, 9_000_000_000]))
     assert member.sent == {1: [(7, 60), (-8, 0)], 2: [(7, 60), (1 << 40, 9_000_000_000)]}
-    assert set(member.headers) == {1}, "a client must not hear of a revision in which its lease may have ended"
+    assert set(member.headers) == {1}, "a response must not carry a revision at which the lease may have expired"
     member.streams.advance(11.0)
     assert len(member.asked) == 1
 
 
 def test_any_valid_protobuf_encoding_of_the_lease_id_is_accepted(member: Follower) -> None:
     member.streams.receive(1, b"")
-    member.streams.receive(1, b"\x08\x87\x00")  # 7, longer than it needs to be
-    member.streams.receive(1, b"\x08\x05\x08\x07")  # the last one counts
-    member.streams.receive(1, b"\x08\x07\x98\x06\x01")  # with a field that is not known
+    member.streams.receive(1, b"\x08\x87\x00")  # 7 in an overlong encoding
+    member.streams.receive(1, b"\x08\x05\x08\x07")  # the last value wins
+    member.streams.receive(1, b"\x08\x07\x98\x06\x01")  # with an unknown field
     member.streams.advance(10.0)
     member.asked[0][1](pack_numbers([0, 60, 60, 60]))
     assert member.sent == {1: [(0, 0), (7, 60), (7, 60), (7, 60)]}
@@ -140,7 +140,7 @@ def test_a_stream_fails_if_no_leader_responds_in_time(member: Follower, knows_le
     for tenth in range(1, 71):
         assert not member.closed
         member.streams.tick(10.0 + tenth / 10)
-    assert member.closed == {1: ended_by(error)}
+    assert member.closed == {1: status_of(error)}
     member.asked[0][1](pack_numbers([60, 60]))
     assert not member.sent
     assert member.streams.count == 1
@@ -159,24 +159,24 @@ def test_a_half_closed_stream_gets_its_responses_before_it_closes(member: Follow
 
 def test_streams_that_require_a_leader_fail_without_one(member: Follower) -> None:
     member.streams.cancel_without_leader(NO_LEADER)
-    assert member.closed == {2: ended_by(NO_LEADER)}
+    assert member.closed == {2: status_of(NO_LEADER)}
 
 
 def test_malformed_requests_and_queue_overflows_close_only_their_own_stream(
     member: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member.streams.receive(1, b"\x08")
-    assert member.closed == {1: ended_by(MALFORMED_REQUEST)}
+    assert member.closed == {1: status_of(MALFORMED_REQUEST)}
     assert not member.streams.receive(1, b"")
     member.streams.open(3, needs_leader=False)
     member.say(3, 7)
     member.streams.advance(10.0)
     member.queued_bytes = module.MAX_QUEUED_BYTES
     member.asked[0][1](pack_numbers([60]))
-    assert member.closed[3] == ended_by(TOO_MANY_REQUESTS)
+    assert member.closed[3] == status_of(TOO_MANY_REQUESTS)
     monkeypatch.setattr(module, "MAX_WAITING", 2)
     member.say(2, 7, 8, 9)
-    assert member.closed[2] == ended_by(TOO_MANY_REQUESTS)
+    assert member.closed[2] == status_of(TOO_MANY_REQUESTS)
     assert member.streams.count == 0
 
 
@@ -187,7 +187,7 @@ def test_a_stream_with_too_many_keep_alives_does_not_close_another(
     member.say(1, *range(100))
     member.say(2, 7)
     member.say(1, 7)
-    assert member.closed == {1: ended_by(TOO_MANY_REQUESTS)}
+    assert member.closed == {1: status_of(TOO_MANY_REQUESTS)}
 
 
 def test_a_forwarded_batch_is_answered_in_order_or_rejected(member: Follower) -> None:
@@ -204,7 +204,7 @@ def test_a_forwarded_batch_is_answered_in_order_or_rejected(member: Follower) ->
 
 
 def test_responses_match_the_standard_protobuf_encoding(member: Follower) -> None:
-    """They are put together by hand, with the client's own encoding of the lease."""
+    """The member builds responses without protobuf, and reuses the client's encoding of the lease ID."""
     seen: list[bytes] = []
 
     def send(messages: Sequence[tuple[int, bytes]]) -> list[int]:

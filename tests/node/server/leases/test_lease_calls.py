@@ -1,4 +1,4 @@
-"""Leases as clients meet them: real members, asked through the leader and through another one."""
+"""The Lease API on real members, called through the leader and through a follower."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NO_LEASE = "etcdserver: requested lease not found"
 
 
 class Client:
-    """Calls of one member."""
+    """A client of one member."""
 
     def __init__(self, member: NodeProcess) -> None:
         self.channel = grpc.insecure_channel(member.endpoint)
@@ -180,6 +180,6 @@ def test_e1_e4_no_lease_expires_early_after_a_leader_crash_pause_or_restart(tmp_
         last = time.monotonic()
         made.kill_all()
         made.start()
-        assert client.count(b"k") == 1, "all have started again, and nobody's time has passed"
+        assert client.count(b"k") == 1, "the lease must survive a restart of all members"
         wait_until("end of the lease", lambda: client.count(b"k") == 0)
         assert time.monotonic() - last >= 5

@@ -1,4 +1,4 @@
-"""For how long leases live: the lessor alone, with a clock, a quorum and a log of the test's."""
+"""Lease expiry in the lessor, with a fake clock, quorum and log."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE
 pytestmark = pytest.mark.interpreted("stands in for the consensus core")
 
 TICK, ELECTION = 0.1, 1.0
-LATE = ELECTION + 2 * lessor_module.SLOT_SECONDS + 3 * TICK
-"""A lease may live so much longer than its time where nothing goes wrong but an election before."""
+MAX_DELAY = ELECTION + 2 * lessor_module.SLOT_SECONDS + 3 * TICK
+"""Maximum time by which a lease may outlive its TTL if the only disruption is an election."""
 
 
 class Leader:
-    """A member's lessor and what it needs."""
+    """A lessor with its dependencies."""
 
     def __init__(self, folder: Path) -> None:
         self.store = Store.open(folder, cluster_id=1, member_id=2, start_thread=False)
@@ -49,12 +49,12 @@ class Leader:
         self.elect()
 
     def elect(self, terms: int = 1) -> None:
-        """It leads again, in a later term, and has applied all that there was."""
+        """Makes the member the leader of a later term, with all entries applied."""
         self.core.is_leader, self.core.term = True, self.core.term + terms
         self.store.apply_empty(self.store.applied_index + 1, self.core.term)
 
     def apply(self, *requests: tuple[int, Any]) -> None:
-        """An entry of others."""
+        """Applies an entry that another member proposed."""
         kinds = bytes(kind for kind, _ in requests)
         payloads = [request.SerializeToString() for _, request in requests]
         self._apply(Batch(9, 1, kinds, payloads))
@@ -70,7 +70,7 @@ class Leader:
         self.apply(*((commands.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=one, TTL=ttl)) for one in leases))
 
     def turn(self) -> None:
-        """What a member does between two looks at the engine."""
+        """Runs one iteration of the event loop."""
         more = True
         while more:
             more = self.lessor.advance()
@@ -91,7 +91,7 @@ class Leader:
             more = self.answers.flush() or more
 
     def live(self, seconds: float) -> None:
-        """Time passes."""
+        """Advances the clock while the member runs."""
         until = self.now + seconds
         while self.now < until:
             self.now += TICK
@@ -101,11 +101,11 @@ class Leader:
             self.turn()
 
     def pause(self, seconds: float) -> None:
-        """The process does nothing for so long."""
+        """Advances the clock while the process is suspended."""
         self.now += seconds
 
     def keep_alive(self, *leases: int) -> None:
-        """`answered` says what comes of it."""
+        """Sends keep-alives. The results appear in `answered`."""
         self.lessor.renew(leases, self.now, partial(self._answer, leases))
 
     def _answer(self, leases: tuple[int, ...], seconds: list[int] | None) -> None:
@@ -126,8 +126,8 @@ def test_a_lease_expires_after_its_ttl_and_its_keys_are_deleted(leader: Leader) 
     leader.apply((commands.PUT, rpc_pb2.PutRequest(key=b"k", value=b"v", lease=7)))
     granted = leader.now
     leader.live(20)
-    assert 5 <= leader.ended[8] - granted <= 5 + LATE - ELECTION
-    assert 10 <= leader.ended[7] - granted <= 10 + LATE - ELECTION
+    assert 5 <= leader.ended[8] - granted <= 5 + MAX_DELAY - ELECTION
+    assert 10 <= leader.ended[7] - granted <= 10 + MAX_DELAY - ELECTION
     assert leader.store.keys_total == 0
     assert leader.lessor.expired_total == 2
 
@@ -153,7 +153,7 @@ def test_e5_a_keep_alive_is_answered_when_the_quorum_has_confirmed_the_leader(le
     leader.keep_alive(7)
     leader.turn()
     assert leader.answered == {}
-    leader.elect(2)  # led by others meanwhile
+    leader.elect(2)  # Another member led the term in between.
     leader.has_quorum = True
     leader.turn()
     assert leader.answered == {7: None}
@@ -168,9 +168,9 @@ def test_e4_a_new_leader_gives_each_lease_its_ttl_plus_an_election_timeout(leade
     elected = leader.now
     leader.live(10 + ELECTION - TICK)
     assert not leader.ended
-    leader.live(2 + LATE)
+    leader.live(2 + MAX_DELAY)
     assert len(leader.ended) == 2000
-    assert max(leader.ended.values()) - elected <= 10 + LATE + 2000 / EXPIRIES_PER_SECOND
+    assert max(leader.ended.values()) - elected <= 10 + MAX_DELAY + 2000 / EXPIRIES_PER_SECOND
 
 
 def test_e4_no_lease_expires_because_of_a_process_pause_or_lost_quorum(leader: Leader) -> None:
@@ -211,7 +211,7 @@ def test_e4_a_lease_granted_after_a_process_pause_expires_on_time(leader: Leader
     leader.grant(7, ttl=3)
     granted = leader.now
     leader.live(10)
-    assert 3 <= leader.ended[7] - granted <= 3 + 2 * LATE
+    assert 3 <= leader.ended[7] - granted <= 3 + 2 * MAX_DELAY
 
 
 def test_e4_a_process_pause_does_not_extend_leases_granted_or_renewed_after_it(leader: Leader) -> None:
@@ -221,9 +221,9 @@ def test_e4_a_process_pause_does_not_extend_leases_granted_or_renewed_after_it(l
     leader.keep_alive(7)
     leader.grant(8, ttl=5)
     granted = leader.now
-    leader.live(5 + 2 * LATE)
-    assert 5 <= leader.ended[7] - granted <= 5 + 2 * LATE
-    assert 5 <= leader.ended[8] - granted <= 5 + 2 * LATE
+    leader.live(5 + 2 * MAX_DELAY)
+    assert 5 <= leader.ended[7] - granted <= 5 + 2 * MAX_DELAY
+    assert 5 <= leader.ended[8] - granted <= 5 + 2 * MAX_DELAY
 
 
 @pytest.mark.parametrize("gap_seconds", [4, 60])
@@ -240,19 +240,19 @@ def test_e4_a_lease_renewed_late_in_an_outage_is_not_extended_by_the_whole_outag
     leader.has_quorum, gap_end = True, leader.now
     leader.live(gap_seconds + 10)
     for lease, remaining_seconds in ((6, 3), (7, 5), (8, 5)):
-        assert ELECTION <= leader.ended[lease] - gap_end - remaining_seconds <= LATE + lessor_module.SLOT_SECONDS
+        assert ELECTION <= leader.ended[lease] - gap_end - remaining_seconds <= MAX_DELAY + lessor_module.SLOT_SECONDS
 
 
 def test_e2_a_keep_alive_for_an_expiring_lease_waits_until_the_expiry_is_applied(leader: Leader) -> None:
     leader.grant(7, ttl=2)
     leader.has_log = False
     leader.live(5)
-    for _ in range(10):  # proposals are given up, and made again
+    for _ in range(10):  # The proposals time out and are retried.
         leader.keep_alive(7)
         leader.turn()
         assert leader.answered == {}
         leader.live(1)
-        assert leader.answered.pop(7) is None, "who asks is to ask again"
+        assert leader.answered.pop(7) is None, "the caller must retry"
     assert not leader.ended
     leader.keep_alive(7)
     leader.has_log = True
@@ -264,12 +264,12 @@ def test_e7_mass_expiry_is_rate_limited_and_does_not_delay_a_later_lease(leader:
     leader.grant(*range(1, 5001), ttl=5)
     leader.grant(10_000, ttl=7)
     granted = leader.now
-    leader.live(5 + 2 + LATE)
-    assert leader.ended[10_000] - granted <= 7 + LATE
+    leader.live(5 + 2 + MAX_DELAY)
+    assert leader.ended[10_000] - granted <= 7 + MAX_DELAY
     assert len(leader.ended) < 5001
     leader.keep_alive(1)
     leader.turn()
-    assert leader.answered == {1: 5}, "whose end is not proposed yet can be kept alive"
+    assert leader.answered == {1: 5}, "a lease can be renewed until its expiry is proposed"
     leader.live(4)
     assert len(leader.ended) == 5000
     first, last = min(leader.ended.values()), max(leader.ended.values())
@@ -281,23 +281,23 @@ def test_e6_the_remaining_ttl_of_a_long_lease_survives_a_leader_change(leader: L
     leader.live(2000)
     assert leader.store.leases.remaining[7] <= 3600 - 2000 + max(CHECKPOINT_SECONDS, 3600 // 8) + 10
     leader.keep_alive(8)
-    assert leader.answered == {}, "another leader would let it end early"
+    assert leader.answered == {}, "until the checkpoint is cleared, a new leader would expire the lease early"
     leader.live(TICK)
     assert leader.answered == {8: 3600}
     assert 8 not in leader.store.leases.remaining
     kept = leader.now - TICK
     leader.elect()
     elected = leader.now
-    leader.live(3600 - 2000 + max(CHECKPOINT_SECONDS, 3600 // 8) + 10 + LATE)
+    leader.live(3600 - 2000 + max(CHECKPOINT_SECONDS, 3600 // 8) + 10 + MAX_DELAY)
     assert leader.ended[7] - 1000 >= 3600
     assert 8 not in leader.ended
     leader.live(4000)
     assert leader.ended[8] - kept >= 3600
-    assert leader.ended[8] - elected <= 3600 + LATE
+    assert leader.ended[8] - elected <= 3600 + MAX_DELAY
 
 
 def test_e6_a_new_leader_uses_the_last_ttl_checkpoint_in_the_log(leader: Leader) -> None:
-    """It leads before it has applied all that the one before has promised."""
+    """The member is elected before it has applied the previous leader's last checkpoint."""
     leader.grant(7, ttl=3600)
     leader.live(3000)
     assert leader.store.leases.remaining[7] < 1200
@@ -335,7 +335,7 @@ def test_a_reused_lease_id_expires_after_its_new_ttl(leader: Leader) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_e1_no_lease_expires_early_under_random_faults(tmp_path: Path, seed: int) -> None:
-    """Whatever happens: pauses, lost quorums, other leaders, logs that stand still."""
+    """The faults are process pauses, quorum loss, leader changes and log stalls."""
     leader, rng = Leader(tmp_path), random.Random(seed)
     ttls = {lease: rng.choice((2, 3, 5, 20)) for lease in range(1, 30)}
     sent: dict[int, float] = {}

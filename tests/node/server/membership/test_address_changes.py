@@ -1,4 +1,4 @@
-"""Members whose addresses change: told before or after each move, as with etcd, and nobody is lost on the way."""
+"""Changing a member's peer URL with MemberUpdate, before or after the member moves, as in etcd."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, free_ports, wait_until
 
 Code = grpc.StatusCode
-ELSEWHERE = "the cluster has a different peer URL for this member"
+URL_MISMATCH = "the cluster has a different peer URL for this member"
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def members(at: NodeProcess) -> dict[str, Any]:
-    """As etcd's API lists them, by name."""
+    """Returns the result of MemberList by member name."""
     with channel(at.endpoint) as connection:
         stub = rpc_pb2_grpc.ClusterStub(connection)
         request = rpc_pb2.MemberListRequest(linearizable=True)
@@ -44,7 +44,7 @@ def put(at: NodeProcess, value: bytes) -> None:
 
 
 def test_all_members_can_change_their_peer_urls_one_at_a_time(three: Cluster) -> None:
-    """The first is told of before it moves, the others afterwards; their --initial-cluster stays as it was."""
+    """The first member is updated before it moves, and the others afterwards. --initial-cluster is unchanged."""
     listed = members(three.members[0])
     ports = free_ports(3)
     for one, port in zip(three.members, ports, strict=True):
@@ -59,7 +59,7 @@ def test_all_members_can_change_their_peer_urls_one_at_a_time(three: Cluster) ->
         if not before:
             answer = update(other, listed[one.name].ID, one.peer_url)
             assert one.peer_url in {url for member in answer.members for url in member.peerURLs}
-            assert ELSEWHERE in one.log_text()
+            assert URL_MISMATCH in one.log_text()
         put(one, one.name.encode())
     found = members(three.members[2])
     assert {name: list(one.peerURLs) for name, one in found.items()} == {
@@ -72,7 +72,7 @@ def test_all_members_can_change_their_peer_urls_one_at_a_time(three: Cluster) ->
         (one.folder / "log").unlink()
         one.start()
     three.wait_healthy()
-    assert not any(ELSEWHERE in one.log_text() for one in three.members)
+    assert not any(URL_MISMATCH in one.log_text() for one in three.members)
 
 
 def test_member_update_returns_etcd_errors_and_does_not_promote_a_learner(three: Cluster) -> None:

@@ -1,5 +1,4 @@
-"""The leader's changes of the configuration as its server sees them, on the real core with hand-made answers (M8, M9,
-M12, M14)."""
+"""Configuration changes on the leader, with the real Raft core and scripted responses (M8, M9, M12, M14)."""
 
 from __future__ import annotations
 
@@ -83,7 +82,7 @@ def test_m9_a_change_that_would_leave_no_responsive_quorum_is_rejected() -> None
     dead = ConfigurationChange(voters=frozenset({1, 4, 5}))
     assert not leader.propose(dead)
     assert leader.refusals == [NOT_ENOUGH_STARTED_MEMBERS]
-    assert leader.tick(3 * PROMOTE_AFTER_TICKS) == [], "it does not even wish one"
+    assert leader.tick(3 * PROMOTE_AFTER_TICKS) == [], "the leader proposes no such change itself"
     assert leader.raft.configuration.voters == VOTERS
 
 
@@ -104,7 +103,7 @@ def test_m14_an_unresponsive_voter_is_replaced_only_after_the_promotion_delay() 
 
 
 def test_m14_a_pause_of_the_leader_does_not_count_toward_the_promotion_delay() -> None:
-    """It wakes up an hour later by the clock, having seen one tick."""
+    """The clock advances by an hour during a single tick."""
     leader = Leader(frozenset({4}))
     leader.lead()
     leader.tick(5)
@@ -133,14 +132,14 @@ def test_m7_m13_a_caught_up_learner_becomes_a_standby_if_no_voter_is_needed() ->
     leader.silent = {5}
     leader.tick(STANDBY_AFTER_TIMEOUTS * ELECTION_TICKS + 2)
     configuration = leader.raft.committed_configuration[1]
-    assert (configuration.standbys, configuration.learners) == ({4}, {5}), "who has not caught up is a learner"
+    assert (configuration.standbys, configuration.learners) == ({4}, {5}), "a lagging member stays a learner"
     leader.silent = set()
     leader.tick(STANDBY_AFTER_TIMEOUTS * ELECTION_TICKS + 2)
     assert leader.raft.committed_configuration[1].standbys == {4, 5}
 
 
 def test_m14_a_second_unresponsive_voter_is_replaced_one_promotion_delay_later() -> None:
-    """What silenced both may be on this side: the leader gives the second as long again to be heard of."""
+    """The fault may be on the leader's side, so the second voter gets another full delay to respond."""
     leader = Leader(learners=frozenset({6, 7}), voters=frozenset({1, 2, 3, 4, 5}))
     leader.lead()
     leader.tick(ELECTION_TICKS)

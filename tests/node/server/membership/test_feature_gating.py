@@ -1,4 +1,4 @@
-"""L5: what needs a later feature level than the cluster's is neither answered nor proposed."""
+"""L5: calls and commands above the cluster's feature level are neither served nor proposed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_l5_no_rpc_or_command_requires_a_level_above_that_of_this_release() -> N
 
 
 def test_l5_commands_of_release_0_1_0_require_level_0() -> None:
-    """Its members stop at any other kind."""
+    """Members of that release exit on any other command kind."""
     assert [kind for kind, level in commands.LEVELS.items() if level == 0] == [1, 2, 3, 4, 5]
     assert commands.level_of(bytes((commands.PUT, commands.TXN, commands.PUT))) == 0
     assert commands.level_of(bytes((commands.PUT, commands.LEASE_REVOKE))) == 1

@@ -1,4 +1,4 @@
-"""When the feature level rises (L2, L3), as a function and on the real core with hand-made answers."""
+"""The conditions for raising the feature level (L2, L3), as a pure function and on the real Raft core."""
 
 from __future__ import annotations
 
@@ -42,64 +42,64 @@ def configuration(voters: int = 3, level: int = 0, standbys: tuple[int, ...] = (
     )
 
 
-SCENE = ObservedState(configuration(), 1, dict.fromkeys((1, 2, 3, 9), PRESENT), {1, 2, 3, 9}, DAY)
+STATE = ObservedState(configuration(), 1, dict.fromkeys((1, 2, 3, 9), PRESENT), {1, 2, 3, 9}, DAY)
 
 
 def test_l2_the_level_rises_once_all_members_support_it_for_the_rollback_period() -> None:
-    assert level_status(SCENE, DAY) == LevelStatus(1)
-    assert level_status(SCENE, DAY - 1.5) == LevelStatus(1, ROLLBACK_PERIOD, 2)
-    assert level_status(replace(SCENE, configuration=configuration(level=1)), DAY) == LevelStatus()
+    assert level_status(STATE, DAY) == LevelStatus(1)
+    assert level_status(STATE, DAY - 1.5) == LevelStatus(1, ROLLBACK_PERIOD, 2)
+    assert level_status(replace(STATE, configuration=configuration(level=1)), DAY) == LevelStatus()
 
 
 @pytest.mark.parametrize("member", [2, 9])
 def test_l2_a_voter_or_standby_on_an_older_release_blocks_finalization(member: int) -> None:
-    old = replace(SCENE, runs={**SCENE.runs, member: OLD})
+    old = replace(STATE, runs={**STATE.runs, member: OLD})
     assert level_status(old, DAY) == LevelStatus(1, f"member {member:x} runs release 0.1.0")
 
 
 def test_l2_an_unresponsive_member_blocks_finalization() -> None:
-    gone = replace(SCENE, runs=dict.fromkeys((1, 2, 9), PRESENT))
+    gone = replace(STATE, runs=dict.fromkeys((1, 2, 9), PRESENT))
     assert level_status(gone, DAY) == LevelStatus(1, "member 3 does not respond")
-    assert level_status(replace(SCENE, answering={1, 9}), DAY) == LevelStatus(
+    assert level_status(replace(STATE, answering={1, 9}), DAY) == LevelStatus(
         1, "member 2 does not respond, and 1 more"
     )
 
 
 def test_l2_a_membership_change_or_restart_delays_finalization() -> None:
-    assert level_status(replace(SCENE, changing=True), DAY) == LevelStatus(1, CHANGING)
-    assert level_status(replace(SCENE, restarting=True), DAY) == LevelStatus(1, RESTARTING)
+    assert level_status(replace(STATE, changing=True), DAY) == LevelStatus(1, CHANGING)
+    assert level_status(replace(STATE, restarting=True), DAY) == LevelStatus(1, RESTARTING)
 
 
 def test_l2_finalization_can_be_postponed_indefinitely() -> None:
-    assert level_status(replace(SCENE, finalize_after_seconds=None), 1000 * DAY) == LevelStatus(1, HELD)
+    assert level_status(replace(STATE, finalize_after_seconds=None), 1000 * DAY) == LevelStatus(1, HELD)
 
 
 def test_l2_the_level_rises_directly_to_the_highest_that_all_members_support() -> None:
-    assert level_status(replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == LevelStatus(2)
-    mixed = replace(SCENE, runs={1: LATER, 2: PRESENT, 3: LATER, 9: LATER})
+    assert level_status(replace(STATE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == LevelStatus(2)
+    mixed = replace(STATE, runs={1: LATER, 2: PRESENT, 3: LATER, 9: LATER})
     assert level_status(mixed, DAY) == LevelStatus(1)
     there = replace(mixed, configuration=configuration(level=1))
     assert level_status(there, DAY) == LevelStatus(2, "member 2 runs release 0.2.0")
-    assert level_status(replace(there, leader_id=2), DAY) == LevelStatus(), "a leader knows no more than it can do"
+    assert level_status(replace(there, leader_id=2), DAY) == LevelStatus(), "a leader ignores levels above its own"
 
 
 def test_l2_the_releases_of_non_members_are_ignored() -> None:
-    assert level_status(replace(SCENE, runs={**SCENE.runs, 77: OLD}), DAY) == LevelStatus(1)
-    assert level_status(replace(SCENE, runs={**dict.fromkeys(SCENE.runs, LATER), 77: PRESENT}), DAY) == LevelStatus(2)
+    assert level_status(replace(STATE, runs={**STATE.runs, 77: OLD}), DAY) == LevelStatus(1)
+    assert level_status(replace(STATE, runs={**dict.fromkeys(STATE.runs, LATER), 77: PRESENT}), DAY) == LevelStatus(2)
 
 
 def test_l3_a_new_cluster_skips_the_rollback_period() -> None:
     new = replace(
-        SCENE, runs=dict.fromkeys((1, 2, 3, 9), ReleaseInfo("0.2.0", 1, new=True)), finalize_after_seconds=None
+        STATE, runs=dict.fromkeys((1, 2, 3, 9), ReleaseInfo("0.2.0", 1, new=True)), finalize_after_seconds=None
     )
     assert level_status(new, 0.0) == LevelStatus(1)
     assert level_status(replace(new, runs={**new.runs, 2: PRESENT}), 0.0) == LevelStatus(1, HELD)
     replaced = replace(new, configuration=configuration(removed=4))
-    assert level_status(replaced, 0.0) == LevelStatus(1, HELD), "all members are new, but not what they hold"
+    assert level_status(replaced, 0.0) == LevelStatus(1, HELD), "all members are new, but their data is not"
 
 
 RUNS = st.builds(ReleaseInfo, st.sampled_from(("0.1.0", "0.2.0", "0.3.0")), st.integers(0, 3), st.booleans())
-SCENES = st.builds(
+STATES = st.builds(
     ObservedState,
     st.builds(
         configuration,
@@ -119,7 +119,7 @@ SCENES = st.builds(
 )
 
 
-@given(SCENES, st.floats(0, 100))
+@given(STATES, st.floats(0, 100))
 def test_l2_l3_the_level_rises_only_if_all_preconditions_hold(scene: ObservedState, ready_seconds: float) -> None:
     found = level_status(scene, ready_seconds)
     present = settings(scene.configuration.settings).feature_level
@@ -142,7 +142,7 @@ def test_l2_l3_the_level_rises_only_if_all_preconditions_hold(scene: ObservedSta
 
 
 class Upgraded(Leader):
-    """A leader and two others on the present release, with a time of twenty ticks to go back."""
+    """A leader and two followers on the current release, with a rollback period of 20 ticks."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -160,7 +160,7 @@ class Upgraded(Leader):
         self.lead()
 
     def rises(self, ticks: int) -> bool:
-        """Whether the level is higher after so many heartbeat intervals."""
+        """Runs `ticks` heartbeat intervals, and returns whether the level has risen."""
         for _ in range(ticks):
             self.tick()
             if self.raft.is_leader:
@@ -177,7 +177,7 @@ def test_l2_the_leader_measures_the_rollback_period_in_ticks() -> None:
     leader = Upgraded()
     assert not leader.rises(20)
     assert leader.levels.level_status(leader.now) == LevelStatus(FEATURE_LEVEL, ROLLBACK_PERIOD, 1)
-    leader.now += 3600.0  # it was stopped, and has seen nothing
+    leader.now += 3600.0  # The process was suspended and saw no ticks.
     assert leader.rises(1)
     assert leader.levels.level_status(leader.now) == LevelStatus()
 

@@ -1,5 +1,4 @@
-"""Nine real members of which five vote: automatic promotion, zones, roles by settings, the leader's place (M7 to M9,
-M12 to M14)."""
+"""Nine real members with five voters: promotion, zones, roles and leader placement (M7 to M9, M12 to M14)."""
 
 from __future__ import annotations
 
@@ -15,19 +14,19 @@ from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from tests.support.server.operated import Cluster, Operated
 from tests.support.server.processes import channel, wait_until
 
-PATIENCE_SECONDS = 240.0
-"""Bound of every wait: nine processes share few cores."""
+TIMEOUT_SECONDS = 240.0
+"""Timeout of each wait. It is long because nine processes share few CPUs."""
 ZONES = {0xA0 + number: f"zone-{'abc'[(number - 1) % 3]}" for number in range(1, 10)}
 
 
-def wished(max_voters: int = 5, **more: Any) -> admin_pb2.Settings:
+def desired_settings(max_voters: int = 5, **more: Any) -> admin_pb2.Settings:
     return admin_pb2.Settings(
         replicas=9, max_voters=max_voters, promote_after_milliseconds=5000, opened=True, zones=ZONES, **more
     )
 
 
-def answers(node: Operated) -> bool:
-    """Whether the node has come up."""
+def responds(node: Operated) -> bool:
+    """Returns whether the member responds."""
     try:
         node.describe()
     except grpc.RpcError:
@@ -36,7 +35,7 @@ def answers(node: Operated) -> bool:
 
 
 class Nine:
-    """The members, and what is known of them."""
+    """Nine members and their expected state."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -45,25 +44,25 @@ class Nine:
         self.written = 0
 
     def form(self) -> None:
-        """The first member is bootstrapped, the others join; then the operator wishes nine, of which five vote."""
+        """Bootstraps the first member, joins the others, and requests nine members with five voters."""
         first, *rest = self.cluster.nodes
         for node in self.cluster.nodes:
             node.start()
-            wait_until(f"answer of {node.name}", lambda node=node: answers(node), PATIENCE_SECONDS)  # type: ignore[misc]
+            wait_until(f"answer of {node.name}", lambda node=node: responds(node), TIMEOUT_SECONDS)  # type: ignore[misc]
         alone = admin_pb2.Settings(replicas=1, max_voters=5, promote_after_milliseconds=5000)
         first.call("Bootstrap", admin_pb2.BootstrapRequest(identity=first.identity(), settings=alone))
         for node in rest:
             identity = node.identity()
             self.cluster.change("AddMember", identity=identity)
             node.call("Join", admin_pb2.JoinRequest(identity=identity, peers=[first.identity()]))
-        self.cluster.change("SetSettings", settings=wished())
+        self.cluster.change("SetSettings", settings=desired_settings())
 
     def roles(self, role: int) -> set[int]:
         configuration = self.cluster.configuration()
         return {one.identity.member_id for one in configuration.members if one.role == role} if configuration else set()
 
     def settle(self, voters: int) -> set[int]:
-        """Waits until so many members vote, all of them alive, and nobody else does but as a standby."""
+        """Waits until there are `voters` voters, all of them running, and no learners."""
         found: set[int] = set()
 
         def settled() -> bool:
@@ -71,7 +70,7 @@ class Nine:
             found.update(self.roles(admin_pb2.ROLE_VOTER))
             return len(found) == voters and not found & self.dead and not self.roles(admin_pb2.ROLE_LEARNER)
 
-        wait_until(f"{voters} living voters", settled, PATIENCE_SECONDS)
+        wait_until(f"{voters} living voters", settled, TIMEOUT_SECONDS)
         return found
 
     def kill(self, member: int) -> None:
@@ -79,7 +78,7 @@ class Nine:
         self.dead.add(member)
 
     def put(self, node: Operated) -> None:
-        """A write that is acknowledged, whatever moves meanwhile."""
+        """Writes a key, and retries until the write is acknowledged."""
 
         def attempt() -> bool:
             try:
@@ -90,7 +89,7 @@ class Nine:
                 return False
             return True
 
-        wait_until("write", attempt, PATIENCE_SECONDS)
+        wait_until("write", attempt, TIMEOUT_SECONDS)
         self.written += 1
 
     def leader(self) -> int:
@@ -128,20 +127,20 @@ def test_m7_m8_m9_m14_nine_members_lose_voters_and_standbys_take_over(nine: Nine
         nine.put(nine.nodes[nine.leader() or min(voters - nine.dead)])
         voters = nine.settle(5)
     standbys = nine.roles(admin_pb2.ROLE_STANDBY)
-    assert nine.dead <= standbys, "who lost its vote for its silence is a standby"
+    assert nine.dead <= standbys, "an unresponsive voter is demoted to standby"
 
     standby = nine.nodes[min(standbys - nine.dead)]
     nine.put(standby)
-    wait_until("standby that follows", lambda: nine.reads_all(standby), PATIENCE_SECONDS)
+    wait_until("standby that follows", lambda: nine.reads_all(standby), TIMEOUT_SECONDS)
 
-    nine.cluster.change("SetSettings", settings=wished(max_voters=3))
+    nine.cluster.change("SetSettings", settings=desired_settings(max_voters=3))
     voters = nine.settle(3)
     assert nine.leader() in voters
-    nine.cluster.change("SetSettings", settings=wished(max_voters=5))
+    nine.cluster.change("SetSettings", settings=desired_settings(max_voters=5))
     voters = nine.settle(5)
 
     elsewhere = min(ZONES[one] for one in voters if ZONES[one] != ZONES[nine.leader()])
-    nine.cluster.change("SetSettings", settings=wished(leader_preference=[elsewhere]))
-    wait_until(f"leader in {elsewhere}", lambda: ZONES.get(nine.leader()) == elsewhere, PATIENCE_SECONDS)
+    nine.cluster.change("SetSettings", settings=desired_settings(leader_preference=[elsewhere]))
+    wait_until(f"leader in {elsewhere}", lambda: ZONES.get(nine.leader()) == elsewhere, TIMEOUT_SECONDS)
     nine.put(nine.nodes[nine.leader()])
     assert "raftkv_role_changes_total" in nine.nodes[nine.leader()].get("/metrics")[1]

@@ -1,4 +1,4 @@
-"""Where the leader should be: what must hold whatever the members and their writes are."""
+"""Properties of leader placement for arbitrary members and write traffic."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_leadership_moves_only_between_stable_voters_and_never_to_a_worse_zone(
 def test_a_leadership_transfer_does_not_trigger_another(
     preference: LeaderPreference, those: list[LeaderCandidate], recent: Windows
 ) -> None:
-    """By the same writes and the same members the new leader stays, also once it has led for long."""
+    """With unchanged writes and members, the new leader keeps its leadership even after the settling time."""
     move = desired_leader(preference, those, LEADER, recent, SETTLE)
     if move is not None:
         settled = [replace(one, caught_up_seconds=max(one.caught_up_seconds, SETTLE)) for one in those]
@@ -109,10 +109,10 @@ def test_the_most_preferred_zone_with_a_stable_voter_is_chosen() -> None:
         LeaderCandidate(3, 3, "b", 99.0, 7),
         LeaderCandidate(4, 4, "b", 99.0, 2),
     ]
-    wish = LeaderPreference.parse(["a", "b"])
-    assert desired_leader(wish, those, 1, [], SETTLE) == (4, TransferCause.ZONE)
+    preferred = LeaderPreference.parse(["a", "b"])
+    assert desired_leader(preferred, those, 1, [], SETTLE) == (4, TransferCause.ZONE)
     those[1] = replace(those[1], caught_up_seconds=SETTLE)
-    assert desired_leader(wish, those, 1, [], SETTLE) == (2, TransferCause.ZONE)
+    assert desired_leader(preferred, those, 1, [], SETTLE) == (2, TransferCause.ZONE)
 
 
 def test_write_traffic_breaks_ties_between_equally_preferred_zones() -> None:

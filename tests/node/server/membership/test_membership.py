@@ -1,4 +1,4 @@
-"""M4, M5, M13, M15 with real processes: who is heard, what an old disk is told, what a standby serves."""
+"""Removed members, stale disks and standby members, with real processes (M4, M5, M13, M15)."""
 
 from __future__ import annotations
 
@@ -55,9 +55,11 @@ def test_m4_a_member_removed_while_down_is_rejected_and_causes_no_election(tmp_p
 
 
 def test_m4_a_removed_member_cancels_its_watches_and_exits(tmp_path: Path) -> None:
-    """The entry that removes a member does not reach it: it learns of it by their refusals. Before it did, its
-    watchers waited for ever for what nobody would tell it, and serializable reads were answered. Then it ends: clients
-    send writes to every address where somebody listens, and do not repeat what was refused."""
+    """A removed member does not receive its removal entry, and learns of it when its peers reject it.
+
+    Regression: its watchers waited forever, and it kept serving serializable reads. It must also exit, because clients
+    send writes to every listening endpoint and do not retry rejected writes.
+    """
     with cluster(tmp_path, 3, "disk", DISK) as under_test:
         leader = under_test.leader()
         gone = next(one for one in under_test.members if one is not leader)
@@ -84,7 +86,7 @@ def test_m4_a_removed_member_cancels_its_watches_and_exits(tmp_path: Path) -> No
         watcher = threading.Thread(target=watch, args=(ready,))
         watcher.start()
         assert ready.wait(20)
-        with channel(gone.endpoint) as connection:  # it still answers who asks it for its own removal
+        with channel(gone.endpoint) as connection:  # The member still responds to its own removal.
             stub = rpc_pb2_grpc.ClusterStub(connection)
             remove = rpc_pb2.MemberRemoveRequest(ID=status(gone).header.member_id)
             assert len(stub.MemberRemove(remove, timeout=20).members) == 2
@@ -97,7 +99,7 @@ def test_m4_a_removed_member_cancels_its_watches_and_exits(tmp_path: Path) -> No
 
 
 def test_m5_m15_a_stale_copy_of_a_data_directory_taken_while_running_is_detected(tmp_path: Path) -> None:
-    """Disk mode: the copy's next generation is as good as any, but it lacks what the member has acknowledged."""
+    """In disk mode, the copy's next generation is valid, but the copy lacks acknowledged entries."""
     with cluster(tmp_path, 3, "disk", DISK) as under_test:
         leader = under_test.leader()
         copied = next(one for one in under_test.members if one is not leader)
@@ -115,7 +117,7 @@ def test_m5_m15_a_stale_copy_of_a_data_directory_taken_while_running_is_detected
 
 
 def test_m5_a_restarted_member_waits_for_a_dead_voter_only_until_the_timeout(tmp_path: Path) -> None:
-    """Three members, one dead for good: another one restarts, and the cluster serves again."""
+    """One of three members is permanently down. The others restart, and the cluster serves again."""
     with cluster(tmp_path, 3, "disk", (*DISK, "--newest-disk-patience", "2s")) as under_test:
         put(under_test.members[0], b"k", b"1")
         dead, restarted, other = under_test.members
@@ -147,7 +149,7 @@ def test_m5_without_a_timeout_a_restarted_member_waits_for_a_quorum_of_peers(tmp
 
 
 def operated(root: Path, cluster_of: Cluster) -> list[NodeProcess]:
-    """Two operated members: a voter, and a standby that there is no vacancy for."""
+    """Starts two operator-managed members that will become a voter and a standby."""
     token = root / "token"
     token.write_text("t")
     for number, node in enumerate(cluster_of.members, 1):
@@ -191,14 +193,14 @@ def test_m13_a_standby_serves_reads_and_watches_and_forwards_the_rest(tmp_path: 
         put(standby, b"k", b"forwarded")
         assert get(standby, b"k") == b"forwarded"
         assert get(standby, b"k", serializable=True) == b"forwarded"
-        assert not status(standby).isLearner, "a client that asks is served like by any member"
+        assert not status(standby).isLearner, "clients must see a standby as a regular member"
         with channel(standby.endpoint) as connection:
             read = threading.Event()
             events = rpc_pb2_grpc.WatchStub(connection).Watch(watch(b"k", read), timeout=30)
             assert next(events).created
             assert next(events).events[0].kv.value == b"forwarded"
             read.set()
-        # it counts for nothing in the quorum: without it the voter goes on, and alone it does not
+        # The standby is not part of the quorum, so the voter continues without it.
         standby.kill()
         put(voter, b"k", b"without")
         assert get(voter, b"k") == b"without"
@@ -207,7 +209,7 @@ def test_m13_a_standby_serves_reads_and_watches_and_forwards_the_rest(tmp_path: 
 
 
 def watch(key: bytes, until: threading.Event) -> Iterator[rpc_pb2.WatchRequest]:
-    """A watch from the beginning; the stream stays open."""
+    """Requests a watch from revision 1, and keeps the stream open."""
     yield rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=key, start_revision=1))
     until.wait(60)
 
@@ -217,7 +219,7 @@ def described(node: NodeProcess) -> admin_pb2.DescribeResponse:
 
 
 def change(leader: NodeProcess, name: str, **fields: object) -> None:
-    """A change decided on the configuration of this moment; retried until the leader takes it."""
+    """Requests a change at the current configuration index, and retries until the leader accepts it."""
 
     def attempt() -> bool:
         try:

@@ -1,4 +1,4 @@
-"""Members of two releases in one cluster: real processes, one of which tells nothing of itself, as 0.1.0 does."""
+"""A cluster of real processes in which one member imitates release 0.1.0, which does not report its release."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, wait_until
 
-PRETENDS = """
+IMITATE_FIRST_RELEASE = """
 import sys
 from raftkv_node.server.membership.feature_levels import FeatureLevels
 FeatureLevels.tick = FeatureLevels.check = lambda self, now: None
@@ -32,7 +32,7 @@ from raftkv_node.cli import main
 sys.exit(main())
 """
 
-UNHEARD = """
+HIDE_RELEASE = """
 import sys
 from raftkv_node.server.peers import hello
 hello.with_fragment = lambda url, runs: url
@@ -42,17 +42,17 @@ sys.exit(main())
 
 
 class Member(NodeProcess):
-    """A member of this release, or one that pretends to be of the first: it tells nothing, and knows of no level."""
+    """A member that can imitate release 0.1.0, which reports no release and has no feature levels."""
 
     old = False
-    pretends = PRETENDS
+    pretends = IMITATE_FIRST_RELEASE
 
     def command(self) -> list[str]:
         command = super().command()
         return [sys.executable, "-c", self.pretends, *command[1:]] if self.old else command
 
     def restart(self, old: bool) -> None:
-        """As the one or the other."""
+        """Restarts the member as the old or the current release."""
         assert self.stop() == 0
         self.old = old
         self.start()
@@ -67,7 +67,7 @@ class Member(NodeProcess):
 
 @pytest.fixture
 def members(tmp_path: Path) -> Iterator[Cluster]:
-    """Two of this release, and an old one that never stands for election first."""
+    """Two current members, and an old member with a long election timeout."""
     made = Cluster(tmp_path, 3, None, ("--finalize-upgrade-after", "2s"))
     made.members = [Member(one.name, one.folder, one.client_port, one.peer_port, one.arguments) for one in made.members]
     *_, third = made.members
@@ -123,7 +123,7 @@ def test_l1_l2_l4_the_level_rises_after_the_last_upgrade_and_keeps_the_old_relea
 
 @pytest.mark.parametrize("restarted", [False, True])
 def test_l3_a_new_cluster_starts_at_the_highest_feature_level(tmp_path: Path, restarted: bool) -> None:
-    """Also where a founder was started, and again, before the others were there."""
+    """This also holds if the first member restarts before the others have started."""
     made = Cluster(tmp_path, 3, None, ("--finalize-upgrade-after", "never"))
     try:
         if restarted:
@@ -138,12 +138,12 @@ def test_l3_a_new_cluster_starts_at_the_highest_feature_level(tmp_path: Path, re
 
 
 def test_l3_a_restart_during_bootstrap_does_not_start_a_rollback_period(tmp_path: Path) -> None:
-    """Its log is not empty any more, but no older release has ever written to it."""
+    """The member's log is no longer empty, but no older release has written to it."""
     made = Cluster(tmp_path, 3, None, ("--finalize-upgrade-after", "never"))
     made.members = [Member(one.name, one.folder, one.client_port, one.peer_port, one.arguments) for one in made.members]
     third = made.members[2]
     assert isinstance(third, Member)
-    third.old, third.pretends = True, UNHEARD
+    third.old, third.pretends = True, HIDE_RELEASE
     third.arguments += ["--election-timeout", "20000"]
     try:
         made.start()

@@ -1,4 +1,4 @@
-"""What must hold for the leader's decision about roles, whatever it knows of the members (M7 to M9, M12, M14)."""
+"""Properties of the leader's role decisions for arbitrary member states (M7 to M9, M12, M14)."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ LEADER = 1
 
 
 @st.composite
-def pictures(draw: st.DrawFn, zones: int = 4, most: int = 15) -> list[Candidate]:
-    """A leader (number 1), and others in any state that a leader can see them in."""
+def member_states(draw: st.DrawFn, zones: int = 4, most: int = 15) -> list[Candidate]:
+    """Generates a leader (number 1) and other members in arbitrary observed states."""
     found = [Candidate(LEADER, LEADER, True, True, 0.0, zone=f"z{draw(st.integers(1, zones))}")]
     for number in range(2, draw(st.integers(1, most)) + 1):
         silent = draw(st.sampled_from([0.0, 0.0, 0.0, 5.0, 40.0, 400.0]))
@@ -48,7 +48,7 @@ def pictures(draw: st.DrawFn, zones: int = 4, most: int = 15) -> list[Candidate]
 
 
 @st.composite
-def wishes(draw: st.DrawFn) -> RoleSettings:
+def role_settings(draw: st.DrawFn) -> RoleSettings:
     return RoleSettings(
         replicas=draw(st.integers(0, 15)),
         max_voters=draw(st.sampled_from([1, 3, 5, 7, 9])),
@@ -69,7 +69,7 @@ def applied(candidates: list[Candidate], change: RoleChange) -> list[Candidate]:
     ]
 
 
-@given(wishes(), pictures(), st.sampled_from([0.0, AFTER, LONG_AGO]), st.sampled_from([0.0, LONG_AGO]))
+@given(role_settings(), member_states(), st.sampled_from([0.0, AFTER, LONG_AGO]), st.sampled_from([0.0, LONG_AGO]))
 def test_m7_m8_the_voter_count_is_odd_and_bounded_and_new_voters_are_caught_up(
     wanted: RoleSettings, candidates: list[Candidate], since: float, calm: float
 ) -> None:
@@ -84,7 +84,7 @@ def test_m7_m8_the_voter_count_is_odd_and_bounded_and_new_voters_are_caught_up(
     assert change.voters != voters(candidates)
 
 
-@given(wishes(), pictures(), st.sampled_from([0.0, LONG_AGO]))
+@given(role_settings(), member_states(), st.sampled_from([0.0, LONG_AGO]))
 def test_m9_the_desired_voters_always_have_a_responsive_quorum(
     wanted: RoleSettings, candidates: list[Candidate], calm: float
 ) -> None:
@@ -94,7 +94,7 @@ def test_m9_the_desired_voters_always_have_a_responsive_quorum(
         assert len(live) > len(change.voters) // 2
 
 
-@given(wishes(), pictures(), st.sampled_from([0.0, LONG_AGO]))
+@given(role_settings(), member_states(), st.sampled_from([0.0, LONG_AGO]))
 def test_m14_roles_converge_in_one_step_without_flapping(
     wanted: RoleSettings, candidates: list[Candidate], calm: float
 ) -> None:
@@ -104,9 +104,9 @@ def test_m14_roles_converge_in_one_step_without_flapping(
     assert desired_voters(wanted, applied(candidates, change), LEADER, 0.0, 0.0) is None
 
 
-@given(wishes(), pictures())
+@given(role_settings(), member_states())
 def test_m14_a_live_voter_keeps_its_vote_while_it_is_needed(wanted: RoleSettings, candidates: list[Candidate]) -> None:
-    """Without ten times the calm only silence costs a vote, or a smaller number of voters; the leader's never."""
+    """Apart from zone rebalancing, only unresponsiveness or a scale-down demotes a voter."""
     change = desired_voters(wanted, candidates, LEADER, LONG_AGO)
     if change is None or change.cause is Cause.SURPLUS:
         return
@@ -115,17 +115,17 @@ def test_m14_a_live_voter_keeps_its_vote_while_it_is_needed(wanted: RoleSettings
     assert all(one.silent_seconds >= wanted.promote_after_seconds > 0 and not one.active for one in lost)
 
 
-@given(wishes(), pictures(), st.floats(0, AFTER - 0.001))
+@given(role_settings(), member_states(), st.floats(0, AFTER - 0.001))
 def test_m14_at_most_one_voter_is_replaced_per_promotion_delay(
     wanted: RoleSettings, candidates: list[Candidate], since: float
 ) -> None:
     change = desired_voters(wanted, candidates, LEADER, since, LONG_AGO)
     if change is None or change.cause is Cause.SURPLUS:
         return
-    assert not voters(candidates) - change.voters - wanted.leaving, "filling a vacancy takes nobody's vote"
+    assert not voters(candidates) - change.voters - wanted.leaving, "filling a vacancy demotes no voter"
 
 
-@given(wishes(), pictures(), st.randoms(use_true_random=False))
+@given(role_settings(), member_states(), st.randoms(use_true_random=False))
 def test_the_order_of_the_members_does_not_affect_the_desired_voters(
     wanted: RoleSettings, candidates: list[Candidate], order: random.Random
 ) -> None:
@@ -140,7 +140,7 @@ def test_the_order_of_the_members_does_not_affect_the_desired_voters(
 def test_votes_are_spread_over_the_zones_as_evenly_as_the_members_allow(
     members: int, most: int, zones: int, data: st.DataObject
 ) -> None:
-    """One voter, all others ready: the first step gives the most even spread that there is."""
+    """From one voter, with all other members caught up, the first change gives the most even distribution."""
     where = {one: f"z{data.draw(st.integers(1, zones))}" for one in range(1, members + 1)}
     candidates = [Candidate(one, one, one == LEADER, True, 0.0, zone=where[one]) for one in where]
     change = desired_voters(RoleSettings(members, most, AFTER, frozenset()), candidates, LEADER, LONG_AGO)
@@ -154,10 +154,9 @@ def test_votes_are_spread_over_the_zones_as_evenly_as_the_members_allow(
         assert got[zone] >= min(number, fullest - 1), f"{zone} could have taken a vote of the fullest zone: {got}"
 
 
-@given(pictures(zones=3), st.sampled_from([3, 5, 7, 9]))
+@given(member_states(zones=3), st.sampled_from([3, 5, 7, 9]))
 def test_m14_zone_rebalancing_requires_a_stable_period_and_terminates(candidates: list[Candidate], most: int) -> None:
-    """However often: each move leaves a less full zone, and they end where the loss of a zone is survived, or where no
-    move would help."""
+    """Each move improves the balance. Moves stop once the quorum survives a zone loss, or no move would help."""
     wanted = RoleSettings(len(candidates), most, AFTER, frozenset())
     candidates = [replace(one, caught_up=True, active=True, silent_seconds=0.0) for one in candidates]
     calm = STABLE_PERIOD_FACTOR * AFTER
@@ -188,7 +187,7 @@ def test_m14_zone_rebalancing_requires_a_stable_period_and_terminates(candidates
         assert not (movable and takers)
 
 
-@given(wishes(), pictures())
+@given(role_settings(), member_states())
 def test_m7_m13_learners_become_standbys_only_where_there_is_no_vacancy(
     wanted: RoleSettings, candidates: list[Candidate]
 ) -> None:
@@ -205,7 +204,7 @@ def test_m7_m13_learners_become_standbys_only_where_there_is_no_vacancy(
 
 
 def test_the_documented_zone_outage_moves_and_restores_voters_as_described() -> None:
-    """15 members in 3 zones, five votes: 2/2/1; a lost zone's two votes move one by one, and one comes back in calm."""
+    """15 members in 3 zones have 2/2/1 voters. A lost zone's voters are replaced one by one, and later rebalanced."""
     zone = {one: "abc"[(one - 1) % 3] for one in range(1, 16)}
     wanted = RoleSettings(15, 5, AFTER, frozenset())
     now = [Candidate(one, one, one == 1, True, 0.0, zone=zone[one]) for one in zone]

@@ -1,4 +1,4 @@
-"""M11: when the leader gives leave to restart a member."""
+"""M11: the conditions under which the leader grants a restart ticket."""
 
 from __future__ import annotations
 
@@ -31,31 +31,31 @@ def configuration(voters: int = 3, ticket: admin_pb2.Ticket | None = None) -> Co
     )
 
 
-SCENE = ObservedState(configuration(), LEADER, dict.fromkeys((1, 2, 3, STANDBY), LIVE), 10, {}, 0.0)
+STATE = ObservedState(configuration(), LEADER, dict.fromkeys((1, 2, 3, STANDBY), LIVE), 10, {}, 0.0)
 
 
 def with_states(**states: MemberStatus) -> ObservedState:
-    return replace(SCENE, states={**SCENE.states, **{int(name[1:]): state for name, state in states.items()}})
+    return replace(STATE, states={**STATE.states, **{int(name[1:]): state for name, state in states.items()}})
 
 
 def test_m11_a_follower_may_restart_while_all_other_voters_are_healthy() -> None:
-    assert denial(SCENE, SECOND) is None
+    assert denial(STATE, SECOND) is None
 
 
 def test_m11_the_leader_is_denied_a_restart_ticket() -> None:
-    assert "is the leader" in str(denial(SCENE, LEADER))
+    assert "is the leader" in str(denial(STATE, LEADER))
 
 
 @pytest.mark.parametrize("state", [SILENT, NEVER_HEARD, BEHIND])
 def test_m11_no_restart_while_a_voter_is_missing(state: MemberStatus) -> None:
     scene = with_states(m3=state)
     assert "voter 3 is unreachable" in str(denial(scene, SECOND))
-    assert denial(scene, THIRD) is None, "the missing one itself may be restarted: that takes nothing away"
+    assert denial(scene, THIRD) is None, "the unavailable voter itself may restart"
 
 
 def test_m11_a_restart_that_would_lose_the_quorum_is_denied() -> None:
     """Two voters: without one of them there is no quorum."""
-    two = replace(SCENE, configuration=configuration(2))
+    two = replace(STATE, configuration=configuration(2))
     assert "no quorum" in str(denial(two, SECOND))
 
 
@@ -67,18 +67,18 @@ def test_m11_a_standby_may_restart_with_a_voter_down_but_not_during_another_rest
 
 
 def test_m11_a_sole_voter_may_restart() -> None:
-    assert denial(replace(SCENE, configuration=configuration(1)), LEADER) is None
+    assert denial(replace(STATE, configuration=configuration(1)), LEADER) is None
 
 
 def test_m11_a_non_member_is_denied_a_restart_ticket() -> None:
-    assert "not a member" in str(denial(SCENE, 77))
+    assert "not a member" in str(denial(STATE, 77))
 
 
 def test_m11_a_ticket_blocks_other_restarts_until_its_member_restarts_and_catches_up() -> None:
-    """Back is a later opening and a match within M12: neither alone, and not a process that merely still answers."""
-    held = replace(SCENE, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, generation=4, number=1)))
+    """The ticket is released only when the member has a newer log generation and has also caught up (M12)."""
+    held = replace(STATE, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, generation=4, number=1)))
     assert "member 2 has a restart ticket" in str(denial(held, THIRD))
-    assert denial(held, SECOND) is None, "whoever has it may ask again"
+    assert denial(held, SECOND) is None, "the holder may repeat its request"
     still_there = replace(held, generations={SECOND: 4})
     assert denial(still_there, THIRD) is not None
     behind = replace(held, generations={SECOND: 5}, states={**held.states, SECOND: BEHIND})
@@ -88,7 +88,7 @@ def test_m11_a_ticket_blocks_other_restarts_until_its_member_restarts_and_catche
 
 def test_m11_an_unused_restart_ticket_expires() -> None:
     assert VALID_SECONDS < HOLD_SECONDS
-    held = replace(SCENE, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, generation=4, number=1)))
+    held = replace(STATE, configuration=configuration(3, admin_pb2.Ticket(member_id=SECOND, generation=4, number=1)))
     assert denial(replace(held, held_seconds=HOLD_SECONDS - 1), THIRD) is not None
     assert denial(replace(held, held_seconds=HOLD_SECONDS), THIRD) is None
     gone = replace(held, held_seconds=HOLD_SECONDS, states={**held.states, SECOND: SILENT})
@@ -97,13 +97,13 @@ def test_m11_an_unused_restart_ticket_expires() -> None:
 
 def test_m11_the_ticket_of_a_removed_member_blocks_no_restart() -> None:
     ticket = admin_pb2.Ticket(member_id=77, generation=4, number=1)
-    assert denial(replace(SCENE, configuration=configuration(3, ticket)), SECOND) is None
+    assert denial(replace(STATE, configuration=configuration(3, ticket)), SECOND) is None
 
 
 def test_m11_a_settings_change_cannot_modify_the_restart_ticket() -> None:
     ticket = admin_pb2.Ticket(member_id=SECOND, generation=4, number=8)
-    wished = admin_pb2.Settings(replicas=5, restart=admin_pb2.Ticket(member_id=THIRD, number=99))
-    kept = desired_settings(wished, configuration(3, ticket).settings)
+    desired = admin_pb2.Settings(replicas=5, restart=admin_pb2.Ticket(member_id=THIRD, number=99))
+    kept = desired_settings(desired, configuration(3, ticket).settings)
     assert (kept.replicas, kept.restart) == (5, ticket)
-    assert not desired_settings(wished, b"").HasField("restart")
+    assert not desired_settings(desired, b"").HasField("restart")
     assert settings(encode_settings(kept)).restart == ticket

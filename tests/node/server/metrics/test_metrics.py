@@ -1,4 +1,4 @@
-"""What metrics say after work that is known."""
+"""Metric values after a known workload."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def busy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def test_every_member_counts_the_changes_that_it_applied(busy: Cluster) -> None:
-    """As etcd does: whoever took a client's call, and those of transactions, too."""
+    """As in etcd, the counts include calls that other members received, and operations in transactions."""
     for one in busy.members:
         assert one.metric("etcd_mvcc_put_total") == PUTS + 1
         assert one.metric("etcd_mvcc_delete_total") == 1
@@ -59,7 +59,7 @@ def test_client_calls_and_bytes_are_counted_by_the_receiving_member(busy: Cluste
 
 
 def test_failed_proposals_and_slow_reads_are_counted_without_a_quorum(busy: Cluster) -> None:
-    """Without a quorum reads are slow and writes fail; a leader that was held up has sent its heartbeats too late."""
+    """Without a quorum, reads are slow and writes fail."""
     leader = busy.leader()
     others = [one for one in busy.members if one is not leader]
     for one in others:

@@ -1,8 +1,8 @@
-"""M5: when a member takes part, and whether that finds out every older disk: explored over small clusters.
+"""M5: the vote gate, which decides when a restarted member may vote, and its detection of stale disks.
 
-The exploration below is the argument of `docs/decisions/0005-openings.md` done by exhaustion, with the production gate
-in it: one member opens its disk again and again, each time while some of the others cannot be reached; then an older
-copy of its disk turns up, in any surroundings.
+The exploration below checks the argument of `docs/decisions/0005-openings.md` exhaustively for small clusters, using
+the production gate. One member restarts repeatedly, each time with some peers unreachable. A stale copy of its disk
+then starts with each possible set of reachable peers.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ import pytest
 from raftkv_node.raft.quorum import majority
 from raftkv_node.server.peers.vote_gate import Gate, Reason, VoterSets, others_needed, others_needed_after_timeout
 
-PATIENCE_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 OWN = 1
 
 
-def gate(patience: float = PATIENCE_SECONDS, *, ring_proof: bool = False) -> Gate:
+def gate(patience: float = TIMEOUT_SECONDS, *, ring_proof: bool = False) -> Gate:
     return Gate(OWN, ring_proof, patience)
 
 
@@ -31,8 +31,8 @@ def subsets(of: frozenset[int]) -> Iterator[frozenset[int]]:
     return (frozenset(one) for one in chain.from_iterable(combinations(ids, n) for n in range(len(ids) + 1)))
 
 
-def opens(number: int, stored_by: frozenset[int], after: float = 0.0, *, patience: float = PATIENCE_SECONDS) -> bool:
-    """Whether the gate of a restarted member is open so long after the others have answered."""
+def may_vote(number: int, stored_by: frozenset[int], after: float = 0.0, *, patience: float = TIMEOUT_SECONDS) -> bool:
+    """Returns whether a restarted member may vote `after` seconds after the peers in `stored_by` confirmed it."""
     one = gate(patience)
     one.check(VoterSets(voters(number)), 0.0)
     one.stored_by |= stored_by
@@ -59,18 +59,18 @@ def test_m5_an_active_log_buffer_proves_that_the_disk_is_current() -> None:
 def test_m5_voting_requires_a_quorum_of_peers_to_store_the_log_generation(number: int, needed: int, borne: int) -> None:
     assert (others_needed(OWN, voters(number)), others_needed_after_timeout(OWN, voters(number))) == (needed, borne)
     for stored in subsets(voters(number) - {OWN}):
-        assert opens(number, stored) == (len(stored) >= needed)
-        assert opens(number, stored, PATIENCE_SECONDS) == (len(stored) >= borne)
-        assert opens(number, stored, 1e9, patience=0) == (len(stored) >= needed), "patience 0 waits for ever"
+        assert may_vote(number, stored) == (len(stored) >= needed)
+        assert may_vote(number, stored, TIMEOUT_SECONDS) == (len(stored) >= borne)
+        assert may_vote(number, stored, 1e9, patience=0) == (len(stored) >= needed), "a timeout of 0 waits forever"
 
 
 def test_m5_a_member_does_not_count_toward_confirming_its_own_log_generation() -> None:
-    assert not opens(3, frozenset({OWN, 2}))
+    assert not may_vote(3, frozenset({OWN, 2}))
 
 
 def test_m5_a_learner_waits_for_a_quorum_of_voters_without_a_timeout() -> None:
-    """It may have voted before: its log may not yet say that it was made a voter, or that it is none any more."""
-    learner = Gate(9, False, PATIENCE_SECONDS)
+    """A learner may have voted before, because its log may lack its latest promotion or demotion."""
+    learner = Gate(9, False, TIMEOUT_SECONDS)
     learner.check(VoterSets(voters(3)), 0.0)
     learner.stored_by |= {1}
     assert not learner.check(VoterSets(voters(3)), 1e9)
@@ -88,19 +88,18 @@ def test_m5_a_joint_configuration_requires_confirmation_from_both_voter_sets() -
 
 
 def test_m5_the_timeout_applies_to_an_incoming_voter_of_a_joint_configuration() -> None:
-    """A member that comes to vote was never let in, as it was not among the outgoing voters: with two of five lost, the
-    change could not end."""
+    """Regression: an incoming voter never timed out, so a change could not finish with two of five voters down."""
     both = VoterSets(frozenset({1, 5, 8, 9, 10}), frozenset({5, 8, 11}))
     new = gate()
-    new.stored_by |= {5, 9}  # of 8 and 11 one more is needed: the outgoing half wants a quorum of its own
-    assert not new.check(both, 0) and not new.check(both, PATIENCE_SECONDS)
+    new.stored_by |= {5, 9}  # The outgoing voters need their own quorum, so 8 or 11 is missing.
+    assert not new.check(both, 0) and not new.check(both, TIMEOUT_SECONDS)
     new.stored_by |= {11}
-    assert new.check(both, PATIENCE_SECONDS)
+    assert new.check(both, TIMEOUT_SECONDS)
     assert new.reason == Reason.TIMEOUT
     stranger = gate()
     stranger.stored_by |= {5, 9}
     assert not stranger.check(VoterSets(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 0)
-    assert not stranger.check(VoterSets(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 2 * PATIENCE_SECONDS)
+    assert not stranger.check(VoterSets(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 2 * TIMEOUT_SECONDS)
 
 
 def test_m5_a_member_that_knows_no_voters_may_not_vote() -> None:
@@ -113,19 +112,19 @@ def test_m5_the_permission_to_vote_survives_a_configuration_change() -> None:
     one = gate()
     one.stored_by |= {2, 3}
     assert one.check(VoterSets(voters(3)), 0.0)
-    assert not one.check(VoterSets(voters(9)), 1.0), "it is only said once"
+    assert not one.check(VoterSets(voters(9)), 1.0), "only the first successful check returns True"
     assert one.is_open
 
 
 # -- the exploration ---------------------------------------------------------------------------------------------------
 
 
-OPENINGS = {2: 3, 3: 3, 4: 2, 5: 2}
-"""Openings of the real disk that are explored, by the number of voters."""
+GENERATIONS = {2: 3, 3: 3, 4: 2, 5: 2}
+"""Number of log generations to explore, by number of voters."""
 
 
 class Cluster:
-    """What the other voters know of one member's openings. A copy of the disk is just the number of its opening."""
+    """The other voters' view of one member's log generations. A disk copy is modeled by its generation."""
 
     def __init__(self, number: int, strict: bool) -> None:
         self.voters = voters(number)
@@ -135,31 +134,34 @@ class Cluster:
     def live(
         self, known: tuple[int, ...], generation: int, reached: frozenset[int]
     ) -> tuple[tuple[int, ...], bool, bool]:
-        """An opening with this generation among those who can be reached: what is known then, whether the member takes
-        part, and whether it was refused. Whoever has heard of a later or the same one refuses (nonces differ)."""
+        """Starts the member with `generation` while the peers in `reached` are reachable.
+
+        Returns the generations that the peers then know, whether the member may vote, and whether it was rejected. A
+        peer rejects it if the peer knows a later generation, or the same generation with its different nonce.
+        """
         places = dict(zip(sorted(self.others), known, strict=True))
         refused = any(places[one] >= generation for one in reached)
         stored = frozenset(one for one in reached if places[one] < generation)
         after = tuple(generation if one in stored else places[one] for one in sorted(self.others))
         missing = len(self.others - reached)
-        # Who is not reached for as long as the patience is long counts as failed for good; more failed than a cluster
-        # can bear are outside of the assumption, and the rule says so (see the second test).
-        waited = 0.0 if self.strict or missing == 0 else PATIENCE_SECONDS
-        taking_part = not refused and opens(len(self.voters), stored, waited)
+        # A peer that is unreachable for the whole timeout counts as permanently failed. The rule assumes that failures
+        # stay within the cluster's tolerance (see the second test).
+        waited = 0.0 if self.strict or missing == 0 else TIMEOUT_SECONDS
+        taking_part = not refused and may_vote(len(self.voters), stored, waited)
         return after, taking_part, refused
 
 
-def two_lives(number: int, strict: bool, dead_at_most: int) -> list[str]:
-    """All traces in which an older copy of the disk takes part although a newer one has: NO_TWO_LIVES broken.
+def stale_vote_traces(number: int, strict: bool, dead_at_most: int) -> list[str]:
+    """Returns all traces in which a stale disk copy votes after a newer disk has, which violates NO_TWO_LIVES.
 
-    Some openings of the real disk, each among any others that the cluster can live with, some of them in vain; then a
-    copy of any opening, among any others, while at most ``dead_at_most`` are missing.
+    The real disk starts several times, not always successfully, with any tolerable set of unreachable peers. A copy of
+    any earlier generation then starts while at most ``dead_at_most`` peers are unreachable.
     """
     cluster = Cluster(number, strict)
     broken = []
     surroundings = [one for one in subsets(cluster.others) if len(cluster.others - one) <= number - majority(number)]
     states = {((0,) * len(cluster.others), 0): "born"}
-    for generation in range(1, OPENINGS[number] + 1):
+    for generation in range(1, GENERATIONS[number] + 1):
         following = dict(states)
         for (known, newest), story in states.items():
             for reached in surroundings:
@@ -182,50 +184,53 @@ def two_lives(number: int, strict: bool, dead_at_most: int) -> list[str]:
 
 @pytest.mark.parametrize("number", [2, 3, 4, 5])
 def test_m5_without_a_timeout_a_stale_disk_never_votes(number: int) -> None:
-    """Strictly: whatever the network does, and however many members are away."""
-    assert two_lives(number, strict=True, dead_at_most=number) == []
+    """This holds for any partition and any number of unreachable members."""
+    assert stale_vote_traces(number, strict=True, dead_at_most=number) == []
 
 
 @pytest.mark.parametrize("number", [2, 3, 4, 5])
 def test_m5_a_stale_disk_never_votes_while_failures_are_within_the_tolerance(number: int) -> None:
-    """With patience: the older copy is itself a failed disk, so one member less may be missing beside it."""
+    """The timeout is enabled. The stale copy counts as a failed disk, so one fewer peer may be unreachable."""
     borne = number - majority(number)
-    assert two_lives(number, strict=False, dead_at_most=max(0, borne - 1)) == []
+    assert stale_vote_traces(number, strict=False, dead_at_most=max(0, borne - 1)) == []
 
 
 def test_m5_with_a_timeout_a_stale_disk_can_vote_if_failures_exceed_the_tolerance() -> None:
-    """The decision's trace: three members, one dead for good, one away during the whole newest opening, and the third's
-    disk restored. No rule can tell this from an honest restart; it is one failed disk more than three members bear."""
-    found = two_lives(3, strict=False, dead_at_most=1)
+    """The counterexample from the decision record, which has one more failed disk than three members tolerate.
+
+    One member is permanently down, one was unreachable during the newest generation, and the third has a restored disk.
+    No rule can distinguish this from a normal restart.
+    """
+    found = stale_vote_traces(3, strict=False, dead_at_most=1)
     assert "born; opening 1 with [2]; copy of 0 with [3]" in found
     assert all("copy of" in trace for trace in found)
 
 
 @pytest.mark.parametrize("number", [3, 5])
 def test_m5_the_timeout_lets_a_member_rejoin_while_a_minority_is_down(number: int) -> None:
-    """Liveness: with patience, any member restarts while a quorum with it is there; strictly, it must wait."""
+    """Liveness: with the timeout, a quorum that includes the member suffices. Without it, the member waits."""
     borne = number - majority(number)
     for dead in combinations(sorted(voters(number) - {OWN}), borne):
         alive = voters(number) - {OWN} - set(dead)
-        assert opens(number, alive, PATIENCE_SECONDS)
-        assert not opens(number, alive, 1e9, patience=0)
+        assert may_vote(number, alive, TIMEOUT_SECONDS)
+        assert not may_vote(number, alive, 1e9, patience=0)
 
 
-def planted_itself_counted(own: int, ids: frozenset[int]) -> int:
-    """The bug: a quorum with itself is enough at once."""
+def quorum_including_self(own: int, ids: frozenset[int]) -> int:
+    """Injected bug: a quorum that includes the member itself suffices immediately."""
     return majority(len(ids)) - (own in ids)
 
 
 @pytest.mark.interpreted("plants a bug")
 def test_m5_the_injected_bug_of_a_member_confirming_itself_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the member itself in the quorum that has stored it, an old copy finds a quorum that knows nothing."""
-    monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", planted_itself_counted)
+    """If the member counts itself, a stale copy can find a quorum that does not know the newer generation."""
+    monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", quorum_including_self)
     for number in (3, 5):
-        assert two_lives(number, strict=True, dead_at_most=number - majority(number))
+        assert stale_vote_traces(number, strict=True, dead_at_most=number - majority(number))
 
 
 @pytest.mark.interpreted("plants a bug")
 def test_m5_the_injected_bug_of_voting_without_confirmation_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A clean old disk votes again."""
+    """With this bug, an intact but stale disk votes again."""
     monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", lambda own, ids: 0)
-    assert two_lives(3, strict=True, dead_at_most=2)
+    assert stale_vote_traces(3, strict=True, dead_at_most=2)

@@ -1,4 +1,4 @@
-"""What members say to each other first."""
+"""The handshake between peers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raftkv_node.server.peers.hello import (
 )
 
 HELLO = Hello(HelloKind.MEMBER, 0xC1, 2, 1, b"d" * 16, 7, 99, "http://b:2380")
-JUDGE = HelloValidator(0xC1, 1, frozenset({5}), {2: b"d" * 16}, {2: (7, 99)})
+VALIDATOR = HelloValidator(0xC1, 1, frozenset({5}), {2: b"d" * 16}, {2: (7, 99)})
 
 
 @given(
@@ -56,12 +56,12 @@ def test_an_unsupported_handshake_version_is_rejected() -> None:
 
 
 def test_m4_a_member_with_the_expected_disk_uuid_is_accepted() -> None:
-    assert JUDGE.refusal(HELLO) is None
+    assert VALIDATOR.refusal(HELLO) is None
 
 
 def test_m4_an_unknown_member_of_the_same_cluster_is_accepted() -> None:
     """M4: a lagging member must not block a live quorum."""
-    assert JUDGE.refusal(replace(HELLO, from_id=9, disk_uuid=b"x" * 16)) is None
+    assert VALIDATOR.refusal(replace(HELLO, from_id=9, disk_uuid=b"x" * 16)) is None
 
 
 @pytest.mark.parametrize(
@@ -78,14 +78,14 @@ def test_m4_an_unknown_member_of_the_same_cluster_is_accepted() -> None:
 )
 def test_m4_m5_a_peer_with_a_wrong_id_disk_or_log_generation_is_rejected(change: dict[str, int], reason: str) -> None:
     """M4, M5."""
-    refusal = JUDGE.refusal(replace(HELLO, **change))  # type: ignore[arg-type]
+    refusal = VALIDATOR.refusal(replace(HELLO, **change))  # type: ignore[arg-type]
     assert refusal is not None
     assert reason in refusal
 
 
 def test_m5_a_newer_log_generation_is_accepted() -> None:
     """M5."""
-    assert JUDGE.refusal(replace(HELLO, generation=8, nonce=1)) is None
+    assert VALIDATOR.refusal(replace(HELLO, generation=8, nonce=1)) is None
 
 
 @pytest.mark.parametrize(
@@ -95,14 +95,16 @@ def test_m5_a_newer_log_generation_is_accepted() -> None:
 def test_m5_a_peer_that_lost_acknowledged_entries_or_its_term_is_rejected(
     term: int, last_index: int, heard: bool
 ) -> None:
-    """A copy of a disk that was taken in the middle of an opening has no lower generation, but a shorter memory. Only a
-    leader of a later term takes entries away."""
-    judge = replace(JUDGE, receipts={2: (7, 5, 30)})
-    refusal = judge.refusal(replace(HELLO, generation=8, nonce=1, term=term, last_index=last_index))
+    """A disk copy taken from a running member has a valid generation but a shorter log.
+
+    Only a leader of a later term may remove acknowledged entries.
+    """
+    validator = replace(VALIDATOR, receipts={2: (7, 5, 30)})
+    refusal = validator.refusal(replace(HELLO, generation=8, nonce=1, term=term, last_index=last_index))
     assert (refusal is None) == heard
     assert heard or "older disk" in str(refusal)
     same_opening = replace(HELLO, term=term, last_index=last_index)
-    assert judge.refusal(same_opening) is None, "a hello says how the log was opened; promises have been made since"
+    assert validator.refusal(same_opening) is None, "a handshake describes the log at startup, not later appends"
 
 
 def test_l1_a_handshake_carries_the_release_and_feature_level() -> None:
@@ -142,18 +144,18 @@ def test_l1_parsing_release_info_from_an_arbitrary_url_never_fails(url: str) -> 
 
 
 def test_l4_a_peer_below_the_cluster_level_is_rejected_with_upgrade_advice() -> None:
-    """Release 0.1.0 ends for good at certain words: it must be able to come back when it is upgraded."""
-    judge = replace(JUDGE, level=1)
-    reason = judge.refusal(HELLO)
+    """Release 0.1.0 stops permanently on certain rejection texts. The member must be able to rejoin once upgraded."""
+    validator = replace(VALIDATOR, level=1)
+    reason = validator.refusal(HELLO)
     assert (
         reason == "member 2 runs release 0.1.0, and this cluster is at feature level 1: "
         "upgrade that member to release 0.2.0 or later"
     )
     assert not any(words in reason for words in (OLDER_DISK, RUNS_TWICE, BOOTSTRAPPED, REMOVED))
-    assert judge.refusal(replace(HELLO, url=with_fragment(HELLO.url, ReleaseInfo("0.2.0", 1)))) is None
-    unknown = replace(judge, level=9).refusal(HELLO)
+    assert validator.refusal(replace(HELLO, url=with_fragment(HELLO.url, ReleaseInfo("0.2.0", 1)))) is None
+    unknown = replace(validator, level=9).refusal(HELLO)
     assert unknown is not None and "upgrade that member to a release of feature level 9" in unknown
 
 
 def test_l4_a_stale_disk_is_reported_in_preference_to_an_outdated_release() -> None:
-    assert OLDER_DISK in str(replace(JUDGE, level=1).refusal(replace(HELLO, generation=6)))
+    assert OLDER_DISK in str(replace(VALIDATOR, level=1).refusal(replace(HELLO, generation=6)))

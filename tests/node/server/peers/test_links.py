@@ -1,4 +1,4 @@
-"""Links and frames without sockets: who is heard, by which way frames leave, what nonsense does."""
+"""Peer links on a fake transport: admission, routing and malformed frames."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_a_link_keeps_the_old_peer_url_until_it_disconnects(fixture: Fixture) ->
     moved = {OTHER: "http://host-2:2390", THIRD: "http://host-3:2381"}
     fixture.peers.set_members(moved)
     fixture.peers.tick(0.1)
-    assert fixture.transport.links[link] == ("host-2", 2380), "the answer to who told of the move comes on it"
+    assert fixture.transport.links[link] == ("host-2", 2380), "the response to MemberUpdate uses this link"
     assert OTHER in fixture.peers.connected
     fixture.peers.handle((_engine.EV_PEER_DOWN, link))
     fixture.peers.tick(0.2)
@@ -51,7 +51,7 @@ def test_a_link_keeps_the_old_peer_url_until_it_disconnects(fixture: Fixture) ->
 
 
 def test_an_unusable_peer_url_is_logged_once_and_is_not_fatal(fixture: Fixture) -> None:
-    """MemberAdd takes any URL, so https in a cluster without certificates must not end its members."""
+    """MemberAdd accepts any URL, so an HTTPS URL must not crash members that have no certificates."""
     engine = _engine.Engine()
 
     def connect(link_id: int, host: str, port: int, hello: bytes, tls: _engine.TlsConfig | None = None) -> None:
@@ -138,7 +138,7 @@ def test_the_outbound_link_is_preferred_until_it_disconnects(fixture: Fixture) -
 
 
 def test_peers_with_dropped_messages_are_tracked(fixture: Fixture) -> None:
-    """Without a way nothing is even encoded; a full queue and the loss of a link are noted as well."""
+    """Messages count as dropped if there is no connection, the queue is full, or the link fails."""
     link = fixture.up(OTHER)
     fixture.peers.send([heartbeat(OTHER), heartbeat(THIRD)])
     assert fixture.peers.dropped == {THIRD}
@@ -178,7 +178,7 @@ def test_a_link_that_reaches_the_wrong_member_is_closed_and_retried(fixture: Fix
     assert link in fixture.transport.closed
     for now in (0.1, 0.5, 0.9):
         fixture.peers.tick(now)
-        assert OTHER not in fixture.peers.link_ids(), "not with every tick"
+        assert OTHER not in fixture.peers.link_ids(), "the retry is delayed"
     fixture.peers.tick(1.0)
     assert OTHER in fixture.peers.link_ids()
 
@@ -214,7 +214,7 @@ def test_round_trips_are_measured(fixture: Fixture) -> None:
 
 
 def test_a_message_with_the_sender_id_of_another_member_closes_the_connection(fixture: Fixture) -> None:
-    """M4: the hello binds a connection to one member and its disk; a message of another's would walk around that."""
+    """M4: the handshake binds a connection to one member and its disk. Another sender ID would bypass that check."""
     link = fixture.up(OTHER)
     data = encode_message(Message(MessageType.VOTE_RESPONSE, THIRD, OWN, 7))
     frame = b"\x01" + len(data).to_bytes(4, "little") + data
@@ -229,8 +229,10 @@ def raft_frame(message: Message) -> bytes:
 
 
 def test_m5_an_inbound_connection_with_a_newer_generation_closes_older_connections(fixture: Fixture) -> None:
-    """A disk was copied and both run: the older process may have promised what the newer one does not know. Whoever has
-    let the newer one in must not take a late vote of the older one, on whichever connection it is still on its way."""
+    """Two processes run on copies of one disk, and the newer process does not know the votes of the older one.
+
+    A peer that has accepted the newer process must ignore the older one's votes on every connection.
+    """
     vote = raft_frame(Message(MessageType.VOTE_RESPONSE, OTHER, OWN, 7))
     link = fixture.up(OTHER)
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER).encode(), "address"))
@@ -243,7 +245,7 @@ def test_m5_an_inbound_connection_with_a_newer_generation_closes_older_connectio
     fixture.peers.send([heartbeat(OTHER)])
     assert fixture.transport.sent[-1][0] == INBOUND + 1
     fixture.peers.tick(0.0)
-    assert fixture.peers.link_ids()[OTHER] != link, "the own link is made anew"
+    assert fixture.peers.link_ids()[OTHER] != link, "the outbound link is re-created"
 
 
 def test_m5_an_outbound_link_with_a_newer_generation_closes_older_connections(fixture: Fixture) -> None:
@@ -257,7 +259,7 @@ def test_m5_an_outbound_link_with_a_newer_generation_closes_older_connections(fi
 
 
 def test_m4_every_connection_of_a_removed_member_is_closed(fixture: Fixture) -> None:
-    """The newest one is not all: a member that connects again may have an earlier connection that nobody has ended."""
+    """A member that has reconnected may still have an older open connection."""
     for connection in (INBOUND, INBOUND + 1):
         fixture.peers.handle((_engine.EV_PEER_INBOUND, connection, hello(9).encode(), "address"))
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND + 2, hello(8).encode(), "address"))

@@ -1,4 +1,4 @@
-"""A member that stops taking what it is sent (SIGSTOP), under load: the others go on, its backlog has a bound."""
+"""A member is suspended with SIGSTOP under load. The others continue, and its backlog stays bounded."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ pytestmark = pytest.mark.slow
 
 VALUE = incompressible(1 << 20)
 WRITES = 48
-"""More bytes than may be on their way to one member."""
+"""Enough writes to exceed the limit of bytes in flight to one member."""
 LIMIT_BYTES = Config(1, lambda low, high: low).max_inflight_bytes
 
 
 def queued_bytes(node: NodeProcess) -> float:
-    """What waits for the slowest link of a member."""
+    """Returns the bytes queued for the member's slowest link."""
     lines = node.get("/metrics")[1].splitlines()
     return max((float(line.split()[-1]) for line in lines if line.startswith("raftkv_peer_queued_bytes{")), default=0)
 
@@ -39,7 +39,7 @@ def test_a_stalled_member_blocks_no_writes_and_its_backlog_is_bounded(tmp_path: 
                 kv.Put(rpc_pb2.PutRequest(key=b"k%d" % (number % 4), value=VALUE), timeout=60)
                 most = max(most, queued_bytes(leader))
             last = kv.Put(rpc_pb2.PutRequest(key=b"last", value=b"v"), timeout=60).header.revision
-        assert 0 < most <= 1.25 * LIMIT_BYTES, "appends on their way, and no more than heartbeats beside them"
+        assert 0 < most <= 1.25 * LIMIT_BYTES, "only appends in flight and heartbeats may be queued"
         stalled.signal(signal.SIGCONT)
 
         def has_all(node: NodeProcess) -> bool:

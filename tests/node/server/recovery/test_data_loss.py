@@ -1,4 +1,4 @@
-"""A loss that was proven once stays proven; and a member that is alone is told the way out, and finds it open."""
+"""Proven data loss is recorded permanently, and a sole member can recover with --force-new-cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.server.startup_errors import refused, ring_file
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
-    """A member alone, killed with one key on its disk and another in its ring only."""
+    """A sole member that was killed with one key on disk and another only in its log buffer."""
     made = NodeProcess("n1", tmp_path / "n1", *free_ports(2))
     ring = tmp_path / "ring"
     ring.mkdir()
@@ -57,7 +57,7 @@ def boot_id(node: NodeProcess) -> str:
 
 
 def test_m15_proven_data_loss_also_prevents_every_later_start(node: NodeProcess) -> None:
-    """Row 9: then the ground of it is gone, as when its disk is attached to another host."""
+    """Row 9: the record persists when the evidence disappears, for example after the disk moves to another host."""
     same = boot_id(node)
     manifest(node, boot_id="another boot")
     refused(node, EXIT_PROVEN_LOST, "was rebooted")
@@ -71,19 +71,19 @@ def test_m15_proven_data_loss_also_prevents_every_later_start(node: NodeProcess)
 
 
 def test_m15_verify_and_drain_report_recorded_data_loss(node: NodeProcess) -> None:
-    """`verify` still says what there is, for whoever has to choose a member to go on with."""
+    """`verify` still reports the intact part, which helps to choose a member to recover from."""
     same = boot_id(node)
     manifest(node, boot_id="another boot")
     refused(node, EXIT_PROVEN_LOST)
     manifest(node, boot_id=same)
-    said: list[str] = []
-    assert verify(node.data_dir, output=said.append) == EXIT_PROVEN_LOST
-    assert any(line.startswith("intact up to LSN") for line in said)
-    assert "proven lost" in said[-1]
-    assert verify(node.data_dir, output=said.append, as_json=True) == EXIT_PROVEN_LOST
-    assert "proven lost" in json.loads(said[-1])["refused"]
+    lines: list[str] = []
+    assert verify(node.data_dir, output=lines.append) == EXIT_PROVEN_LOST
+    assert any(line.startswith("intact up to LSN") for line in lines)
+    assert "proven lost" in lines[-1]
+    assert verify(node.data_dir, output=lines.append, as_json=True) == EXIT_PROVEN_LOST
+    assert "proven lost" in json.loads(lines[-1])["refused"]
     before = (node.data_dir / "manifest.json").read_bytes()
-    assert drain(node.data_dir, output=said.append) == EXIT_PROVEN_LOST
+    assert drain(node.data_dir, output=lines.append) == EXIT_PROVEN_LOST
     assert (node.data_dir / "manifest.json").read_bytes() == before
 
 
@@ -97,7 +97,7 @@ def cut_short(node: NodeProcess) -> None:
 
 
 def overwritten(node: NodeProcess) -> None:
-    """A record that later ones say was durable."""
+    """Corrupts a record that later records prove to have been durable."""
     with ring_file(node).open("r+b") as file:
         data = file.read()
         file.seek(data.index(b"in the ring"))
@@ -120,8 +120,8 @@ def removed(node: NodeProcess) -> None:
 def test_m6_d10_a_sole_member_recovers_from_log_buffer_loss_with_force_new_cluster(
     node: NodeProcess, harm: Callable[[NodeProcess], None], code: int, is_kept: bool
 ) -> None:
-    """It was told to replace itself, and the flag repeated the refusal."""
-    if harm is overwritten:  # by another batch behind it
+    """Regression: the error advised replacing the only member, and --force-new-cluster failed with the same error."""
+    if harm is overwritten:  # The damaged record needs a later batch after it.
         node.start()
         wait_until("healthy member", node.healthy)
         put(node, b"in the ring", b"2")
@@ -134,12 +134,12 @@ def test_m6_d10_a_sole_member_recovers_from_log_buffer_loss_with_force_new_clust
     for _ in range(2):
         refused(node, code, "up to entry" if code == EXIT_ABSENT else "only voter", FLAG)
         assert "replace this member" not in node.log_text().splitlines()[-1]
-    told = run(node, FLAG)
-    assert told.returncode == EXIT_USAGE, told.stderr
-    assert "What may be lost" in told.stdout and "only in its log buffer" in told.stdout
-    assert "other members" not in told.stdout, "there are none"
-    found = re.search(f"{ACCEPT}=([0-9a-f]+)", told.stderr)
-    assert found is not None, told.stderr
+    result = run(node, FLAG)
+    assert result.returncode == EXIT_USAGE, result.stderr
+    assert "What may be lost" in result.stdout and "only in its log buffer" in result.stdout
+    assert "other members" not in result.stdout, "the cluster has no other members"
+    found = re.search(f"{ACCEPT}=([0-9a-f]+)", result.stderr)
+    assert found is not None, result.stderr
     assert ring is None or ring.read_bytes() == content, "nothing was changed"
     arguments = node.arguments
     node.arguments = [*arguments, FLAG, found[0]]

@@ -1,4 +1,4 @@
-"""M6, D12: the deliberate way out when the quorum is gone."""
+"""M6, D12: recovery from a lost quorum with --force-new-cluster."""
 
 from __future__ import annotations
 
@@ -56,11 +56,11 @@ def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(
         survivor, *lost = old.members
         for one in old.members:
             one.kill()
-        told = run(survivor, FLAG)
-        assert told.returncode == EXIT_USAGE
-        assert "What may be lost" in told.stdout
-        assert "must never be started again" in told.stdout
-        assert told.stderr == f"raftkv node: nothing was changed; to accept this loss, add {ACCEPT}={old_cluster:x}\n"
+        result = run(survivor, FLAG)
+        assert result.returncode == EXIT_USAGE
+        assert "What may be lost" in result.stdout
+        assert "must never be started again" in result.stdout
+        assert result.stderr == f"raftkv node: nothing was changed; to accept this loss, add {ACCEPT}={old_cluster:x}\n"
         wrong = run(survivor, FLAG, f"{ACCEPT}=abc")
         assert (wrong.returncode, "nothing was changed" in wrong.stderr) == (EXIT_USAGE, True)
         assert load_or_format(survivor.data_dir, 0, "").cluster_id == old_cluster
@@ -74,9 +74,9 @@ def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(
         assert not set(new_ids) & set(old_ids)
         assert get(survivor, b"kept") == b"1"
         put(survivor, b"kept", b"2")
-        refused_when_they_come_back(survivor, lost)
+        check_old_members_are_rejected(survivor, lost)
         assert members(survivor) == (new_cluster, new_ids)
-        # with the flags again nothing is done again, and without them the member goes on
+        # A restart with the flags changes nothing, and a restart without them works too.
         assert survivor.stop() == 0, survivor.log_text()[-2000:]
         survivor.start()
         wait_until("healthy again", survivor.healthy)
@@ -90,8 +90,8 @@ def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(
         assert get(survivor, b"kept") == b"2"
 
 
-def refused_when_they_come_back(survivor: NodeProcess, lost: list[NodeProcess]) -> None:
-    """Two of three come back: they are a quorum of the old cluster, and strangers to the new one."""
+def check_old_members_are_rejected(survivor: NodeProcess, lost: list[NodeProcess]) -> None:
+    """Starts the two old members. They form a quorum of the old cluster, and the new cluster rejects them."""
     for one in lost:
         one.start()
     for one in lost:
@@ -102,7 +102,7 @@ def refused_when_they_come_back(survivor: NodeProcess, lost: list[NodeProcess]) 
 
 
 def test_m6_d12_a_member_without_its_log_buffer_forms_a_new_cluster_from_its_disk(tmp_path: Path) -> None:
-    """Row 11 (and 9, 10): only a loss that was accepted makes such a disk usable, under new ids."""
+    """Rows 9 to 11: such a disk is usable only with new IDs, after the loss is accepted."""
     with cluster(tmp_path, 3, "adr") as old:
         put(old.members[0], b"kept", b"1")
         old_cluster, _ = members(old.members[0])
@@ -115,9 +115,9 @@ def test_m6_d12_a_member_without_its_log_buffer_forms_a_new_cluster_from_its_dis
         ring = Path(survivor.arguments[survivor.arguments.index("--adr-path") + 1])
         shutil.rmtree(ring)
         ring.mkdir()
-        told = run(survivor, FLAG)
-        assert "entries that were only in its log buffer" in told.stdout, told.stderr
-        assert run(survivor).returncode == EXIT_ABSENT, "without the flag it stays absent"
+        result = run(survivor, FLAG)
+        assert "entries that were only in its log buffer" in result.stdout, result.stderr
+        assert run(survivor).returncode == EXIT_ABSENT, "without the flag, the missing log buffer prevents the start"
         survivor.arguments += [FLAG, f"{ACCEPT}={old_cluster:x}"]
         survivor.start()
         wait_until("healthy new cluster", survivor.healthy)
@@ -128,17 +128,17 @@ def test_m6_invalid_uses_of_force_new_cluster_are_rejected(tmp_path: Path) -> No
     with cluster(tmp_path, 1, "disk", ("--minimum-durability", "process")) as alone:
         node = alone.members[0]
         assert node.stop() == 0
-        told = run(node, FLAG)
-        assert (told.returncode, "already the only voter" in told.stderr) == (EXIT_USAGE, True)
-        told = run(node, f"{ACCEPT}=1")
-        assert (told.returncode, "accept-loss requires" in told.stderr) == (EXIT_USAGE, True)
+        result = run(node, FLAG)
+        assert (result.returncode, "already the only voter" in result.stderr) == (EXIT_USAGE, True)
+        result = run(node, f"{ACCEPT}=1")
+        assert (result.returncode, "accept-loss requires" in result.stderr) == (EXIT_USAGE, True)
         shutil.rmtree(node.data_dir)
-        told = run(node, FLAG)
-        assert (told.returncode, "there is no member" in told.stderr) == (EXIT_USAGE, True)
+        result = run(node, FLAG)
+        assert (result.returncode, "there is no member" in result.stderr) == (EXIT_USAGE, True)
 
 
 def test_m6_a_wiped_initial_member_exits_as_already_bootstrapped(tmp_path: Path) -> None:
-    """In etcd's words. Identity from the URL after a wipe: the id is derived again, but not the votes."""
+    """The error has etcd's text. A wiped member derives the same ID from its URL, but has lost its votes."""
     with cluster(tmp_path, 3, "disk", ("--minimum-durability", "process")) as old:
         wiped = old.members[2]
         wiped.kill()
@@ -156,20 +156,20 @@ class Killed(BaseException):
     """The process was killed."""
 
 
-class Mortal(Files):
-    """Kills the process before its n-th rename: the moment in which each step becomes true."""
+class CrashingFiles(Files):
+    """Simulates a kill before the n-th rename. Each step takes effect with a rename."""
 
     left = 1 << 30
 
     def rename(self, source: Path, target: Path) -> None:
-        Mortal.left -= 1
-        if Mortal.left < 0:
+        CrashingFiles.left -= 1
+        if CrashingFiles.left < 0:
             raise Killed
         super().rename(source, target)
 
 
-def mortal_options(**fields: Any) -> LogOptions:
-    return LogOptions(**fields, files=Mortal())
+def crashing_options(**fields: Any) -> LogOptions:
+    return LogOptions(**fields, files=CrashingFiles())
 
 
 @pytest.fixture
@@ -204,7 +204,7 @@ def member(tmp_path: Path) -> tuple[NodeConfig, Identity]:
 
 
 def started(config: NodeConfig, identity: Identity) -> Raft:
-    """What a start of this identity makes of the disk."""
+    """Returns the Raft state that a start with this identity recovers from the disk."""
     store = Store.open(config.data_dir / "backend", cluster_id=identity.cluster_id, member_id=identity.member_id)
     log, recovered = Log.open(log_options(config, identity))
     founding = Configuration.decode(identity.founding) if identity.founding else Configuration()
@@ -215,20 +215,20 @@ def started(config: NodeConfig, identity: Identity) -> Raft:
     return core
 
 
-def check_new_life(old: Identity, new: Identity, core: Raft) -> None:
-    """What must hold for a forced cluster, whoever of the old one comes back (the oracle of the planted bugs)."""
+def check_new_cluster(old: Identity, new: Identity, core: Raft) -> None:
+    """Asserts the invariants of a forced new cluster. The tests with injected bugs rely on these checks."""
     former, now = Configuration.decode(old.founding), core.configuration
     assert now.voters == {new.member_id}
     assert former.ids <= now.removed
     assert new.member_id not in now.removed
-    assert core.commit_index == core.last_index == 6, "all that was here is kept, and one entry more is committed"
+    assert core.commit_index == core.last_index == 6, "all entries are kept, and one more is committed"
     for one in former.ids - {old.member_id}:
         comes_back = Hello(HelloKind.MEMBER, old.cluster_id, one, new.member_id, bytes(16), 9, 1, "")
         judge = HelloValidator(new.cluster_id, new.member_id, now.removed, {}, {})
-        assert judge.refusal(comes_back) is not None, "an old member is heard by the new cluster"
+        assert judge.refusal(comes_back) is not None, "the new cluster accepts an old member"
         says = Hello(HelloKind.MEMBER, new.cluster_id, new.member_id, one, new.disk_uuid, 9, 1, "")
         assert HelloValidator(old.cluster_id, one, frozenset(), {}, {}).refusal(says) is not None, (
-            "it is heard by the old one"
+            "the old cluster accepts the new member"
         )
 
 
@@ -240,10 +240,10 @@ def test_m6_possible_data_loss_is_reported_and_nothing_changes_until_it_is_accep
     member: tuple[NodeConfig, Identity],
 ) -> None:
     config, identity = member
-    said: list[str] = []
+    lines: list[str] = []
     with pytest.raises(ForceError, match="nothing was changed"):
-        force(config, identity, said.append)
-    (report,) = said
+        force(config, identity, lines.append)
+    (report,) = lines
     for words in ("index 5 of term 3", "known to be committed here: index 4", "1 later entries may never"):
         assert words in report
     ids = initial_cluster_of(config.initial_cluster, config.initial_cluster_token).ids
@@ -260,10 +260,10 @@ def test_m6_the_new_cluster_has_new_ids_and_marks_all_old_members_as_removed(
     new = force(accepting(config, identity), identity, lambda text: None)
     assert new == load_or_format(config.data_dir, 0, "")
     assert new.disk_uuid == identity.disk_uuid
-    check_new_life(identity, new, started(config, new))
-    said: list[str] = []
-    assert force(accepting(config, identity), new, said.append) == new
-    assert "has already run" in said[0]
+    check_new_cluster(identity, new, started(config, new))
+    lines: list[str] = []
+    assert force(accepting(config, identity), new, lines.append) == new
+    assert "has already run" in lines[0]
 
 
 def test_the_new_cluster_uses_the_updated_peer_url(member: tuple[NodeConfig, Identity]) -> None:
@@ -284,7 +284,7 @@ SNAPSHOT_INDEX, SNAPSHOT_TERM = 60, 4
 
 @pytest.fixture
 def interrupted(member: tuple[NodeConfig, Identity], tmp_path: Path) -> tuple[NodeConfig, Identity]:
-    """The member, killed when its log had a snapshot's mark and the backend had not yet made way for the snapshot."""
+    """A member that was killed after logging a snapshot marker, but before the snapshot replaced its backend."""
     config, identity = member
     source = Store.open(tmp_path / "source", start_thread=False)
     source.apply_configuration(1, 1, identity.founding)
@@ -312,11 +312,11 @@ def interrupted(member: tuple[NodeConfig, Identity], tmp_path: Path) -> tuple[No
 def test_m6_d15_an_interrupted_installation_of_a_snapshot_is_finished_first(
     interrupted: tuple[NodeConfig, Identity],
 ) -> None:
-    """It was refused as corrupt: the old backend was held against a log that only the snapshot explains."""
+    """Regression: the old backend was compared with the post-snapshot log, and was reported as corrupt."""
     config, identity = interrupted
-    said: list[str] = []
-    new = force(accepting(config, identity), identity, said.append)
-    assert f"index {SNAPSHOT_INDEX} of term {SNAPSHOT_TERM}" in said[0]
+    lines: list[str] = []
+    new = force(accepting(config, identity), identity, lines.append)
+    assert f"index {SNAPSHOT_INDEX} of term {SNAPSHOT_TERM}" in lines[0]
     core = started(config, new)
     assert core.configuration.voters == {new.member_id}
     assert core.commit_index == core.last_index == SNAPSHOT_INDEX + 1
@@ -331,12 +331,12 @@ def test_m6_d15_an_interrupted_installation_of_a_snapshot_is_finished_first(
 def test_m6_d15_a_snapshot_installation_interrupted_between_renames_keeps_the_snapshot(
     interrupted: tuple[NodeConfig, Identity], monkeypatch: pytest.MonkeyPatch, old_is_left: bool, ring_is_lost: bool
 ) -> None:
-    """With the ring lost an empty backend was made and reported, and then both the old one and the snapshot deleted."""
+    """Regression: without the log buffer, an empty backend was created, and the old one and the snapshot deleted."""
     config, identity = interrupted
     (config.data_dir / install.BACKEND).rename(config.data_dir / install.REPLACED)
     if not old_is_left:
         shutil.rmtree(config.data_dir / install.REPLACED)
-    said: list[str] = []
+    lines: list[str] = []
     with monkeypatch.context() as patched:
         if ring_is_lost:
 
@@ -345,8 +345,8 @@ def test_m6_d15_a_snapshot_installation_interrupted_between_renames_keeps_the_sn
 
             patched.setattr("raftkv_node.server.recovery.force_new_cluster.Log.open", lost)
         with pytest.raises(ForceError, match="nothing was changed"):
-            force(replace(config, force_new_cluster=True), identity, said.append)
-    assert f"index {SNAPSHOT_INDEX} of term {SNAPSHOT_TERM}" in said[0]
+            force(replace(config, force_new_cluster=True), identity, lines.append)
+    assert f"index {SNAPSHOT_INDEX} of term {SNAPSHOT_TERM}" in lines[0]
     store = Store.open(config.data_dir / install.BACKEND, start_thread=False)
     assert store.applied_index == SNAPSHOT_INDEX
     store.close(commit=False)
@@ -355,23 +355,23 @@ def test_m6_d15_a_snapshot_installation_interrupted_between_renames_keeps_the_sn
 def test_m6_force_new_cluster_is_atomic_across_a_crash_at_any_step(
     member: tuple[NodeConfig, Identity], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Never half and half: before the decision is durable the old member is whole, after it every start goes on."""
+    """Until the decision is durable, the old member is intact. Afterwards, any start completes the change."""
     config, identity = member
     whole = tmp_path / "before"
     shutil.copytree(config.data_dir, whole)
-    monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", Mortal)
-    monkeypatch.setattr("raftkv_node.server.member.storage.LogOptions", mortal_options)
+    monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", CrashingFiles)
+    monkeypatch.setattr("raftkv_node.server.member.storage.LogOptions", crashing_options)
     undecided = decided = ended = 0
     for step in range(STEPS):
         shutil.rmtree(config.data_dir)
         shutil.copytree(whole, config.data_dir)
-        Mortal.left = step
+        CrashingFiles.left = step
         try:
             force(accepting(config, identity), identity, lambda text: None)
             ended += 1
         except Killed:
             pass
-        Mortal.left = 1 << 30
+        CrashingFiles.left = 1 << 30
         found = load_or_format(config.data_dir, 0, "")
         if found.forcing is None and found.cluster_id == identity.cluster_id:
             undecided += 1
@@ -379,7 +379,7 @@ def test_m6_force_new_cluster_is_atomic_across_a_crash_at_any_step(
             continue
         decided += found.forcing is not None
         new = finish(config, found) if found.forcing is not None else found
-        check_new_life(identity, new, started(config, new))
+        check_new_cluster(identity, new, started(config, new))
     assert min(undecided, decided, ended) > 0, (undecided, decided, ended)
 
 
@@ -398,7 +398,7 @@ def test_m6_the_injected_bug_of_reusing_an_old_id_is_detected(
     monkeypatch.setattr(forcing, "new_ids", ids)
     with pytest.raises(AssertionError):
         new = force(accepting(config, identity), identity, lambda text: None)
-        check_new_life(identity, new, started(config, new))
+        check_new_cluster(identity, new, started(config, new))
 
 
 def test_m6_settings_are_kept_and_all_former_members_are_marked_as_removed() -> None:

@@ -1,4 +1,4 @@
-"""M15 with real processes: a member that has lost what it acknowledged says so, and never acknowledges again."""
+"""M15 with real processes: a member that lost acknowledged entries reports the loss and never rejoins."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
 
 ONE_TERM = ("--minimum-durability", "process", "--election-timeout", "15000")
-"""What a leader knows of the others' logs holds in its own term (M15): so the leader must outlast the test."""
+"""Flags that keep one leader in office, because a leader knows the followers' progress only in its term (M15)."""
 
 
 def put(node: NodeProcess, value: bytes) -> None:
@@ -33,7 +33,7 @@ def term(node: NodeProcess) -> int:
         return int(stub.Status(rpc_pb2.StatusRequest(), timeout=20, wait_for_ready=True).raftTerm)
 
 
-HEARD_ALL_THE_SAME = """import sys
+WITHOUT_HANDSHAKE_CHECK = """import sys
 from raftkv_node.cli import main
 from raftkv_node.server.peers.hello import HelloValidator
 HelloValidator._lost_acknowledged_entries = lambda self, hello: None
@@ -42,18 +42,18 @@ sys.exit(main())"""
 
 @pytest.fixture
 def hello_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No member looks into a hello for a broken promise: what is left is the match in the leader's messages."""
+    """Disables the handshake's check for lost entries, so that only the leader's match index reveals the loss."""
     command = NodeProcess.command
 
     def without(self: NodeProcess) -> list[str]:
-        return [sys.executable, "-c", HEARD_ALL_THE_SAME, *command(self)[1:]]
+        return [sys.executable, "-c", WITHOUT_HANDSHAKE_CHECK, *command(self)[1:]]
 
     monkeypatch.setattr(NodeProcess, "command", without)
 
 
 @pytest.mark.usefixtures("hello_tells_nothing")
 def test_m15_a_member_that_lost_what_it_acknowledged_exits_as_proven_lost(tmp_path: Path) -> None:
-    """A disk from the middle of an opening: its next generation is new to everyone, and only the match tells."""
+    """A copy taken from a running member has a valid next generation, so only the match index reveals the loss."""
     with cluster(tmp_path, 3, "disk", ONE_TERM) as under_test:
         leader = under_test.leader()
         began = term(leader)
@@ -71,10 +71,10 @@ def test_m15_a_member_that_lost_what_it_acknowledged_exits_as_proven_lost(tmp_pa
             lost.start()
             assert lost.wait() == EXIT_PROVEN_LOST, lost.log_text()[-3000:]
             assert lost.log_text().count("the log of this member is proven lost") == attempt + 1
-        assert term(leader) == began, "no new leader: the match is this term's"
+        assert term(leader) == began, "the match index is valid only while the term is unchanged"
         put(leader, b"and on")
         wait_until("healthy leader", leader.healthy)
-        # Of another term nobody knows what this member had acknowledged; it has noted it.
+        # The leader of a new term does not know the old match index, but the member has recorded the loss.
         assert leader.stop() == 0
         leader.start()
         under_test.wait_healthy()

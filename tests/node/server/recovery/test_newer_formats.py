@@ -1,7 +1,7 @@
-"""What is whole and of a later format is no damage: code 73, the file, what to start, and nothing is changed.
+"""Intact data in a newer format is not reported as damage.
 
-Every format is here. Each file is made one of a later release by what stays the same in all versions: its magic, its
-version and its checksum, or the fields of a document.
+The member exits with code 73, names the file and the required release, and changes nothing. The tests cover every
+format. They edit only the parts that all versions share: magic, version and checksum, or a document's fields.
 """
 
 from __future__ import annotations
@@ -63,12 +63,12 @@ LOG_CASES = [
     "segment",
     "record in a segment",
 ]
-"""What `raftkv adr` reads, too."""
+"""The cases that `raftkv adr` also reads."""
 
 
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """A member alone, killed with one key in segments and backend, and another in its ring only."""
+    """A sole member that was killed with one key on disk and another only in its log buffer."""
     folder = tmp_path_factory.mktemp("newer")
     made = NodeProcess("n1", folder / "n1", *free_ports(2))
     ring = folder / "ring"
@@ -93,7 +93,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.fixture
 def node(killed: NodeProcess) -> Iterator[NodeProcess]:
-    """The same, whatever a test has done to its files."""
+    """The killed member. Its files are restored after each test."""
     before = contents(killed)
     yield killed
     if killed.running:
@@ -106,7 +106,7 @@ def node(killed: NodeProcess) -> Iterator[NodeProcess]:
 
 
 def contents(node: NodeProcess) -> dict[Path, bytes]:
-    """All that the member has, but the locks of its readers and what it has said."""
+    """Returns the contents of the member's files, except LMDB's lock file and the process log."""
     files = [path for path in node.folder.parent.rglob("*") if path.is_file()]
     return {path: path.read_bytes() for path in files if path.name not in ("lock.mdb", "log")}
 
@@ -128,7 +128,7 @@ def later_identity(node: NodeProcess) -> Path:
 
 
 def later_header(path: Path, at: int, size: int) -> Path:
-    """Magic, version u32, CRC32C: the same in ring and segment."""
+    """Raises the version in a log buffer or segment header. Both start with magic, version (u32) and CRC32C."""
     data = bytearray(path.read_bytes())
     struct.pack_into("<II", data, at + 8, 2, 0)
     struct.pack_into("<I", data, at + 12, crc32c(bytes(data[at : at + size])))
@@ -168,7 +168,7 @@ def later_record_in_segment(node: NodeProcess) -> Path:
 
 
 def later_backend(node: NodeProcess, name: str) -> Path:
-    """The store's, or that of a snapshot whose installation was interrupted."""
+    """Raises the format version of the backend, or of a partly installed snapshot."""
     folder = node.data_dir / name
     if name != "backend":
         shutil.copytree(node.data_dir / "backend", folder)
@@ -185,7 +185,7 @@ def later_level(node: NodeProcess) -> Path:
 
 
 def raised(configuration: bytes) -> bytes:
-    """The configuration of a cluster that has come to a later feature level."""
+    """Returns the configuration with a feature level that this release does not support."""
     settings = admin_pb2.Settings(feature_level=FEATURE_LEVEL + 1)
     return replace(Configuration.decode(configuration), settings=settings.SerializeToString()).encode()
 
@@ -233,7 +233,7 @@ CASES: dict[str, Callable[[NodeProcess], Path | str]] = {
     "feature level in the log": level_in_log,
     "feature level in the backend": level_in_backend,
 }
-SAYS_WHO = (LEVEL_FILE, "identity", "manifest.json", "openings", "proven-lost.json")
+FILES_WITH_RELEASE = (LEVEL_FILE, "identity", "manifest.json", "openings", "proven-lost.json")
 
 
 @pytest.mark.parametrize("what", CASES)
@@ -241,7 +241,7 @@ def test_data_of_a_newer_release_prevents_the_start_and_is_not_modified(node: No
     path = CASES[what](node)
     before = contents(node)
     named = "the identity file" if what == "identity" else str(path)
-    start = f"start release {WRITER} or newer" if what in SAYS_WHO else "start that release or newer"
+    start = f"start release {WRITER} or newer" if what in FILES_WITH_RELEASE else "start that release or newer"
     refused(node, EXIT_NEWER, named, start, "nothing was changed")
     assert contents(node) == before
 
@@ -305,7 +305,7 @@ def test_a_member_exits_on_a_log_entry_of_an_unknown_format(node: NodeProcess, w
 
 @pytest.mark.interpreted("calls a method of the node on a stand-in")
 def test_a_member_exits_if_a_worker_finds_a_newer_format() -> None:
-    """As a snapshot that a newer leader sends."""
+    """An example is a snapshot from a leader on a newer release."""
     workers = SimpleNamespace(failures=deque([StoreNewer("a snapshot", "version 2")]), done=deque())
     with pytest.raises(StoreNewer) as caught:
         Node._workers_done(SimpleNamespace(workers=workers))  # type: ignore[arg-type]
@@ -314,7 +314,7 @@ def test_a_member_exits_if_a_worker_finds_a_newer_format() -> None:
 
 @pytest.mark.interpreted("a stand-in for the member")
 def test_a_member_exits_if_the_cluster_reaches_an_unsupported_feature_level() -> None:
-    """As one may hear that is started with an older release while the entry is on its way."""
+    """This happens if a member is rolled back while the entry that raises the level is in flight."""
     tracker = cast(ConfigurationTracker, SimpleNamespace(feature_level=FEATURE_LEVEL))
     with pytest.raises(Newer, match=f"feature level {FEATURE_LEVEL + 1}"):
         ConfigurationTracker.update_feature_level(tracker, Configuration.decode(raised(Configuration().encode())))

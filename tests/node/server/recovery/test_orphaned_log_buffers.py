@@ -1,4 +1,4 @@
-"""A member that starts gives back the persistent memory that a removed one has left on its host."""
+"""A starting member frees the persistent memory that a removed member left on its host."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.server.processes import Cluster, channel, wait_until
 
 @pytest.fixture
 def neighbours(tmp_path: Path) -> Iterator[Cluster]:
-    """Three members whose log buffers lie in one folder, as an operator's do on one host."""
+    """Three members whose log buffers share a directory, like operator-managed members on one host."""
     (tmp_path / "pmem").mkdir()
     flags = ("--adr-path", str(tmp_path / "pmem"), "--minimum-durability", "process", "--adr-size", "8Mi")
     found = Cluster(tmp_path, 3, None, flags)

@@ -1,4 +1,4 @@
-"""M2, M5, M6: what one member of a lost cluster has, or a copy of its disk, becomes a new cluster under issued ids."""
+"""M2, M5, M6: re-creating a cluster with newly issued IDs from one member's disk, or from a copy of it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ STEPS = 14
 
 @pytest.fixture
 def old(tmp_path: Path) -> Iterator[Cluster]:
-    """Three members, opened, that hold something."""
+    """A cluster of three members that is open to clients."""
     made = Cluster(tmp_path, 3)
     for node in made.nodes:
         node.start()
@@ -44,8 +44,8 @@ def old(tmp_path: Path) -> Iterator[Cluster]:
             node.kill()
 
 
-def prepared(node: Operated) -> int:
-    """The exit code of what runs before the node."""
+def run_recreation(node: Operated) -> int:
+    """Runs the `--found-anew` step that precedes the member's start, and returns its exit code."""
     arguments = node.arguments
     node.arguments = [*arguments, "--found-anew", FLAG]
     node.start()
@@ -54,19 +54,19 @@ def prepared(node: Operated) -> int:
 
 
 def put(node: Operated, key: str, value: str) -> int:
-    """The revision that it got."""
+    """Writes a key and returns the revision."""
     request = rpc_pb2.PutRequest(key=key.encode(), value=value.encode())
     return int(Client(node).kv.Put(request).header.revision)
 
 
 def get(node: Operated, key: str) -> str:
-    """The value."""
+    """Returns the value of a key."""
     (found,) = Client(node).kv.Range(rpc_pb2.RangeRequest(key=key.encode())).kvs
     return bytes(found.value).decode()
 
 
 def watched(node: Operated, revision: int) -> rpc_pb2.WatchResponse:
-    """What a watch that is resumed at a revision is told first after it was created."""
+    """Returns the first events or the cancellation of a watch that resumes at `revision`."""
     with grpc.insecure_channel(node.endpoint) as channel:
         request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"kept", start_revision=revision))
         answers = rpc_pb2_grpc.WatchStub(channel).Watch(iter([request]), timeout=30, wait_for_ready=True)
@@ -78,15 +78,17 @@ def test_m6_a_cluster_is_recreated_from_one_member_and_accepts_new_members(old: 
     before = put(survivor, "kept", "1")
     for node in old.nodes:
         node.kill()
-    assert prepared(survivor) == 0, survivor.log_text()
+    assert run_recreation(survivor) == 0, survivor.log_text()
     survivor.start()
     wait_until("healthy new cluster", survivor.healthy)
     assert get(survivor, "kept") == "1"
     identity = survivor.describe().identity
     assert (identity.cluster_id, identity.member_id, identity.disk_uuid) == (NEW_CLUSTER, NEW_MEMBER, NEW_DISK)
     assert put(survivor, "kept", "2") > before + REVISION_STEP
-    told = watched(survivor, before + 1)
-    assert told.canceled and told.compact_revision >= before + REVISION_STEP, "it is not left to miss what others wrote"
+    response = watched(survivor, before + 1)
+    assert response.canceled and response.compact_revision >= before + REVISION_STEP, (
+        "the watcher must be forced to resync"
+    )
     for node in lost:
         node.start()
     for node in lost:
@@ -109,7 +111,7 @@ def test_m6_a_cluster_is_recreated_from_one_member_and_accepts_new_members(old: 
     wait_until("the same data", lambda: joined.describe().revision == survivor.describe().revision)
     assert get(joined, "kept") == "2"
     survivor.kill()
-    assert prepared(survivor) == 0, "a pod that is made anew does it again"
+    assert run_recreation(survivor) == 0, "a re-created pod repeats this step"
     survivor.start()
     wait_until("healthy again", survivor.healthy)
     assert get(survivor, "kept") == "2"
@@ -128,8 +130,8 @@ def test_m5_a_copied_disk_forms_a_separate_cluster_on_the_host_of_the_original(o
     copy.arguments = [*original.arguments]
     copy.arguments[copy.arguments.index("--cluster-name") + 1] = "other"
     copy.start()
-    assert copy.wait() != 0, "under the old ids it would be a second member of that name"
-    assert prepared(copy) == 0, copy.log_text()
+    assert copy.wait() != 0, "with the old IDs, the copy would duplicate a member"
+    assert run_recreation(copy) == 0, copy.log_text()
     copy.start()
     wait_until("healthy copy", copy.healthy)
     assert get(copy, "kept") == "1"
@@ -148,20 +150,20 @@ class Killed(BaseException):
     """The process was killed."""
 
 
-class Mortal(Files):
-    """Kills the process before its n-th rename: the moment in which each step becomes true."""
+class CrashingFiles(Files):
+    """Simulates a kill before the n-th rename. Each step takes effect with a rename."""
 
     left = 1 << 30
 
     def rename(self, source: Path, target: Path) -> None:
-        Mortal.left -= 1
-        if Mortal.left < 0:
+        CrashingFiles.left -= 1
+        if CrashingFiles.left < 0:
             raise Killed
         super().rename(source, target)
 
 
-def mortal_options(**fields: Any) -> LogOptions:
-    return LogOptions(**fields, files=Mortal())
+def crashing_options(**fields: Any) -> LogOptions:
+    return LogOptions(**fields, files=CrashingFiles())
 
 
 def configured(data: Path, *flags: str) -> NodeConfig:
@@ -198,8 +200,8 @@ def member(tmp_path: Path) -> tuple[NodeConfig, Identity]:
     return config, identity
 
 
-def check_new_life(config: NodeConfig, new: Identity) -> None:
-    """What must hold of the new cluster, however often its making was cut off."""
+def check_new_cluster(config: NodeConfig, new: Identity) -> None:
+    """Asserts the invariants of the new cluster, which hold after any number of interruptions."""
     assert (new.cluster_id, new.member_id, new.disk_uuid) == (NEW_CLUSTER, NEW_MEMBER, NEW_DISK)
     assert new == load_or_format(config.data_dir, 0, "")
     store = Store.open(config.data_dir / install.BACKEND)
@@ -209,8 +211,8 @@ def check_new_life(config: NodeConfig, new: Identity) -> None:
     assert {0xA2} <= core.configuration.removed
     assert core.commit_index == core.last_index == store.applied_index == 6
     assert (store.revision, store.compact_revision) == (4 + REVISION_STEP, 4 + REVISION_STEP), "raised once"
-    assert store.keys_total == 3, "also what was not known to be committed"
-    assert recovered.first_index == 7, "who joins gets a snapshot: the entries would leave it at another revision"
+    assert store.keys_total == 3, "entries not known to be committed are kept too"
+    assert recovered.first_index == 7, "new members need a snapshot, because the log would give another revision"
     log.close()
     store.close()
 
@@ -222,7 +224,7 @@ _NONE = Configuration()
 def test_m6_a_recreation_killed_at_any_step_completes_at_the_next_start(
     member: tuple[NodeConfig, Identity], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_copy: bool
 ) -> None:
-    """Of a copy the original may run on the same host: its log buffer is not touched, however often this is cut off."""
+    """The original of a copy may run on the same host, so its log buffer must survive every interruption."""
     config, identity = member
     ring = tmp_path / "rings" / f"{CLUSTER_ID:016x}" / "2" / f"{'ab' * 16}.ring"
     if is_copy:
@@ -230,14 +232,14 @@ def test_m6_a_recreation_killed_at_any_step_completes_at_the_next_start(
         config = replace(config, cluster_name="other", adr_path=tmp_path / "rings")
     whole = tmp_path / "before"
     shutil.copytree(config.data_dir, whole)
-    monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", Mortal)
-    monkeypatch.setattr("raftkv_node.server.member.storage.LogOptions", mortal_options)
+    monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", CrashingFiles)
+    monkeypatch.setattr("raftkv_node.server.member.storage.LogOptions", crashing_options)
     cut_off = ended = 0
     for step in range(STEPS):
         shutil.rmtree(config.data_dir)
         shutil.copytree(whole, config.data_dir)
         shutil.rmtree(tmp_path / "rings" / f"{NEW_CLUSTER:016x}", ignore_errors=True)
-        Mortal.left = step
+        CrashingFiles.left = step
         if is_copy:
             ring.write_bytes(b"the original's")
         try:
@@ -245,11 +247,11 @@ def test_m6_a_recreation_killed_at_any_step_completes_at_the_next_start(
             ended += 1
         except Killed:
             cut_off += 1
-        Mortal.left = 1 << 30
+        CrashingFiles.left = 1 << 30
         new = found_anew(config, load_or_format(config.data_dir, 0, ""), lambda text: None)
         assert ring.exists() == is_copy
-        check_new_life(config, new)
-        assert found_anew(config, new, lambda text: None) is new, "once"
+        check_new_cluster(config, new)
+        assert found_anew(config, new, lambda text: None) is new, "a second run changes nothing"
     assert cut_off > 4 and ended, (cut_off, ended)
 
 

@@ -1,6 +1,7 @@
-"""What whoever runs the node can repair is no damage: code 70, the file, what is wrong with it, and what to do.
+"""Errors that an administrator can fix exit with code 70 and name the file, the problem and the remedy.
 
-A member that says *corrupt* is replaced. Here nothing is lost: once it is repaired the member goes on.
+They must not be reported as corruption, because a corrupt member is replaced. No data is lost, and the member starts
+again after the fix.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from raftkv_node.adr import EXIT_UNUSABLE
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 from tests.support.server.startup_errors import refused, ring_file, used
 
-STRANGER = 12345
-"""A user that is nobody's."""
+OTHER_UID = 12345
+"""An unused user ID."""
 
 
-class Plain(NodeProcess):
-    """A member for which owners and modes of files count, also where the tests are run by root."""
+class Unprivileged(NodeProcess):
+    """A member that is subject to file permissions even if root runs the tests."""
 
     limits: tuple[str, ...] = ()
 
@@ -31,11 +32,11 @@ class Plain(NodeProcess):
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Plain]:
-    """A member alone that was killed, with something in its ring and on its disk."""
+def node(tmp_path: Path) -> Iterator[Unprivileged]:
+    """A sole member that was killed with data in its log buffer and on disk."""
     if os.geteuid() == 0 and shutil.which("setpriv") is None:
         pytest.skip("root may use every file, and there is no setpriv")
-    made = Plain("n1", tmp_path / "n1", *free_ports(2))
+    made = Unprivileged("n1", tmp_path / "n1", *free_ports(2))
     ring = tmp_path / "ring"
     ring.mkdir()
     made.arguments = [
@@ -51,7 +52,7 @@ def node(tmp_path: Path) -> Iterator[Plain]:
         made.kill()
 
 
-PLACES = {
+PATHS = {
     "identity": lambda node: node.data_dir / "identity",
     "manifest": lambda node: node.data_dir / "manifest.json",
     "a segment": lambda node: min((node.data_dir / "wal").iterdir()),
@@ -66,13 +67,13 @@ PLACES = {
 }
 
 
-@pytest.mark.parametrize("what", PLACES)
-def test_a_permission_error_is_reported_with_the_file_owner_and_is_recoverable(node: Plain, what: str) -> None:
-    """As after a start as another user, or a changed fsGroup: on all members at once."""
-    path = PLACES[what](node)
+@pytest.mark.parametrize("what", PATHS)
+def test_a_permission_error_is_reported_with_the_file_owner_and_is_recoverable(node: Unprivileged, what: str) -> None:
+    """A different user or a changed fsGroup causes this on all members at once."""
+    path = PATHS[what](node)
     mode, root = path.stat().st_mode & 0o7777, os.geteuid() == 0
     if root:
-        os.chown(path, STRANGER, STRANGER)
+        os.chown(path, OTHER_UID, OTHER_UID)
     path.chmod(0o700 if root and path.is_dir() else 0o600 if root else 0)
     owner = path.stat()
     says = f"{path}: Permission denied", f"{owner.st_uid}:{owner.st_gid}", f"runs as {os.geteuid()}:{os.getegid()}"
@@ -84,8 +85,8 @@ def test_a_permission_error_is_reported_with_the_file_owner_and_is_recoverable(n
     wait_until("healthy member", node.healthy)
 
 
-def test_an_address_space_limit_is_reported_and_is_recoverable(node: Plain) -> None:
-    """`ulimit -v`: the file's address space is reserved at once."""
+def test_an_address_space_limit_is_reported_and_is_recoverable(node: Unprivileged) -> None:
+    """The backend reserves its whole address space at startup, which `ulimit -v` can prevent."""
     node.limits = ("prlimit", f"--as={4 << 30}")
     refused(node, EXIT_UNUSABLE, "backend: Cannot allocate memory", "ulimit -v")
     node.limits = ()

@@ -1,4 +1,4 @@
-"""A member that is short of file descriptors turns clients away, keeps what log and peers need, and comes back."""
+"""A member that is short of file descriptors rejects clients, reserves some for its log and peers, and recovers."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from tests.support.server.processes import Cluster, NodeProcess, channel, cluste
 from tests.support.values import incompressible
 
 SEGMENT_OF_VALUES = 80
-"""Values of a megabyte that fill more than a segment of the log."""
+"""Number of 1 MiB values that fill more than one log segment."""
 TURNED_AWAY = "raftkv_connections_turned_away_total"
 HELLO = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"
 
 
 @contextmanager
 def idle_clients(node: NodeProcess, count: int) -> Iterator[list[socket.socket]]:
-    """Connections that ask for nothing, as pools of clients keep them."""
+    """Opens idle connections, like those of a client's connection pool."""
     with ExitStack() as open_ones:
         made = []
         for _ in range(count):
@@ -62,7 +62,7 @@ def test_clients_cannot_exhaust_the_file_descriptors_of_the_log_and_peers(member
             held.enter_context(idle_clients(one, 300))
         for _ in range(SEGMENT_OF_VALUES):
             kv.Put(rpc_pb2.PutRequest(key=b"k", value=incompressible(1 << 20)), timeout=60)
-        # A member that comes back finds its way to those that are full.
+        # A restarted member can connect to peers that are at their connection limit.
         third.kill()
         third.start()
         request = rpc_pb2.RangeRequest(key=b"k")
@@ -77,7 +77,7 @@ def test_clients_cannot_exhaust_the_file_descriptors_of_the_log_and_peers(member
         wait_until("a member that serves again", one.healthy)
         assert one.metric(TURNED_AWAY) > 0
         wait_until("the end of the shortage in the log", lambda one=one: "client connections again" in one.log_text())  # type: ignore[misc]
-        assert one.log_text().count("rejecting new client connections") == 1, "once, not for each of them"
+        assert one.log_text().count("rejecting new client connections") == 1, "logged once, not per connection"
     put(first)
     for one in members.members:
         assert one.stop() == 0
@@ -100,7 +100,7 @@ def test_the_open_file_limit_is_raised_to_the_hard_limit(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("mode", ["disk", "adr"])
 def test_writes_wait_while_no_file_descriptor_is_available_for_the_log(tmp_path: Path, mode: str) -> None:
-    """They are gone for a while, whoever took them: nothing is acknowledged meanwhile, and the member lives on."""
+    """The member acknowledges nothing while descriptors are exhausted, and keeps running."""
     with cluster(tmp_path, 1, mode) as made, channel(made.members[0].endpoint) as connection:
         (node,) = made.members
         assert node.process is not None
@@ -110,7 +110,7 @@ def test_writes_wait_while_no_file_descriptor_is_available_for_the_log(tmp_path:
         allowed = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
         resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3, allowed[1]))
         waiting = [kv.Put.future(request, timeout=60)]
-        with suppress(grpc.FutureTimeoutError):  # the first that gets no answer needs the next segment
+        with suppress(grpc.FutureTimeoutError):  # The first put that blocks needs a new segment.
             while len(waiting) < 2 * SEGMENT_OF_VALUES:
                 waiting[-1].result(3)
                 waiting.append(kv.Put.future(request, timeout=60))

@@ -1,4 +1,4 @@
-"""A mistake in handling one request concerns its caller, not the member: else a client kills one after another."""
+"""An exception in a request handler fails only that request. Otherwise a client could crash every member."""
 
 from __future__ import annotations
 

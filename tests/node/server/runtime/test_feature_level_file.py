@@ -1,4 +1,4 @@
-"""L6: the feature level is noted durably, by a worker, until it is there."""
+"""L6: a worker saves the feature level durably, and retries until it succeeds."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def note(folder: Path) -> tuple[FeatureLevelFile, Workers, io.StringIO]:
-    workers, said = Workers(), io.StringIO()
-    return FeatureLevelFile(folder, workers, Logger(stream=said)), workers, said  # type: ignore[arg-type]
+def level_file(folder: Path) -> tuple[FeatureLevelFile, Workers, io.StringIO]:
+    workers, log = Workers(), io.StringIO()
+    return FeatureLevelFile(folder, workers, Logger(stream=log)), workers, log  # type: ignore[arg-type]
 
 
 def test_l6_the_level_is_saved_by_a_worker_and_read_at_the_next_start(folder: Path) -> None:
-    made, workers, _ = note(folder)
+    made, workers, _ = level_file(folder)
     assert made.level == 0
     made.raised(0)
     assert not workers.jobs, "0.1.0 has no such file, and needs none"
@@ -37,7 +37,7 @@ def test_l6_the_level_is_saved_by_a_worker_and_read_at_the_next_start(folder: Pa
     made.write()
     assert len(workers.jobs) == 1, "one write at a time"
     workers.work()
-    assert made.level == FEATURE_LEVEL == read_feature_level(folder) == note(folder)[0].level
+    assert made.level == FEATURE_LEVEL == read_feature_level(folder) == level_file(folder)[0].level
     made.write()
     assert not workers.jobs
     document = read_document(folder / LEVEL_FILE)
@@ -45,7 +45,7 @@ def test_l6_the_level_is_saved_by_a_worker_and_read_at_the_next_start(folder: Pa
 
 
 def test_l6_a_failed_write_is_logged_once_and_retried(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    made, workers, said = note(folder)
+    made, workers, log = level_file(folder)
 
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
@@ -57,7 +57,7 @@ def test_l6_a_failed_write_is_logged_once_and_retried(folder: Path, monkeypatch:
             workers.work()
             made.write()
         workers.work()
-    assert said.getvalue().count("\n") == 1 and "free space" in said.getvalue()
+    assert log.getvalue().count("\n") == 1 and "free space" in log.getvalue()
     assert made.level == 0
     made.write()
     workers.work()
@@ -71,6 +71,6 @@ def test_l6_a_damaged_level_file_is_rejected(folder: Path) -> None:
 
 
 def test_l6_the_level_file_is_not_written_before_the_log_manifest(tmp_path: Path) -> None:
-    """0.1.0 would take the folder for a log that was lost."""
+    """Release 0.1.0 would mistake such a directory for one with a lost log."""
     with pytest.raises(AssertionError):
         levels.write_feature_level(levels.Files(), tmp_path, FEATURE_LEVEL)

@@ -1,11 +1,11 @@
-"""What the garbage collector has to look at stays little, however many objects take the place of others."""
+"""The garbage collector's work stays small while objects are continually replaced."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
 
-# In a process of its own: it sets the collector for good.
+# Runs in a separate process because it changes the collector's settings permanently.
 _RENEWALS = """
 import gc
 from raftkv_node.server.runtime.garbage_collection import FREEZE_SECONDS, GarbageCollection

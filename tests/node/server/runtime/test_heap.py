@@ -1,4 +1,4 @@
-"""What a node tells the allocator: see `server/runtime/heap.py`."""
+"""The allocator settings of `server/runtime/heap.py`."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 
 
 def faults(how: str) -> int:
-    """Pages that the system had to provide for fifty large answers, each in two copies."""
+    """Returns the page faults caused by 50 large responses with two copies each."""
     return int(subprocess.run([sys.executable, "-c", PROGRAM, how], check=True, capture_output=True, text=True).stdout)
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc's allocator")
 def test_the_memory_of_a_large_response_is_reused_for_the_next_one() -> None:
     plain, tuned = faults("plain"), faults("tuned")
-    assert tuned < 6000, "the pages of one answer, once; all fifty need more than a hundred thousand"
-    assert tuned < plain or plain < 6000, "where the allocator keeps them anyway there is nothing to win"
+    assert tuned < 6000, "only one response may cause faults, whereas all 50 would cause over 100,000"
+    assert tuned < plain or plain < 6000, "tuning must help unless the allocator already keeps the pages"
 
 
 AT_REST = """

@@ -1,4 +1,4 @@
-"""Large pages: which memory is taken, and that a real kernel does it without a byte changed."""
+"""Transparent huge pages: selection of memory ranges, and collapsing them on a real kernel."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Memory:
     def __init__(self, each_bytes: int) -> None:
         self.room = mmap.mmap(-1, PARTS * HUGE_BYTES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         if hasattr(mmap, "MADV_NOHUGEPAGE"):
-            self.room.madvise(mmap.MADV_NOHUGEPAGE)  # where the system gives large ones at once
+            self.room.madvise(mmap.MADV_NOHUGEPAGE)  # The system might otherwise use huge pages at once.
         self.each_bytes = each_bytes
         for at in range(0, len(self.room), each_bytes):
             self.room[at : at + 8] = at.to_bytes(8, "little")
@@ -72,7 +72,7 @@ class Memory:
         )
 
     def bytes(self, kind: str) -> int:
-        """Of this memory, as the kernel counts them (of its mapping: what lies beside it was there before, too)."""
+        """Returns an smaps counter of the enclosing mappings, which may include adjacent memory."""
         found = inside = 0
         for line in Path("/proc/self/smaps").read_text().splitlines():
             first = line.split()[0]
@@ -109,25 +109,25 @@ def run_pass(pages: HugePages) -> int:
         pytest.skip(f"this system collapses nothing: {error}")
 
 
-needs_them = pytest.mark.skipif(not huge_pages.is_enabled(), reason="this system has no transparent huge pages")
+needs_huge_pages = pytest.mark.skipif(not huge_pages.is_enabled(), reason="this system has no transparent huge pages")
 
 
-@needs_them
+@needs_huge_pages
 def test_dense_memory_is_collapsed_into_huge_pages_once_without_data_changes(
     make_memory: Callable[[int], Memory], pages: HugePages
 ) -> None:
     memory = make_memory(64)
     if not run_pass(pages):
         pytest.skip("this system has no huge page to spare")
-    for _ in range(20):  # one that was busy is tried again
+    for _ in range(20):  # Retries ranges that were busy.
         run_pass(pages)
     assert memory.bytes("AnonHugePages") >= (PARTS - 1) * HUGE_BYTES
     assert memory.holds()
-    assert run_pass(pages) == 0, "what is collapsed is passed over"
+    assert run_pass(pages) == 0, "collapsed ranges are skipped"
     assert pages._metrics.collapse_seconds > 0
 
 
-@needs_them
+@needs_huge_pages
 def test_sparse_memory_is_not_collapsed_into_huge_pages(make_memory: Callable[[int], Memory], pages: HugePages) -> None:
     memory = make_memory(16 << 10)  # a quarter of the pages
     assert run_pass(pages) == 0
@@ -159,7 +159,7 @@ def kernel(pages: HugePages, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) ->
 def test_no_memory_is_collapsed_if_transparent_huge_pages_are_disabled(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
-    """The kernel itself would do it all the same."""
+    """The kernel would collapse the pages on request even with the setting `never`."""
     make_memory(64)
     huge_pages.ENABLED.write_text("always madvise [never]\n")
     assert pages.run_pass() == 0 and kernel.calls == 0
@@ -183,7 +183,7 @@ def test_a_collapse_that_fails_for_lack_of_memory_is_retried_later(
 def test_a_busy_memory_range_is_skipped_without_aborting_the_pass(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
-    """One part that was always in use used to end each pass: nothing behind it was ever collapsed."""
+    """Regression: a permanently busy range aborted each pass, so later ranges were never collapsed."""
     make_memory(64)
     for kernel.error in [errno.EAGAIN] * huge_pages.MAX_FAILURES:
         before = kernel.calls
@@ -202,7 +202,7 @@ def test_collapsing_uses_5_percent_of_a_cpu_when_idle_and_1_percent_when_busy(
     processors: float,
     rest_per_work: int,
 ) -> None:
-    """Of five members under load on two processors, a quarter of one went into it."""
+    """Regression: five members under load on two CPUs spent a quarter of a CPU on collapsing."""
     make_memory(64)
     rests: list[float] = []
     monkeypatch.setattr(huge_pages, "process_time", lambda: processors * sum(rests))
@@ -243,7 +243,7 @@ def test_missing_kernel_support_is_logged_and_stops_further_attempts(
 def test_failures_after_a_successful_pass_do_not_disable_huge_pages(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
-    """Also when all memory is looked at again."""
+    """This also holds during a full rescan."""
     make_memory(64)
     assert pages.run_pass() >= PARTS - 1
     kernel.error = errno.EINVAL

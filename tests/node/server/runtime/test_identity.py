@@ -37,7 +37,7 @@ ISSUED = Identity(
 
 
 def test_member_and_cluster_ids_match_etcd() -> None:
-    """The ids that an etcd shows that was started without flags."""
+    """The expected IDs are those of an etcd that was started without flags."""
     member = member_id(["http://localhost:2380"], "etcd-cluster")
     assert f"{member:x}" == "8e9e05c52164694d"
     assert f"{cluster_id([member]):x}" == "cdf818194e3a8c32"

@@ -1,4 +1,4 @@
-"""A member's flags reach its listeners: who is let in, and what each address serves."""
+"""The listener flags: the clients that are accepted, and the services at each address."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A URL is listened on at every address of its host."""
+"""A member listens on every address of a URL's host."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftkv_node.server.transport.listeners import listen_on_all_addresses
 from tests.support.server.processes import free_ports
 
 HOSTS = {b"localhost": ["127.0.0.2", "127.0.0.1", "127.0.0.2"]}
-"""A name with two addresses, one of them told twice, on machines with and without IPv6."""
+"""A host name with two addresses and a duplicate. It works with and without IPv6."""
 
 
 @pytest.fixture(autouse=True)
@@ -54,7 +54,7 @@ def accepts(host: str, port: int) -> bool:
 
 
 def test_clients_peers_and_metrics_are_served_on_all_addresses(tmp_path: Path, engine: _engine.Engine) -> None:
-    """A client that takes localhost for the address that was left out was refused."""
+    """Regression: a client that resolved localhost to the other address could not connect."""
     ports = free_ports(3)
     listen(config(tmp_path, *(f"http://localhost:{port}" for port in ports)), engine)
     engine.start()

@@ -1,4 +1,4 @@
-"""Nobody reads the node's log: that costs lines, never a turn."""
+"""If log output is not read, the member drops lines but never blocks its event loop."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PIPE_BYTES = 4096
 
 @dataclass
 class Pipe:
-    """A full pipe; what is behind it stalls."""
+    """A pipe that can be filled so that writes block."""
 
     reader: int
     writer: int
@@ -42,7 +42,7 @@ class Pipe:
             os.set_blocking(self.writer, True)
 
     def read_until(self, end: str) -> str:
-        """What comes out behind the filling, once somebody reads."""
+        """Reads until `end` appears, and returns the text after the filler."""
         text = b""
         while end.encode() not in text:
             text += os.read(self.reader, 1 << 16)
@@ -72,7 +72,7 @@ def test_a_full_queue_drops_the_oldest_lines_and_reports_their_count_once(pipe: 
     wait_until("a writer that waits", lambda: output._writing and not output._queue)
     for number in range(100):
         logger.info("event", number=number)
-    assert not output.drain(0.01), "nobody reads"
+    assert not output.drain(0.01), "the pipe is not being read"
     dropped = logger.dropped_lines
     assert 50 < dropped < 100
 
@@ -80,7 +80,7 @@ def test_a_full_queue_drops_the_oldest_lines_and_reports_their_count_once(pipe: 
     assert "first" in lines[0]
     assert "were dropped" in lines[1]
     assert str(dropped) in lines[1]
-    assert len(lines) == 2 + 100 - dropped, "the rest is whole, and told of once"
+    assert len(lines) == 2 + 100 - dropped, "the other lines are complete, with one notice of the loss"
     if form == "json":
         assert [json.loads(line).get("number") for line in lines[2:]] == list(range(dropped, 100))
     assert output.drain()
@@ -169,7 +169,7 @@ def test_a_member_serves_and_stops_while_nobody_reads_its_log(member: NodeProces
 def test_a_fatal_error_is_printed_but_a_full_pipe_does_not_block_the_exit(member: NodeProcess, pipe: Pipe) -> None:
     member.arguments = ["--heartbeat-interval", "never"]
     start(member, pipe)
-    assert member.wait() == EXIT_USAGE, "it does not wait for ever to say why"
+    assert member.wait() == EXIT_USAGE, "a full pipe must not block the exit"
     start(member, pipe)
     text = pipe.read_until("\n")
     assert member.wait() == EXIT_USAGE

@@ -1,4 +1,4 @@
-"""The kernel knows the threads by their names, and what only catches up comes after what clients wait for."""
+"""Thread names and priorities. Background threads have a lower priority than those on the request path."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
 
 
 def niceness(node: NodeProcess) -> dict[str, set[int]]:
-    """Of all threads, by the names that the kernel has for them."""
+    """Returns the nice values of all threads by thread name."""
     assert node.process is not None
     found: dict[str, set[int]] = defaultdict(set)
     for one in Path(f"/proc/{node.process.pid}/task").iterdir():
-        with contextlib.suppress(OSError):  # one that has ended meanwhile
+        with contextlib.suppress(OSError):  # The thread may have exited.
             before, after = (one / "stat").read_text().rsplit(") ", 1)
             found[before.split("(", 1)[1]].add(int(after.split()[16]))
     return found
@@ -41,7 +41,7 @@ def niceness(node: NodeProcess) -> dict[str, set[int]]:
 def test_only_drain_and_backend_threads_run_at_a_lower_priority(
     node: NodeProcess, tmp_path: Path, ring: bool, nicer: set[str], flusher: set[str]
 ) -> None:
-    """With a ring both only catch up. In disk mode the log's thread is what an acknowledgement waits for."""
+    """With a log buffer, both are background work. In disk mode, acknowledgements wait for the flush thread."""
     base = os.getpriority(os.PRIO_PROCESS, 0)
     if base + NICE > 19:
         pytest.skip("these tests run at a high nice value themselves")

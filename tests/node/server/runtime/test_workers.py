@@ -1,4 +1,4 @@
-"""The threads beside the turn."""
+"""The worker threads that run jobs outside the event loop."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_long_jobs_run_at_nearly_normal_priority() -> None:
 
 
 def test_shutdown_stops_a_dedicated_job_at_its_next_pause() -> None:
-    """It may be reading a database that is closed then."""
+    """The job may be reading a database that is about to be closed."""
     workers, rests = Workers(1, lambda: None), threading.Event()
 
     def job() -> None:

@@ -1,4 +1,4 @@
-"""A cluster as the operator makes it: Describe, Bootstrap, Join, AddMember, roles, Open, RemoveMember, Retire."""
+"""The Admin API as the operator uses it: Describe, Bootstrap, Join, AddMember, roles, Open, RemoveMember, Retire."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_the_first_member_leads_without_waiting_for_an_election_timeout(tmp_path
 
 
 def test_l3_the_first_member_bootstraps_at_its_highest_feature_level(tmp_path: Path) -> None:
-    """The operator decides on the configuration that it reads: one that changes by itself soon after costs it a try."""
+    """A later level change would invalidate the configuration that the operator has read, and force a retry."""
     (node,) = (alone := Cluster(tmp_path, 1)).nodes
     node.start()
     try:
@@ -111,7 +111,7 @@ def test_an_identity_is_issued_once(cluster: Cluster) -> None:
 
 
 def test_a_cluster_of_three_forms_scales_down_and_wipes_the_removed_members(cluster: Cluster) -> None:
-    """M2, M7, M8, M9, M10: the whole life of a member."""
+    """M2, M7, M8, M9, M10: the full lifecycle of a member."""
     form(cluster)
     for node in cluster.nodes:
         wait_until(f"ready {node.name}", lambda node=node: node.get("/readyz")[0] == 200)  # type: ignore[misc]
@@ -160,7 +160,7 @@ def test_a_cluster_of_three_forms_scales_down_and_wipes_the_removed_members(clus
 
 
 def test_a_wipe_that_was_interrupted_is_finished_at_the_next_start(cluster: Cluster) -> None:
-    """M10: the order to wipe is kept durably before anything is removed."""
+    """M10: the wipe request is saved durably before any file is deleted."""
     node = cluster.nodes[0]
     node.call("Bootstrap", admin_pb2.BootstrapRequest(identity=node.identity(), settings=settings(1)))
     node.kill()
@@ -191,7 +191,7 @@ def test_a_member_that_is_not_removed_is_not_wiped(cluster: Cluster) -> None:
 
 
 def ticket(cluster: Cluster, member_id: int, index: int | None = None) -> Any:
-    """Asks whichever leads for leave to restart a member."""
+    """Requests a restart ticket from the current leader."""
     configuration = cluster.configuration()
     leader = next(node for node in cluster.nodes if 0xA0 + node.number == configuration.leader_id)
     decided = configuration.configuration_index if index is None else index
@@ -199,7 +199,7 @@ def ticket(cluster: Cluster, member_id: int, index: int | None = None) -> Any:
 
 
 def granted(cluster: Cluster, member_id: int) -> Any:
-    """A ticket, as soon as one is given."""
+    """Retries until a restart ticket is granted, and returns it."""
     found: list[Any] = []
 
     def attempt() -> bool:
@@ -214,7 +214,7 @@ def granted(cluster: Cluster, member_id: int) -> Any:
 
 
 def test_the_admin_token_authorizes_only_operator_calls_with_auth_enabled(cluster: Cluster) -> None:
-    """Its token counts for its own calls, and for no others; these members' administration is its alone."""
+    """The admin token is valid only for the operator's calls. The Admin API accepts no other token."""
     form(cluster)
     root = enable(cluster.nodes[0])
     configuration = cluster.configuration()
@@ -234,13 +234,13 @@ def test_the_admin_token_authorizes_only_operator_calls_with_auth_enabled(cluste
         (operator.maintenance.HashKV, rpc_pb2.HashKVRequest()),
     ):
         assert refusal(call, request)[0] == grpc.StatusCode.UNAUTHENTICATED
-    with channel(heir.endpoint) as connection:  # backups of clusters whose users somebody else has made
+    with channel(heir.endpoint) as connection:  # Backups work even if the operator does not manage the users.
         call = rpc_pb2_grpc.MaintenanceStub(connection).Snapshot
         with pytest.raises(grpc.RpcError):
             list(call(rpc_pb2.SnapshotRequest(), timeout=30))
         saved = call(rpc_pb2.SnapshotRequest(), timeout=30, metadata=(("authorization", f"Bearer {TOKEN}"),))
         assert sum(len(one.blob) for one in saved) > 0
-    with channel(heir.endpoint) as connection:  # the way back for who has lost it
+    with channel(heir.endpoint) as connection:  # Resets a lost root password.
         rpc_pb2_grpc.AuthStub(connection).UserChangePassword(
             rpc_pb2.AuthUserChangePasswordRequest(name="root", password="found"),
             timeout=10,
@@ -250,7 +250,7 @@ def test_the_admin_token_authorizes_only_operator_calls_with_auth_enabled(cluste
     found = root.log_in("root", "found")
     for stopped in (True, False):
         view = asyncio.run(_stop_writes(heir.endpoint, stopped=stopped))
-        assert (view.writes_stopped, heir.get("/readyz")[0]) == (stopped, 200), "reads go on"
+        assert (view.writes_stopped, heir.get("/readyz")[0]) == (stopped, 200), "reads continue"
         if stopped:
             assert refusal(found.kv.Put, rpc_pb2.PutRequest(key=b"k"))[1] == "etcdserver: corrupt cluster"
         else:
@@ -277,7 +277,7 @@ async def _defragment(address: str) -> DefragmentationState | None:
 
 
 async def _stop_writes(address: str, *, stopped: bool) -> NodeView:
-    """As the operator does it; what it sees afterwards."""
+    """Stops or resumes writes with the operator's client, and returns the observed state."""
     channels = Channels()
     client = channels.for_cluster(TOKEN)
     try:
@@ -306,7 +306,7 @@ def test_m11_members_restart_one_at_a_time_under_a_ticket_that_later_leaders_kno
     assert cluster.configuration().configuration_index == leave.configuration_index
     assert cluster.configuration().restart.member_id == 0xA0 + first.number
     assert "has a restart ticket" in ticket(cluster, 0xA0 + second.number).reason
-    # the operator's own settings change nothing about it, and a later leader knows it
+    # The ticket survives a settings change and a leader change.
     cluster.change("SetSettings", settings=settings(5, opened=True))
     with channel(leader.endpoint) as connection:
         move = rpc_pb2.MoveLeaderRequest(targetID=0xA0 + second.number)

@@ -1,4 +1,4 @@
-"""Calls that are refused beside others take nothing of them along: each is judged by its own token."""
+"""Each call in a batch is authorized by its own token, even if other calls are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members that do not hold the same are found: by the leader, after compactions, and before a member serves clients."""
+"""Hash checks that detect diverged members: periodically, after compactions, and at startup."""
 
 from __future__ import annotations
 
@@ -63,8 +63,8 @@ def serves_clients(at: NodeProcess) -> bool:
     return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
 
 
-def rot(member: NodeProcess, old: bytes, new: bytes) -> None:
-    """What a disk may do: a value is another one."""
+def corrupt_value(member: NodeProcess, old: bytes, new: bytes) -> None:
+    """Simulates silent disk corruption by changing a stored value."""
     with open_without_checksums(member.data_dir / "backend") as env, env.begin(write=True) as txn:
         revisions = env.open_db(b"revisions", txn=txn)
         found = [(bytes(rid), bytes(data)) for rid, data in txn.cursor(revisions) if old in bytes(data)]
@@ -74,15 +74,15 @@ def rot(member: NodeProcess, old: bytes, new: bytes) -> None:
 
 
 def with_wrong_value(under_test: Cluster) -> NodeProcess:
-    """A member that does not lead is stopped, and its backend changed."""
+    """Stops a follower, changes a value in its backend, and returns the follower."""
     leader = under_test.leader()
     put(leader, b"k", b"right")
     bad = next(one for one in under_test.members if one is not leader)
     wait_until("applied", lambda: bad.metric("etcd_debugging_mvcc_current_revision") == 2)
-    # A cluster in which a member was restarted before this has alarms a day later only.
+    # An earlier restart would delay the feature level that alarms require by a day.
     wait_until("the feature level of a new cluster", lambda: bad.metric("raftkv_feature_level") == FEATURE_LEVEL)
     bad.stop()
-    rot(bad, b"right", b"wrong")
+    corrupt_value(bad, b"right", b"wrong")
     return bad
 
 
@@ -125,7 +125,7 @@ def test_the_initial_corruption_check_stops_a_member_with_different_data(tmp_pat
         bad.start()
         assert bad.wait() == 67
         assert "this member's data differs from the majority's at revision 2" in bad.log_text()
-        rot(bad, b"wrong", b"right")
+        corrupt_value(bad, b"wrong", b"right")
         bad.start()
         wait_until("healthy", bad.healthy)
         wait_until("the initial check", lambda: serves_clients(bad))

@@ -1,4 +1,4 @@
-"""Locks and elections as clients meet them: real members, asked through the leader and through another one."""
+"""The Lock and Election APIs on real members, called through the leader and through a follower."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftkv_node.pb import (
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
 
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 UNKNOWN, CANCELLED, UNAVAILABLE = grpc.StatusCode.UNKNOWN, grpc.StatusCode.CANCELLED, grpc.StatusCode.UNAVAILABLE
 SESSION_EXPIRED = UNKNOWN, "mutex: session is expired"
 NOT_LEADER = UNKNOWN, "election: not leader"
@@ -31,7 +31,7 @@ _names = (b"name-%d" % number for number in itertools.count())
 
 
 class Client:
-    """Calls of one member. Those that may wait are futures."""
+    """A client of one member. Calls that may block return futures."""
 
     def __init__(self, member: NodeProcess) -> None:
         self.channel = channel(member.endpoint)
@@ -47,14 +47,14 @@ class Client:
         self.leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease), timeout=20)
 
     def lock(self, name: bytes, lease: int = 0) -> Any:
-        return self.locks.Lock.future(lock_pb2.LockRequest(name=name, lease=lease), timeout=PATIENCE_SECONDS)
+        return self.locks.Lock.future(lock_pb2.LockRequest(name=name, lease=lease), timeout=TIMEOUT_SECONDS)
 
     def unlock(self, key: bytes) -> Any:
         return self.locks.Unlock(lock_pb2.UnlockRequest(key=key), timeout=20)
 
     def campaign(self, name: bytes, lease: int, value: bytes) -> Any:
         request = election_pb2.CampaignRequest(name=name, lease=lease, value=value)
-        return self.elections.Campaign.future(request, timeout=PATIENCE_SECONDS)
+        return self.elections.Campaign.future(request, timeout=TIMEOUT_SECONDS)
 
     def proclaim(self, leader: Any, value: bytes) -> Any:
         return self.elections.Proclaim(election_pb2.ProclaimRequest(leader=leader, value=value), timeout=20)
@@ -66,10 +66,10 @@ class Client:
         return self.elections.Leader(election_pb2.LeaderRequest(name=name), timeout=20)
 
     def observe(self, name: bytes) -> Any:
-        return self.elections.Observe(election_pb2.LeaderRequest(name=name), timeout=PATIENCE_SECONDS)
+        return self.elections.Observe(election_pb2.LeaderRequest(name=name), timeout=TIMEOUT_SECONDS)
 
     def line(self, name: bytes) -> list[bytes]:
-        """Who has it and who waits for it, in their order."""
+        """Returns the keys of the holder and the waiters in queue order."""
         sort = {"sort_target": rpc_pb2.RangeRequest.CREATE, "sort_order": rpc_pb2.RangeRequest.ASCEND}
         request = rpc_pb2.RangeRequest(key=name + b"/", range_end=name + b"0", **sort)
         return [one.key for one in self.kv.Range(request, timeout=20).kvs]
@@ -83,7 +83,7 @@ def key_of(name: bytes, lease: int) -> bytes:
 
 
 def refusal(call: Any) -> tuple[grpc.StatusCode, str]:
-    """How a call fails; an AssertionError if it does not."""
+    """Asserts that a call fails, and returns its code and message."""
     with pytest.raises((grpc.RpcError, grpc.FutureCancelledError)) as caught:
         call.result() if hasattr(call, "result") else call()
     error: Any = caught.value
@@ -150,11 +150,11 @@ def test_a_cancelled_waiter_leaves_the_lock_queue(client: Client, name: bytes) -
     leases = [client.grant() for _ in range(3)]
     keys = [key_of(name, lease) for lease in leases]
     client.lock(name, leases[0]).result()
-    given_up = client.lock(name, leases[1])
+    cancelled = client.lock(name, leases[1])
     client.wait_for_line(name, *keys[:2])
     last = client.lock(name, leases[2])
     client.wait_for_line(name, *keys)
-    given_up.cancel()
+    cancelled.cancel()
     client.wait_for_line(name, keys[0], keys[2])
     assert not last.done()
     client.unlock(keys[0])
@@ -190,7 +190,7 @@ def test_revoking_a_lease_fails_its_waiter_or_releases_its_lock(client: Client, 
     client.wait_for_line(name, *(key_of(name, lease) for lease in (holder, waiter, last)))
     client.revoke(waiter)
     assert refusal(ended) == SESSION_EXPIRED
-    assert not next_.done(), "the first one still has it"
+    assert not next_.done(), "the first client still holds the lock"
     client.revoke(holder)
     assert next_.result().key == key_of(name, last)
 
@@ -216,7 +216,7 @@ def test_a_leader_proclaims_and_resigns_and_the_next_one_leads(client: Client, n
     assert client.leader(name).kv == kv_pb2.KeyValue(
         key=leader.key, value=b"ann again", create_revision=leader.rev, mod_revision=said, version=2, lease=ann
     )
-    assert client.campaign(name, ann, b"ann, too").result().leader == leader, "who campaigns twice proclaims"
+    assert client.campaign(name, ann, b"ann, too").result().leader == leader, "a second campaign updates the value"
     assert client.leader(name).kv.value == b"ann, too"
     assert not waits.done()
     client.resign(leader)
@@ -224,7 +224,7 @@ def test_a_leader_proclaims_and_resigns_and_the_next_one_leads(client: Client, n
     assert client.leader(name).kv.value == b"bob"
     assert refusal(lambda: client.proclaim(leader, b"too late")) == NOT_LEADER
     client.resign(leader)
-    assert client.leader(name).kv.value == b"bob", "who leads no more can resign, and changes nothing"
+    assert client.leader(name).kv.value == b"bob", "the resignation of a former leader changes nothing"
 
 
 def test_a_campaign_fails_if_its_lease_is_revoked(client: Client, name: bytes) -> None:
@@ -257,7 +257,7 @@ def test_observers_receive_every_leader_and_proclamation(client: Client, name: b
         client.proclaim(won.leader, b"%d" % number)
     assert [next(early).kv.value for _ in range(1, 50)] == [b"%d" % number for number in range(1, 50)]
     late = client.observe(name)
-    assert next(late).kv.value == b"49", "the first answer is the leader of now"
+    assert next(late).kv.value == b"49", "the first response names the current leader"
     client.resign(won.leader)
     assert next(early).kv.value == next(late).kv.value == b"bob"
     client.resign(waits.result().leader)
@@ -285,7 +285,7 @@ def test_a_missing_or_malformed_observe_request_is_rejected(client: Client, mess
     assert refused == (grpc.StatusCode.INTERNAL, "grpc: error unmarshalling request")
 
 
-# -- disturbances ------------------------------------------------------------------------------------------------------
+# -- member failures ---------------------------------------------------------------------------------------------------
 
 
 def test_a_lock_waiter_survives_a_leader_failure_and_a_lost_quorum(tmp_path: Path) -> None:
@@ -298,12 +298,12 @@ def test_a_lock_waiter_survives_a_leader_failure_and_a_lost_quorum(tmp_path: Pat
         client.lock(name, leases[0]).result()
         waits = client.lock(name, leases[1])
         client.wait_for_line(name, *keys[:2])
-        given_up = client.lock(name, leases[2])
+        cancelled = client.lock(name, leases[2])
         client.wait_for_line(name, *keys)
         observer = client.observe(name)
         assert next(observer).kv.key == keys[0]
         leader.kill()
-        given_up.cancel()
+        cancelled.cancel()
         client.wait_for_line(name, *keys[:2])
         assert not waits.done()
         other.signal(signal.SIGSTOP)

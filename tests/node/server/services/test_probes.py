@@ -1,4 +1,4 @@
-"""/readyz as a kubelet and people read it."""
+"""The responses of /readyz and the other health probes."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -7,8 +7,8 @@ from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.services.probes import Probes
 
 
-def asked(node: Any, target: str) -> tuple[int, str]:
-    """Status and text of the answer."""
+def probe(node: Any, target: str) -> tuple[int, str]:
+    """Returns the status and body of a probe's response."""
     answers: list[tuple[int, str]] = []
     node.engine = SimpleNamespace(http_reply=lambda _, status, __, body, ___: answers.append((status, body.decode())))
     Probes(node).handle(1, "GET", target, 0.0)
@@ -17,16 +17,16 @@ def asked(node: Any, target: str) -> tuple[int, str]:
 
 def test_a_member_waiting_for_its_identity_is_unready_but_not_reported_as_corrupt() -> None:
     waiting = SimpleNamespace(member=None)
-    assert asked(waiting, "/readyz") == (
+    assert probe(waiting, "/readyz") == (
         503,
         "[+]data_corruption ok\n"
         "[+]serializable_read ok\n"
         "[-]linearizable_read failed: the member is waiting for its identity\n"
         "[-]non_learner failed: the member is waiting for its identity\n",
     )
-    assert asked(waiting, "/readyz/data_corruption")[0] == 200
-    assert asked(waiting, "/readyz?exclude=linearizable_read")[0] == 503, "it serves nobody"
-    assert asked(waiting, "/livez")[0] == 200
+    assert probe(waiting, "/readyz/data_corruption")[0] == 200
+    assert probe(waiting, "/readyz?exclude=linearizable_read")[0] == 503, "the member serves no clients"
+    assert probe(waiting, "/livez")[0] == 200
 
 
 def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -> None:
@@ -35,6 +35,6 @@ def test_a_member_is_alive_but_not_ready_during_its_initial_corruption_check() -
     member.reads = SimpleNamespace(add=lambda respond, _now: respond(None))
     node = SimpleNamespace(member=member, metrics=Metrics(), checks_for_corruption=True)
     targets = ("/readyz", "/health", "/livez", "/health?serializable=true")
-    assert [asked(node, target)[0] for target in targets] == [503, 503, 200, 200]
+    assert [probe(node, target)[0] for target in targets] == [503, 503, 200, 200]
     node.checks_for_corruption = False
-    assert [asked(node, target)[0] for target in targets] == [200] * 4
+    assert [probe(node, target)[0] for target in targets] == [200] * 4

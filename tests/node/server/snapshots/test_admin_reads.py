@@ -1,4 +1,4 @@
-"""What an archive reads of a running member: the log with the time in it, and snapshots in pieces."""
+"""The calls with which an archiver reads the timestamped log and chunked snapshots from a running member."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_read_log_and_read_snapshot_both_return_all_writes(tmp_path: Path) -> No
 def _reads_the_log(admin: admin_pb2_grpc.AdminStub, began: int) -> None:
     index, term, puts, moments = 0, 0, 0, []
     deadline = time.monotonic() + 30
-    while not moments or puts < 12:  # the time follows a second behind the last one
+    while not moments or puts < 12:  # A timestamp follows a second after the last put.
         assert time.monotonic() < deadline
         answer = admin.ReadLog(ReadLog(after_index=index, after_term=term))
         assert not answer.gone
@@ -56,7 +56,7 @@ def _reads_the_log(admin: admin_pb2_grpc.AdminStub, began: int) -> None:
 
 def _reads_a_snapshot(admin: admin_pb2_grpc.AdminStub, folder: Path) -> None:
     deadline = time.monotonic() + 30
-    while (piece := admin.ReadSnapshot(ReadSnapshot())).revision < 13:  # it is of what is committed to disk
+    while (piece := admin.ReadSnapshot(ReadSnapshot())).revision < 13:  # A snapshot has only data on disk.
         assert time.monotonic() < deadline
         time.sleep(1)
     sink = SnapshotSink(folder, piece.cluster_id, 1 << 30)
@@ -68,7 +68,7 @@ def _reads_a_snapshot(admin: admin_pb2_grpc.AdminStub, folder: Path) -> None:
             break
         request = ReadSnapshot(number=piece.number, offset=offset)
         piece = admin.ReadSnapshot(request)
-        assert admin.ReadSnapshot(request) == piece  # as after an answer that was lost
+        assert admin.ReadSnapshot(request) == piece  # A retry returns the same chunk.
     assert sink.finish().index == piece.index
     store = Store.open(folder, start_thread=False)
     assert (store.revision, store.keys_total, store.applied_index) == (13, 12, piece.index)

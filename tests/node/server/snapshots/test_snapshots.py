@@ -1,4 +1,4 @@
-"""Snapshots between real processes: members that were away for long, and new ones in an old cluster."""
+"""Snapshot transfers between real processes, for lagging members and for new members."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Writer:
                 try:
                     stub.Put(rpc_pb2.PutRequest(key=b"w/%d" % self.written, value=bytes(VALUE_BYTES)), timeout=30)
                 except grpc.RpcError as error:
-                    self.failures.append(str(error))  # a busy machine may cost the leader its lead
+                    self.failures.append(str(error))  # A busy machine may cause a leader change.
                     if len(self.failures) > 100:
                         return
                     continue
@@ -55,7 +55,7 @@ class Writer:
 
 
 def fill(node: NodeProcess, first: int, count: int) -> None:
-    """Writes keys, many at a time; again where a busy machine has cost the leader its lead."""
+    """Writes keys concurrently, and retries if a busy machine causes a leader change."""
     with channel(node.endpoint) as connection:
         stub = rpc_pb2_grpc.KVStub(connection)
         for start in range(first, first + count, 100):
@@ -73,7 +73,7 @@ def fill(node: NodeProcess, first: int, count: int) -> None:
 
 
 def fill_in_rounds(node: NodeProcess, first: int) -> None:
-    """1.8 MB, with pauses: what is written is drained, committed and released between them, however fast it went in."""
+    """Writes 1.8 MB, with pauses in which the log is drained, committed and released."""
     for number in range(15):
         fill(node, first + 120 * number, 120)
         time.sleep(0.4)
@@ -86,7 +86,7 @@ def metric(node: NodeProcess, name: str) -> float:
 
 
 def contents(node: NodeProcess, serializable: bool = False) -> list[tuple[bytes, bytes, int, int]]:
-    """All keys of a member, page by page at one revision: there may be more than a message of gRPC holds."""
+    """Returns all keys at one revision. It reads pages because they may exceed gRPC's message limit."""
     found: list[tuple[bytes, bytes, int, int]] = []
     revision, start = 0, b"\0"
     with channel(node.endpoint) as connection:
@@ -105,8 +105,8 @@ def installed(node: NodeProcess) -> float:
     return metric(node, "etcd_snap_db_save_total_duration_seconds_count")
 
 
-def away(started: Cluster) -> tuple[NodeProcess, NodeProcess]:
-    """A leader whose log does not reach back to where the other member, which is down, was."""
+def leader_and_lagging_follower(started: Cluster) -> tuple[NodeProcess, NodeProcess]:
+    """Returns a leader and a stopped follower that needs entries which the leader has released."""
     leader = started.leader()
     follower = next(one for one in started.members if one is not leader)
     fill(leader, 0, 200)
@@ -120,7 +120,7 @@ def away(started: Cluster) -> tuple[NodeProcess, NodeProcess]:
 @pytest.mark.parametrize("mode", ["adr", "disk"])
 def test_a_lagging_member_catches_up_from_a_snapshot_under_load(tmp_path: Path, mode: str) -> None:
     with cluster(tmp_path, 3, mode, SMALL_LOG) as started:
-        leader, follower = away(started)
+        leader, follower = leader_and_lagging_follower(started)
         with Writer(leader.endpoint).running() as writer:
             follower.start()
             wait_until("healthy follower", follower.healthy)
@@ -134,7 +134,7 @@ def test_a_lagging_member_catches_up_from_a_snapshot_under_load(tmp_path: Path, 
         wait_until("success", lambda: sum(metric(one, "etcd_network_snapshot_send_success") for one in members) >= 1)
         assert metric(follower, "etcd_server_snapshot_apply_in_progress_total") == 0
         assert contents(follower) == contents(leader)
-        # what was installed is what is found again
+        # The installed snapshot survives a restart.
         follower.kill()
         follower.start()
         wait_until("healthy follower", follower.healthy)
@@ -149,7 +149,7 @@ def test_a_lagging_member_catches_up_from_a_snapshot_under_load(tmp_path: Path, 
 
 def test_a_follower_killed_during_a_snapshot_transfer_recovers(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "adr", SMALL_LOG) as started:
-        leader, follower = away(started)
+        leader, follower = leader_and_lagging_follower(started)
         for pause in (0.3, 0.6, 0.9, 1.2):
             follower.start()
             time.sleep(pause)

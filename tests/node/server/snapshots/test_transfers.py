@@ -1,6 +1,6 @@
-"""Transfers of snapshots piece by piece: limits, losses, breaks, and who ends what; sender and receiver face to face.
+"""Chunked snapshot transfers between a sender and a receiver: limits, message loss, link failures, cancellation.
 
-The network is a list of messages; workers do their jobs at once. What the core would let through goes through.
+The network is a list of messages, and worker jobs run synchronously. A fake Raft core passes the messages on.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ CHUNK = 500
 
 
 class Core:
-    """What both sides ask of the core."""
+    """The part of the Raft core that the sender and the receiver use."""
 
     def __init__(self, own_id: int, network: list[Message]) -> None:
         self.own_id, self.network = own_id, network
@@ -72,7 +72,7 @@ class Core:
 
 
 class Scene:
-    """A sender, a receiver, and what is between them."""
+    """A sender, a receiver, and the network between them."""
 
     def __init__(self, folder: Path, election_seconds: float = 1.0) -> None:
         self.folder = folder
@@ -111,7 +111,7 @@ class Scene:
         return self.sources[-1]
 
     def deliver(self, keep: Callable[[Message], bool] = lambda message: True) -> bool:
-        """Delivers what is on its way; what is not kept is lost."""
+        """Delivers the messages in flight, and drops those that `keep` rejects."""
         messages, self.network[:] = list(self.network), []
         for message in messages:
             self.sent.append(message)
@@ -185,7 +185,7 @@ def test_a_transfer_completes_only_when_raft_acknowledges_the_snapshot(scene: Sc
     scene.run()
     assert scene.arrived
     assert scene.receiver.restored[0].index == 100
-    assert scene.sending.running == 1, "it ends with the acknowledgement, not with the last piece"
+    assert scene.sending.running == 1, "the transfer completes with the acknowledgement, not the last chunk"
     scene.core.wanted.clear()
     scene.tick(0.1)
     assert scene.sending.running == 0
@@ -230,7 +230,7 @@ def test_a_transfer_resumes_after_a_link_failure(scene: Scene) -> None:
     assert not scene.arrived and before > 10 * CHUNK
     scene.tick(1.0)
     first = next(message for message in scene.network if message.type == MessageType.SNAPSHOT)
-    assert int.from_bytes(first.context[:8], "little") >= before - 4 * CHUNK, "not from the beginning"
+    assert int.from_bytes(first.context[:8], "little") >= before - 4 * CHUNK, "the transfer must resume"
     for _ in range(100):
         scene.run()
         if scene.arrived:
@@ -270,7 +270,7 @@ def test_a_receiver_that_was_restarted_refuses_the_rest_and_a_new_transfer_begin
     assert scene.core.failed == [RECEIVER]
     scene.sending.start(RECEIVER, scene.now)
     scene.run()
-    assert scene.core.failed == [RECEIVER, RECEIVER], "the next one has to wait a moment"
+    assert scene.core.failed == [RECEIVER, RECEIVER], "the retry is delayed"
     scene.now += 2.0
     scene.sending.start(RECEIVER, scene.now)
     scene.run()
@@ -287,7 +287,7 @@ def test_only_a_newer_transfer_supersedes_the_current_one(scene: Scene) -> None:
     scene.sending.start(RECEIVER, scene.now)
     scene.run(lambda message: not (message.type == MessageType.SNAPSHOT and message.sequence == 1))
     assert scene.arrived
-    assert scene.sources[0].done, "the old view was given up"
+    assert scene.sources[0].done, "the old snapshot source was released"
     scene.receiving.prepared = None
     scene.network[:] = first
     scene.run()
@@ -325,7 +325,7 @@ def test_chunks_of_an_older_transfer_do_not_cancel_the_newer_one(scene: Scene) -
 
 
 def damaged(message: Message) -> Message:
-    """A piece of a snapshot with another first byte."""
+    """Returns the chunk with a corrupted first byte."""
     *front, data, entries = message.fields()
     return Message(*front, b"!" + data[1:], entries)
 
@@ -360,7 +360,7 @@ def test_a_stalled_or_overlong_transfer_fails_and_releases_the_backend(scene: Sc
     scene.workers.work()
     scene.workers.work()
     for _ in range(int(sending_module.BASE_TIMEOUT_SECONDS / 10) + 2):
-        # a piece now and then is progress, but not for ever
+        # Occasional chunks count as progress, but the total time is limited.
         scene.deliver(lambda message: message.type != MessageType.SNAPSHOT or scene.now % 20 < 10)
         scene.tick(10.0)
         if len(scene.core.failed) > 1:
@@ -369,8 +369,7 @@ def test_a_stalled_or_overlong_transfer_fails_and_releases_the_backend(scene: Sc
 
 
 def test_the_transfer_timeout_grows_with_the_database_size(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A member at the end of a slow way could never be sent more than the way carries in ten minutes: its transfer was
-    given up each time, though it went on, and began anew."""
+    """Regression: on a slow link, a transfer was restarted every ten minutes although it was making progress."""
     monkeypatch.setattr(sending_module, "BASE_TIMEOUT_SECONDS", 100.0)
     while not scene.sources:
         scene.workers.work()
@@ -435,7 +434,7 @@ def test_a_full_disk_fails_the_transfer_and_a_retry_succeeds(scene: Scene) -> No
 
 
 def test_a_snapshot_in_a_newer_format_is_a_fatal_error(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No other try would help: it is told at once, and not asked for again and again."""
+    """A retry cannot succeed, so the error is reported immediately."""
     with monkeypatch.context() as newer:
         newer.setattr(snapshot_module, "FORMAT_VERSION", 2)
         scene.workers.work()

@@ -1,4 +1,4 @@
-"""Answers to Range that are sent in parts, because clients have not taken others."""
+"""Range responses that are sent in chunks because too many earlier responses are unread."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
         made.put(b"k%04d" % n, b"%d" % n * 100)
     yield made
     made.chunked.abandon(STOPPED)
-    assert not made.store._pins, "nothing is kept from compaction any more"
+    assert not made.store._pins, "no revision stays pinned"
     made.store.close(commit=False)
 
 
@@ -50,7 +50,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
 def test_a_chunked_response_equals_the_unchunked_response(server: Server, request_: rpc_pb2.RangeRequest) -> None:
     server.send(1, request_)
     server.finish()
-    assert server.engine.responses and not server.engine.parts, "as long as there is room"
+    assert server.engine.responses and not server.engine.parts, "no chunks while memory is available"
     server.engine.unread_by_connection = UNREAD
     server.send(2, request_)
     server.finish()
@@ -73,13 +73,13 @@ def test_slow_clients_pause_their_responses_and_other_calls_wait_for_a_slot(serv
         server.send(call_id, ALL)
     server.finish()
     assert len(server.engine.parts) == MAX_CHUNKED_RESPONSES
-    assert all(len(parts) == 1 for parts in server.engine.parts.values()), "no more while so much is queued"
-    assert server.chunked.closed(MAX_CHUNKED_RESPONSES), "one gives up in the line"
+    assert all(len(parts) == 1 for parts in server.engine.parts.values()), "a full queue pauses the response"
+    assert server.chunked.closed(MAX_CHUNKED_RESPONSES), "a waiting call can be cancelled"
     server.engine.stream_bytes = 0
     server.chunked.drained(0)
     server.finish()
     assert server.response(0).count == server.response(MAX_CHUNKED_RESPONSES + 1).count == KEYS, (
-        "its place is the next one's"
+        "the next waiting call gets the slot"
     )
     assert server.response(MAX_CHUNKED_RESPONSES + 2).count == KEYS
     server.now = range_streams.STALL_SECONDS
@@ -88,7 +88,7 @@ def test_slow_clients_pause_their_responses_and_other_calls_wait_for_a_slot(serv
         server.send(call_id, ALL)
     server.finish()
     lost = set(server.engine.errors)
-    assert lost == {1, 2, 3}, "one place was free, and three were those of who stood still for longest"
+    assert lost == {1, 2, 3}, "one slot was free, and the three longest stalled calls were evicted"
     server.engine.stream_bytes = 0
     for call_id in range(1000, 1004):
         server.chunked.drained(call_id)

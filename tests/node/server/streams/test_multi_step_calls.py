@@ -1,4 +1,4 @@
-"""Calls that take several steps: what happens to them when their client goes, a step fails, or there are too many."""
+"""Calls with several steps: cancellation, failed steps and limits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.server.connections import CALLS_PER_CONNECTION, new_queues
 
 
 class Client:
-    """One call, and how it was answered."""
+    """A call that records its responses."""
 
     method = 40
 
@@ -32,7 +32,7 @@ class Client:
 
 
 class World:
-    """Steps that are answered when the test says so."""
+    """Steps that the test completes explicitly."""
 
     def __init__(self) -> None:
         self.begun: list[str] = []
@@ -48,7 +48,7 @@ class World:
         return begin
 
     def work(self) -> Steps[bytes]:
-        """Changes something, waits, and takes it back when that fails."""
+        """Makes a change, waits, and undoes the change if the wait fails."""
         made = yield self.step("make", changes=True)
         try:
             seen = yield self.step("wait")

@@ -1,4 +1,4 @@
-"""RangeStream on the server: the client's pace, whoever ends it, and a real node."""
+"""RangeStream: flow control, termination, and behaviour on a real member."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ALL = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", serializable=True)
 
 
 class Transport:
-    """Streams of the engine: what was sent, how each ended, and what it says is queued."""
+    """A fake engine that records messages and statuses, and reports a configurable queue size."""
 
     def __init__(self) -> None:
         self.sent: dict[int, list[bytes]] = {}
@@ -48,7 +48,7 @@ class Transport:
 
 
 class Server:
-    """Streams over a store of 100 keys; jobs of workers are done when the test says so."""
+    """Range streams over a store of 100 keys. The test runs the worker jobs explicitly."""
 
     def __init__(self, folder: Path) -> None:
         self.store = Store.open(folder, cluster_id=1, member_id=2, start_thread=False)
@@ -83,7 +83,7 @@ class Server:
         self.streams.half_closed(call_id)
 
     def work(self, jobs: int = 1000) -> int:
-        """Do so many jobs of workers, and what they want done in the turn; how many there were."""
+        """Runs at most `jobs` worker jobs with their callbacks, and returns the number that ran."""
         done = 0
         while done < jobs and self.workers._queue.qsize():
             job = self.workers._queue.get()
@@ -136,8 +136,8 @@ def test_a_linearizable_stream_waits_for_the_quorum(server: Server) -> None:
 def test_a_stream_pauses_for_a_slow_client(server: Server) -> None:
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(7)
-    assert server.work() == 1, "nothing more is read while so much is queued"
-    assert not server.store._pins, "nor is any revision kept for it"
+    assert server.work() == 1, "reading pauses while the queue is full"
+    assert not server.store._pins, "a paused stream pins no revision"
     server.streams.drained(7)
     assert server.work() == 1
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES - 1
@@ -147,7 +147,7 @@ def test_a_stream_pauses_for_a_slow_client(server: Server) -> None:
 
 
 def test_an_early_drain_notification_does_not_stall_the_stream(server: Server) -> None:
-    """The engine may have sent a piece, and have said so, before the turn hears that it was handed over."""
+    """The engine may report a chunk as sent before the event loop learns that the worker queued it."""
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(7)
     for _ in range(100):
@@ -174,7 +174,7 @@ def test_compacting_the_revision_of_a_stream_fails_the_stream(server: Server) ->
 def test_reading_stops_when_the_client_disconnects(server: Server) -> None:
     server.open(7)
     assert server.streams.closed(7) and not server.streams.closed(7)
-    assert server.work() == 1, "what was ordered is thrown away, and nothing follows"
+    assert server.work() == 1, "the pending chunk is discarded, and no more are read"
     server.open(8)
     server.transport.queued_bytes = range_streams.CALL_ENDED
     assert server.work() == 1
@@ -278,15 +278,15 @@ def test_shutdown_waits_only_for_streams_that_make_progress(server: Server) -> N
     server.open(1)
     assert server.streams.active
     server.now = 2 * range_streams.ACTIVE_SECONDS
-    assert server.streams.active, "its piece is being read"
+    assert server.streams.active, "a chunk is being read"
     server.work()
-    assert not server.streams.active, "its client takes nothing"
+    assert not server.streams.active, "the client is not reading"
     server.streams.drained(1)
     assert server.streams.active
 
 
 def test_chunks_shrink_as_the_number_of_streams_grows(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All of them, also those that began when there were few."""
+    """This includes streams that started while there were few."""
     monkeypatch.setattr(range_streams, "TOTAL_CHUNK_BYTES", 2400)
     monkeypatch.setattr(range_streams, "MIN_CHUNK_BYTES", 300)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
@@ -304,7 +304,7 @@ def test_chunks_shrink_as_the_number_of_streams_grows(server: Server, monkeypatc
     server.work()
     record = 130
     pieces = [len(server.transport.sent[call_id][-1]) for call_id in range(8)]
-    assert all(300 <= piece < 300 + record for piece in pieces), "an eighth each, and a record"
+    assert all(300 <= piece < 300 + record for piece in pieces), "an eighth of the total, plus at most a record"
     server.transport.queued_bytes = 0
     for call_id in range(8):
         server.streams.drained(call_id)
@@ -314,7 +314,7 @@ def test_chunks_shrink_as_the_number_of_streams_grows(server: Server, monkeypatc
 
 def test_a_stream_that_waits_for_a_worker_keeps_its_slot(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RangeStreams, "slots", 1)
-    server.open(1)  # its piece is ordered, and no worker has the time
+    server.open(1)  # Its first chunk waits for a worker.
     server.now = 10 * range_streams.STALL_SECONDS
     server.open(2)
     assert not server.transport.ended

@@ -1,4 +1,4 @@
-"""Clients that read slowly, or a lot: a member waits for them, keeps little, and gives them everything."""
+"""Slow watchers and large watch responses. The member delivers every event with bounded memory."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.server.processes import NodeProcess, cluster, wait_until
 
 VALUE = bytes(500_000)
 MANY = 150
-"""So many values are more than a connection may have queued."""
+"""Enough values to exceed the queue limit of a connection."""
 MIB = 1 << 20
 NOT_ALL_BYTES = 60 * MIB
 """Less than those values take. Up to 32 MiB of it may be free memory that a worker's heap keeps."""
@@ -39,7 +39,7 @@ class Watch:
         return next(self._responses)
 
     def events(self, count: int) -> list[tuple[int, bytes]]:
-        """Revision and key of the next events, which must not be more in the end."""
+        """Returns the revision and key of exactly `count` further events."""
         found: list[tuple[int, bytes]] = []
         while len(found) < count:
             found += [(event.kv.mod_revision, event.kv.key) for event in self.read().events]
@@ -70,7 +70,7 @@ def _connect(member: NodeProcess) -> grpc.Channel:
 
 
 def _put(made: grpc.Channel, prefix: bytes, count: int = MANY, value: bytes = VALUE) -> list[tuple[int, bytes]]:
-    """Puts that many keys; what a watcher should hear of them."""
+    """Writes `count` keys, and returns the events that a watcher should receive."""
     stub = rpc_pb2_grpc.KVStub(made)
     keys = [b"%s%04d" % (prefix, n) for n in range(count)]
     return [(stub.Put(rpc_pb2.PutRequest(key=key, value=value)).header.revision, key) for key in keys]
@@ -88,7 +88,7 @@ def test_a_large_watch_replay_delivers_all_events_with_bounded_memory(
     before = _memory(member)
     watch = Watch(connection, b"past/", start_revision=expected[0][0])
     time.sleep(1)
-    assert _memory(member) < before + NOT_ALL_BYTES, "what is not read yet is not held"
+    assert _memory(member) < before + NOT_ALL_BYTES, "unread events are not held in memory"
     assert watch.events(MANY) == expected
 
 
@@ -112,7 +112,7 @@ def test_a_large_deletion_delivers_all_previous_values_with_bounded_memory(
 
 
 def test_stalled_watchers_miss_no_events(member: NodeProcess, connection: grpc.Channel) -> None:
-    """They cost little, and neither others on their connection nor others on the member are held up."""
+    """Stalled watchers use little memory, and block neither their connection nor other clients."""
     stopped = [Watch(connection, b"still/") for _ in range(5)]
     reading = Watch(connection, b"still/")
     before = _memory(member)

@@ -1,4 +1,4 @@
-"""Watch streams between engine and hub: what is queued where, and races between the engine and the turn."""
+"""Watch streams between the engine and the watch hub: queueing, and races with the event loop."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ COUNT = 20
 
 
 class Transport:
-    """Streams of the engine; what it says of their queues."""
+    """A fake engine that records messages and reports configurable queue sizes."""
 
     def __init__(self) -> None:
         self.sent: dict[int, bytearray] = {}
@@ -54,7 +54,7 @@ class Transport:
         self.ended[call_id] = code, message
 
     def messages(self, call_id: int) -> list[rpc_pb2.WatchResponse]:
-        """What is complete."""
+        """Returns the messages that were sent completely."""
         found, data = [], bytes(self.sent.get(call_id, b""))
         while len(data) >= 5 and len(data) >= 5 + int.from_bytes(data[:5], "big"):
             end = 5 + int.from_bytes(data[:5], "big")
@@ -64,7 +64,7 @@ class Transport:
 
 
 class Server:
-    """A store with watches; jobs of workers are done when the test says so."""
+    """A store with watches. The test runs the worker jobs explicitly."""
 
     def __init__(self, folder: Path) -> None:
         self.store = Store.open(folder, cluster_id=1, member_id=2, start_thread=False)
@@ -91,7 +91,7 @@ class Server:
         self.watches.flush()
 
     def work(self, jobs: int = 1000) -> int:
-        """Do so many jobs, each followed by a turn; how many there were."""
+        """Runs at most `jobs` worker jobs, each followed by a turn, and returns the number that ran."""
         done = 0
         while done < jobs and self.workers._queue.qsize():
             job = self.workers._queue.get()
@@ -150,7 +150,7 @@ def test_chunks_are_sent_at_the_pace_of_the_client(server: Server) -> None:
     server.put_many()
     server.turn()
     for pieces in range(1, COUNT // 2 + 1):
-        assert server.work() == (2 if pieces == 1 else 1), "the first after it was found out what there is"
+        assert server.work() == (2 if pieces == 1 else 1), "the first chunk needs an extra job to find the events"
         assert len(server.transport.sent[7]) < pieces * 2_001_000, "two values each"
         server.watches.drained(7)
         server.turn()
@@ -158,7 +158,7 @@ def test_chunks_are_sent_at_the_pace_of_the_client(server: Server) -> None:
 
 
 def test_an_early_drain_notification_does_not_stall_the_stream(server: Server) -> None:
-    """The engine may have sent a piece, and have said so, before the turn hears that it was handed over."""
+    """The engine may report a chunk as sent before the event loop learns that the worker queued it."""
     server.watch(7)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.put_many()
@@ -219,7 +219,7 @@ def test_a_revision_above_the_maximum_message_size_fails_the_stream(
 def test_a_large_fan_out_of_events_is_flushed_early_and_respects_the_queue_limit(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And when clients leave too much of them, the rest waits in the store."""
+    """If too many events are unread, the remaining watchers later catch up from the store."""
     for call_id in range(40):
         server.watch(call_id)
     server.apply(commands.PUT, rpc_pb2.PutRequest(key=b"k", value=VALUE))
@@ -237,7 +237,7 @@ def test_a_large_fan_out_of_events_is_flushed_early_and_respects_the_queue_limit
 
 
 def listen(server: Server, *keys: bytes, **wishes: Any) -> tuple[list[rpc_pb2.WatchResponse], Callable[[], None]]:
-    """The member's own watches, and what it hears."""
+    """Creates internal watches. Returns their list of responses and a function that cancels them."""
     heard: list[rpc_pb2.WatchResponse] = []
     requests = [rpc_pb2.WatchCreateRequest(key=key, **wishes) for key in keys]
     end = server.watches.listen(requests, lambda message: heard.append(rpc_pb2.WatchResponse.FromString(message)), 0.0)
@@ -247,7 +247,7 @@ def listen(server: Server, *keys: bytes, **wishes: Any) -> tuple[list[rpc_pb2.Wa
 def test_an_internal_watch_delivers_only_its_first_response(server: Server) -> None:
     heard, _ = listen(server, b"a", b"b")
     unheard, end = listen(server, b"b")
-    assert not server.watches.flush(), "that a watch was created is no news"
+    assert not server.watches.flush(), "the creation response is not delivered"
     assert server.watches.count == 2
     end()
     for key in (b"c", b"b", b"a"):
