@@ -71,7 +71,7 @@ def used(member: Member, clean: bool, drained: bool = False) -> None:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_verify_says_what_a_start_would_recover(real: Member, cli: Cli, clean: bool) -> None:
+def test_verify_reports_the_recoverable_state_without_changing_files(real: Member, cli: Cli, clean: bool) -> None:
     used(real, clean, drained=True)
     before = contents(real.folder)
     code, lines = cli("verify", real.data)
@@ -86,7 +86,7 @@ def test_verify_says_what_a_start_would_recover(real: Member, cli: Cli, clean: b
     assert (code, found["last_index"], found["vote"], found["row"]) == (0, 6, "0" * 15 + "5", 8 if clean else 13)
 
 
-def test_verify_tells_the_first_damage(real: Member, cli: Cli) -> None:
+def test_verify_reports_a_damaged_segment(real: Member, cli: Cli) -> None:
     used(real, clean=False, drained=True)
     segment = real.segments()[0]
     data = bytearray(segment.read_bytes())
@@ -97,7 +97,7 @@ def test_verify_tells_the_first_damage(real: Member, cli: Cli) -> None:
     assert lines[0].startswith(f"damaged: segment {segment} is damaged") and "LSN" in lines[0]
 
 
-def test_verify_refuses_as_a_start_would(real: Member, cli: Cli) -> None:
+def test_verify_fails_for_a_truncated_or_missing_log_buffer(real: Member, cli: Cli) -> None:
     used(real, clean=False)
     ring = real.rings()[0].path
     kept = ring.read_bytes()
@@ -121,14 +121,14 @@ def test_verify_and_drain_leave_a_running_member_alone(real: Member, cli: Cli) -
     log.close()
 
 
-def test_a_clean_log_is_verified_without_its_ring(real: Member, cli: Cli) -> None:
+def test_verify_needs_no_log_buffer_after_a_clean_shutdown(real: Member, cli: Cli) -> None:
     used(real, clean=True)
     shutil.rmtree(real.pmem)
     assert cli("verify", real.data)[0] == 0
 
 
 @pytest.mark.parametrize("command", ["verify", "drain"])
-def test_where_there_is_no_log_it_is_said(folder: Path, cli: Cli, command: str) -> None:
+def test_missing_log_or_invalid_manifest_is_reported(folder: Path, cli: Cli, command: str) -> None:
     code, lines = cli(command, folder)
     assert (code, lines) == (EXIT_UNUSABLE, [f"there is no log in {folder}"])
     code, lines = cli(command, folder / "nowhere")
@@ -167,7 +167,7 @@ def test_d9_drain_brings_a_killed_members_log_to_disk_and_marks_it_clean(real: M
     log.close()
 
 
-def test_row_12_a_disk_older_than_the_drain_is_found(real: Member, cli: Cli) -> None:
+def test_row_12_drain_rejects_a_data_directory_older_than_the_log_buffer(real: Member, cli: Cli) -> None:
     """The ring's header says what was brought to disk: an old copy of the disk beside it is refused."""
     used(real, clean=False)
     copy = real.folder / "copy"
@@ -180,7 +180,7 @@ def test_row_12_a_disk_older_than_the_drain_is_found(real: Member, cli: Cli) -> 
     assert lines[0].startswith("refused (mismatch, row 12)")
 
 
-def test_drain_ends_disk_mode_cleanly_too(real: Member, cli: Cli) -> None:
+def test_drain_marks_a_disk_mode_log_clean(real: Member, cli: Cli) -> None:
     real.ring = False
     used(real, clean=False)
     assert cli("drain", real.data)[0] == 0
@@ -191,7 +191,7 @@ def test_drain_ends_disk_mode_cleanly_too(real: Member, cli: Cli) -> None:
     log.close()
 
 
-def test_drain_refuses_what_the_table_refuses_and_changes_nothing(member: Member) -> None:
+def test_drain_rejects_a_lost_or_absent_log_buffer_without_changing_files(member: Member) -> None:
     used(member, clean=False)
     before = contents(member.folder)
     for change, expected in (({"shutdowns": 9}, EXIT_PROVEN_LOST), ({"file_system": "uuid:other"}, EXIT_ABSENT)):
@@ -264,7 +264,7 @@ def test_a_drain_that_is_killed_anywhere_loses_nothing(folder: Path, monkeypatch
 # --- inspect ---
 
 
-def test_inspect_shows_what_is_there(real: Member, cli: Cli) -> None:
+def test_inspect_lists_the_manifest_log_buffer_and_segments(real: Member, cli: Cli) -> None:
     used(real, clean=False, drained=True)
     secret = real.manifest().secret
     for place in ([], ["--adr-path", real.pmem]):
@@ -279,7 +279,7 @@ def test_inspect_shows_what_is_there(real: Member, cli: Cli) -> None:
         assert f"segment {real.segments()[0].name}: " in text and "generation 1, LSN 0 to " in text
 
 
-def test_inspect_gives_json(real: Member, cli: Cli) -> None:
+def test_inspect_supports_json_output(real: Member, cli: Cli) -> None:
     used(real, clean=False, drained=True)
     code, lines = cli("inspect", real.data, "--json")
     found = json.loads("\n".join(lines))
@@ -292,7 +292,7 @@ def test_inspect_gives_json(real: Member, cli: Cli) -> None:
     assert found["segments"][0]["valid"] and found["segments"][0]["start_lsn"] == 0
 
 
-def test_inspect_tells_strangers_old_rings_and_damage(real: Member, cli: Cli) -> None:
+def test_inspect_identifies_invalid_older_newer_and_foreign_log_buffers(real: Member, cli: Cli) -> None:
     used(real, clean=False)
     ring = real.rings()[0]
     (real.ring_directory / ("00" * 16 + ".ring")).write_bytes(bytes(DATA_OFFSET_BYTES))
@@ -311,7 +311,7 @@ def test_inspect_tells_strangers_old_rings_and_damage(real: Member, cli: Cli) ->
     assert read_headers(ring.path) and NUMBER == 3
 
 
-def test_a_folder_of_segments_of_its_own_is_named_by_its_flag(real: Member, cli: Cli) -> None:
+def test_adr_drain_dir_flag_selects_the_segment_directory(real: Member, cli: Cli) -> None:
     drain = real.folder / "drain"
     drain.mkdir()
     real.changes["drain_dir"] = drain
@@ -322,7 +322,7 @@ def test_a_folder_of_segments_of_its_own_is_named_by_its_flag(real: Member, cli:
         assert code == 0, lines
 
 
-def test_wrong_words_are_usage(cli: Cli, folder: Path) -> None:
+def test_invalid_arguments_exit_with_a_usage_error(cli: Cli, folder: Path) -> None:
     assert cli("drain")[0] == EXIT_USAGE
     assert cli("defragment", folder)[0] == EXIT_USAGE
     assert cli("--help")[0] == 0
@@ -352,11 +352,11 @@ class Found(Environment):
         (Probe(Level.POWER, Medium.PMEM, "ext4", "u", True, True, "cpu_cache", "none"), "preserves at power loss"),
     ],
 )
-def test_d12_probe_says_why_a_level_is_what_it_is(found: Probe, because: str) -> None:
+def test_d12_probe_explains_the_durability_level(found: Probe, because: str) -> None:
     assert because in ring_reason(found)
 
 
-def test_probe_tells_each_check(folder: Path, tmp_path: Path) -> None:
+def test_probe_reports_each_check(folder: Path, tmp_path: Path) -> None:
     sysfs = Sysfs(tmp_path / "sys", folder)
     (sysfs.disk / "badblocks").write_text("8 2\n")
     found = Probe(Level.POWER, Medium.PMEM, "ext4", "uuid:1", True, True, "memory_controller", "auto", 2, 2)
@@ -379,7 +379,7 @@ def test_probe_tells_each_check(folder: Path, tmp_path: Path) -> None:
     assert contents(folder) == {}
 
 
-def test_probe_tells_of_this_machine_and_leaves_nothing_behind(folder: Path, cli: Cli) -> None:
+def test_probe_runs_on_the_real_host_and_leaves_no_files(folder: Path, cli: Cli) -> None:
     code, lines = cli("probe", folder)
     assert code == 0 and any(line.startswith("as a log buffer:") for line in lines)
     code, lines = cli("probe", folder, "--json")

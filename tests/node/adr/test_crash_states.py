@@ -33,21 +33,21 @@ def test_every_crash_state_recovers_what_was_acknowledged(scenario: Scenario) ->
     assert tally.exhausted > 10 or scenario.cut == "kill", tally
 
 
-def test_d1_an_old_record_beneath_a_torn_new_one_is_none() -> None:
+def test_d1_torn_write_does_not_revive_a_record_of_an_older_generation() -> None:
     tally = explore_generations()
     assert not tally.violations
     assert tally.exhausted == tally.moments == 10 and tally.exhaustive > 40
 
 
 @pytest.mark.parametrize("plant", PLANTS, ids=named)
-def test_a_planted_bug_is_found(plant: Plant) -> None:
+def test_injected_bug_is_detected(plant: Plant) -> None:
     assert explore(plant, 1, QUICK).violations, "nothing was found: the crash states are blind"
 
 
 # --- the tools themselves ---
 
 
-def test_a_tree_of_choices_is_walked_whole() -> None:
+def test_choice_tree_enumerates_every_path() -> None:
     tree, paths, more = Tree(), [], True
     while more:
         first = tree.choose(2)
@@ -56,7 +56,7 @@ def test_a_tree_of_choices_is_walked_whole() -> None:
     assert paths == [(0,), (1, 0), (1, 1), (2, 0), (2, 1)]
 
 
-def test_a_disk_keeps_what_was_synced_and_any_part_of_the_rest() -> None:
+def test_simulated_power_cut_keeps_synced_data_and_any_unsynced_sectors() -> None:
     disk = Disk({1: Inode(b"a" * 600, b"a" * 512 + b"b" * 588)}, {"f": 1}, {"f": 1, "g": None})
     tree, seen, more = Tree(), set(), True
     while more:
@@ -79,7 +79,7 @@ def test_a_disk_keeps_what_was_synced_and_any_part_of_the_rest() -> None:
         ("refused", "A_CRASH_IS_NO_CORRUPTION"),
     ],
 )
-def test_what_is_broken_is_called_by_its_name(shown: State | str, invariant: str) -> None:
+def test_checker_names_the_violated_invariant(shown: State | str, invariant: str) -> None:
     past = EMPTY.after(hard_state(2, 0xA, 0))
     known = past.after(entry(1, 1, 0, b"one"))
     with pytest.raises(Violation) as found:
@@ -87,7 +87,7 @@ def test_what_is_broken_is_called_by_its_name(shown: State | str, invariant: str
     assert found.value.invariant == invariant
 
 
-def test_a_snapshot_replaces_the_log_and_a_release_may_cut_it() -> None:
+def test_log_model_supports_snapshots_and_prefix_truncation() -> None:
     state = EMPTY.after(entry(1, 1, 0, b"a")).after(entry(1, 2, 0, b"b")).after(entry(1, 3, 0, b"c"))
     cut = State(base=2, log=((1, 3, b"c"),))
     assert cut.shows(state, 3) and not cut.shows(state, 2)

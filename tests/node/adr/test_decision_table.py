@@ -86,7 +86,7 @@ class CopyAtPrepared(Files):
             shutil.copytree(self.data, self.copy)
 
 
-def test_row_1_another_members_ring_is_never_touched(member: Member) -> None:
+def test_row_1_log_buffer_of_another_member_is_rejected_unchanged(member: Member) -> None:
     used(member, clean=False)
     other = member.options()
     stranger = Identity(other.identity.cluster_id, MEMBER + 1, other.identity.number, b"\x08" * 16, "default", "demo")
@@ -96,7 +96,7 @@ def test_row_1_another_members_ring_is_never_touched(member: Member) -> None:
     refused(member, 1, Refusal.MISMATCH, "belongs to member", changed)
 
 
-def test_row_1_comes_before_every_other(member: Member) -> None:
+def test_row_1_foreign_log_buffer_is_reported_before_a_missing_manifest(member: Member) -> None:
     used(member, clean=False)
     path = member.rings()[0].path
     shutil.copy(path, path.with_name("z.ring"))
@@ -135,7 +135,7 @@ def test_row_2_a_flipped_bit_of_the_manifest_is_found(either: Member) -> None:
         refused(either, 2, Refusal.CORRUPT)
 
 
-def test_row_3_an_empty_disk_beside_this_members_ring_is_a_lost_disk(member: Member) -> None:
+def test_row_3_empty_data_directory_with_a_log_buffer_is_reported_as_disk_loss(member: Member) -> None:
     used(member, clean=True)
     shutil.rmtree(member.data)
     member.make()
@@ -143,7 +143,7 @@ def test_row_3_an_empty_disk_beside_this_members_ring_is_a_lost_disk(member: Mem
     refused(member, 3, Refusal.MISMATCH, "disk was lost")
 
 
-def test_row_4_a_folder_with_nothing_but_the_identity_is_empty(either: Member) -> None:
+def test_row_4_directory_with_only_an_identity_file_starts_a_new_log(either: Member) -> None:
     (either.data / "identity.json").write_text("identity")
     (either.data / "wal").mkdir(mode=DIRECTORY_MODE)
     log, recovered = either.open()
@@ -152,14 +152,14 @@ def test_row_4_a_folder_with_nothing_but_the_identity_is_empty(either: Member) -
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_row_5_a_ring_of_a_later_generation_means_an_old_disk(member: Member, clean: bool) -> None:
+def test_row_5_disk_of_an_older_generation_than_the_log_buffer_is_rejected(member: Member, clean: bool) -> None:
     used(member, clean=clean)
     with old_disk(member):
         used(member, clean=False)
     refused(member, 5, Refusal.MISMATCH, "older")
 
 
-def test_row_5_holds_for_prepared_too(member: Member) -> None:
+def test_row_5_older_generation_is_rejected_with_a_prepared_manifest(member: Member) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     log.close(clean=False)
@@ -169,7 +169,7 @@ def test_row_5_holds_for_prepared_too(member: Member) -> None:
     refused(member, 5, Refusal.MISMATCH)
 
 
-def test_row_6_one_generation_with_two_uuids_is_two_histories(member: Member) -> None:
+def test_row_6_log_buffer_with_same_generation_but_different_uuid_is_rejected(member: Member) -> None:
     used(member, clean=True)
     kept = member.folder / "kept.ring"
     with old_disk(member):
@@ -180,7 +180,7 @@ def test_row_6_one_generation_with_two_uuids_is_two_histories(member: Member) ->
     refused(member, 6, Refusal.MISMATCH, "histories differ")
 
 
-def test_row_7_a_prepared_disk_beside_a_ring_in_use_is_older(member: Member) -> None:
+def test_row_7_prepared_manifest_with_a_used_log_buffer_is_rejected(member: Member) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     durably(log, entries(1, 1, 2))
@@ -192,7 +192,7 @@ def test_row_7_a_prepared_disk_beside_a_ring_in_use_is_older(member: Member) -> 
 
 
 @pytest.mark.parametrize("ring", ["kept", "gone", "moved"])
-def test_row_8_a_clean_member_needs_no_ring(member: Member, ring: str) -> None:
+def test_row_8_start_after_a_clean_shutdown_needs_no_log_buffer(member: Member, ring: str) -> None:
     used(member, clean=True)
     if ring == "gone":
         member.rings()[0].path.unlink()
@@ -205,7 +205,7 @@ def test_row_8_a_clean_member_needs_no_ring(member: Member, ring: str) -> None:
     assert len(member.rings()) == 1, "files of older generations go"
 
 
-def test_row_8_prepared_is_never_reused(member: Member) -> None:
+def test_row_8_generation_of_an_interrupted_start_is_not_reused(member: Member) -> None:
     used(member, clean=True)
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
@@ -223,7 +223,7 @@ def test_row_8_prepared_is_never_reused(member: Member) -> None:
 
 
 @pytest.mark.parametrize("there", [True, False])
-def test_row_9_level_process_does_not_survive_a_reboot(member: Member, there: bool) -> None:
+def test_row_9_reboot_loses_a_log_buffer_with_process_durability(member: Member, there: bool) -> None:
     member.machine.level = Level.PROCESS
     member.changes["minimum_durability"] = Level.PROCESS
     used(member, clean=False)
@@ -233,7 +233,7 @@ def test_row_9_level_process_does_not_survive_a_reboot(member: Member, there: bo
     refused(member, 9, Refusal.PROVEN_LOST, "rebooted")
 
 
-def test_row_9_is_about_the_recorded_host_and_level(member: Member) -> None:
+def test_row_9_loss_on_reboot_depends_on_the_recorded_host_and_durability(member: Member) -> None:
     used(member, clean=False)
     member.machine.boot = "boot-2"
     log, recovered = member.open()
@@ -253,7 +253,7 @@ def test_row_9_is_about_the_recorded_host_and_level(member: Member) -> None:
     refused(member, 11, Refusal.ABSENT, "is on host host-b")
 
 
-def test_d10_four_refusals_have_four_exit_codes_and_the_file_is_left_as_it_was(member: Member) -> None:
+def test_d10_each_startup_refusal_has_its_own_exit_code_and_changes_no_file(member: Member) -> None:
     """One life, four things that can happen to it; what is done about each differs, so each says which it is."""
     member.machine.shutdowns = 4
     used(member, clean=False)
@@ -279,14 +279,14 @@ def test_d10_four_refusals_have_four_exit_codes_and_the_file_is_left_as_it_was(m
     assert len(set(EXITS.values())) == len(Refusal) == 4
 
 
-def test_row_10_a_counted_unsafe_shutdown_makes_the_ring_worthless(member: Member) -> None:
+def test_row_10_increased_unsafe_shutdown_count_marks_the_log_buffer_lost(member: Member) -> None:
     member.machine.shutdowns = 4
     used(member, clean=False)
     member.machine.shutdowns = 5
     refused(member, 10, Refusal.PROVEN_LOST, "unsafe shutdown")
 
 
-def test_row_10_needs_a_dirty_manifest(member: Member) -> None:
+def test_row_10_unsafe_shutdown_count_is_ignored_after_a_clean_stop(member: Member) -> None:
     member.machine.shutdowns = 4
     used(member, clean=True)
     member.machine.shutdowns = 5
@@ -313,7 +313,7 @@ def test_row_10_a_failure_flag_proves_a_loss_only_for_a_buffer_in_use_during_a_r
 
 
 @pytest.mark.parametrize("what", ["gone", "no mount", "other file system", "other uuid", "older", "no header"])
-def test_row_11_an_absent_ring_is_waited_for_and_its_host_named(member: Member, what: str) -> None:
+def test_row_11_error_for_an_absent_log_buffer_names_its_host(member: Member, what: str) -> None:
     used(member, clean=True)
     if what in ("older", "other uuid"):
         old = member.folder / "old.ring"
@@ -343,7 +343,7 @@ def test_row_11_an_absent_ring_is_waited_for_and_its_host_named(member: Member, 
     "what, says",
     [("file", "is missing in {place} on this host (host-a)"), ("mount", "was in {place} on this host (host-a)")],
 )
-def test_row_11_a_ring_that_is_missing_on_its_own_host_is_not_said_to_be_on_another(
+def test_row_11_error_for_a_locally_missing_log_buffer_names_the_local_path(
     member: Member, what: str, says: str
 ) -> None:
     """ "... is on host vm and not here (vm)"."""
@@ -355,7 +355,7 @@ def test_row_11_a_ring_that_is_missing_on_its_own_host_is_not_said_to_be_on_anot
     assert "not here" not in refused(member, 11, Refusal.ABSENT, says.format(place=member.pmem))
 
 
-def test_row_12_a_disk_older_than_what_the_ring_gave_up(member: Member) -> None:
+def test_row_12_disk_that_lacks_already_drained_records_is_rejected(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     durably(log, entries(1, 1, 2))
@@ -371,7 +371,7 @@ def test_row_12_a_disk_older_than_what_the_ring_gave_up(member: Member) -> None:
 
 
 @pytest.mark.parametrize("drain", [True, False])
-def test_row_13_ring_and_disk_of_one_age_recover(member: Member, drain: bool) -> None:
+def test_row_13_matching_log_buffer_and_disk_recover_after_a_crash(member: Member, drain: bool) -> None:
     used(member, clean=False, drain=drain)
     log, recovered = member.open()
     assert (recovered.row, recovered.last_index, recovered.generation) == (13, 3, 2)
@@ -379,7 +379,7 @@ def test_row_13_ring_and_disk_of_one_age_recover(member: Member, drain: bool) ->
     log.close()
 
 
-def test_a_disk_of_another_member_uuid_or_place_is_refused(either: Member) -> None:
+def test_disk_with_a_different_member_id_uuid_or_cluster_name_is_rejected(either: Member) -> None:
     used(either, clean=True)
     good = either.options().identity
     for bad in (
@@ -392,7 +392,9 @@ def test_a_disk_of_another_member_uuid_or_place_is_refused(either: Member) -> No
 
 
 @pytest.mark.parametrize("first_with_ring", [True, False])
-def test_a_member_changes_its_mode_only_through_clean(member: Member, first_with_ring: bool) -> None:
+def test_switch_between_log_buffer_and_disk_mode_requires_a_clean_shutdown(
+    member: Member, first_with_ring: bool
+) -> None:
     member.ring = first_with_ring
     used(member, clean=False)
     member.ring = not first_with_ring
@@ -408,7 +410,7 @@ def test_a_member_changes_its_mode_only_through_clean(member: Member, first_with
 # --- what people and disks do wrong ---
 
 
-def test_a_truncated_ring_is_corrupt(member: Member) -> None:
+def test_truncated_log_buffer_is_reported_as_corrupt(member: Member) -> None:
     used(member, clean=False)
     path = member.rings()[0].path
     with path.open("r+b") as file:
@@ -441,7 +443,7 @@ class ReadOnly(Files):
         raise OSError(errno.EROFS, "Read-only file system", str(path))
 
 
-def test_a_read_only_disk_is_one_sentence(either: Member) -> None:
+def test_read_only_disk_is_reported_and_loses_no_data(either: Member) -> None:
     used(either, clean=False)
     before = contents(either.data)
     with pytest.raises(Unusable, match="cannot write"):
@@ -452,7 +454,7 @@ def test_a_read_only_disk_is_one_sentence(either: Member) -> None:
     log.close()
 
 
-def test_weaker_than_asked_for_is_refused(either: Member) -> None:
+def test_durability_below_the_minimum_is_rejected(either: Member) -> None:
     either.machine.level = Level.KERNEL
     either.machine.disk_level = Level.POWER if either.ring else Level.PROCESS
     for minimum in (Level.POWER, Level.POWER if either.ring else Level.KERNEL):
@@ -462,7 +464,7 @@ def test_weaker_than_asked_for_is_refused(either: Member) -> None:
         assert contents(either.folder) == {}
 
 
-def test_a_log_is_as_durable_as_the_weaker_of_ring_and_disk(member: Member) -> None:
+def test_durability_is_the_weaker_of_log_buffer_and_disk(member: Member) -> None:
     member.machine.disk_level = Level.PROCESS
     with pytest.raises(DurabilityTooLow):
         member.open()

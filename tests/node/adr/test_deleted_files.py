@@ -50,7 +50,9 @@ def indexes_after_a_crash(member: Member, log: Log) -> list[int]:
 @pytest.mark.parametrize("medium", ["pmem", "local disk", "disk"])
 @pytest.mark.parametrize("patterns", ["data/wal", "data/manifest.json", "**/*.seg **/*.ring", "data pmem"])
 @pytest.mark.parametrize("later", [0, 3])
-def test_d32_no_entry_is_lost(member: Member, medium: str, patterns: str, later: int) -> None:
+def test_d32_deleting_the_files_of_an_open_log_loses_no_entry(
+    member: Member, medium: str, patterns: str, later: int
+) -> None:
     member.ring = medium != "disk"
     member.changes |= LOCAL_DISK if medium == "local disk" else {}
     log = held_log(member)

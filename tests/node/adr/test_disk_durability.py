@@ -134,12 +134,14 @@ def disks(tmp_path: Path) -> FakeDisks:
         ("/unshown", Level.POWER, "mountinfo does not list the mount"),
     ],
 )
-def test_d12_a_disk_is_worth_what_lies_beneath_it(disks: FakeDisks, folder: str, level: Level, because: str) -> None:
+def test_d12_durability_level_depends_on_the_underlying_storage(
+    disks: FakeDisks, folder: str, level: Level, because: str
+) -> None:
     durability = disks.durability(Path(folder))
     assert (Level(durability.level), because in durability.because) == (level, True), durability
 
 
-def test_d12_layers_without_an_end_are_given_up(disks: FakeDisks, tmp_path: Path) -> None:
+def test_d12_probe_terminates_on_cyclic_overlay_mounts(disks: FakeDisks, tmp_path: Path) -> None:
     """Two overlays that each name the other: mountinfo of another place may say so."""
     one = MOUNTS | {
         "/over-over": "0:47 overlay overlay rw,upperdir=/over-unseen/u",
@@ -157,7 +159,7 @@ def test_d12_layers_without_an_end_are_given_up(disks: FakeDisks, tmp_path: Path
         ("ext4 /dev/sda1 rw", "power", FDATASYNC),
     ],
 )
-def test_d12_adr_probe_tells_what_lies_beneath_a_disk(
+def test_d12_adr_probe_reports_the_disk_durability_level_and_reason(
     mount: str,
     level: str,
     because: str,
@@ -177,7 +179,7 @@ def test_d12_adr_probe_tells_what_lies_beneath_a_disk(
     assert disk["level"] == level and because in disk["because"]
 
 
-def test_d12_a_refusal_says_why_a_disk_is_weaker(folder: Path) -> None:
+def test_d12_low_durability_error_includes_the_reason(folder: Path) -> None:
     class Overlay(Machine):
         def probe_disk(self, folder: Path) -> Probe:
             found = super().probe_disk(folder)
@@ -192,7 +194,7 @@ def test_d12_a_refusal_says_why_a_disk_is_weaker(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("upper, level", [("memory", "process"), ("volatile", "process"), ("disk", "power")])
-def test_d12_this_kernels_overlays_are_told(tmp_path: Path, upper: str, level: str) -> None:
+def test_d12_probe_detects_the_durability_of_real_overlay_mounts(tmp_path: Path, upper: str, level: str) -> None:
     """Real overlays in a mount namespace of their own, where the kernel lets anyone make them."""
     if shutil.which("unshare") is None:
         pytest.skip("no unshare")

@@ -64,7 +64,7 @@ class EverySecondSyncFails(Files):
         super().fdatasync(fd)
 
 
-def test_d15_failures_with_progress_between_them_do_not_end_the_log(member: Member) -> None:
+def test_d15_intermittent_sync_failures_do_not_fail_the_log(member: Member) -> None:
     """A drain that has brought a segment to disk before it failed used to count as one more failure in a row."""
     log, _ = member.open(files=EverySecondSyncFails(), segment_size_bytes=256)
     assert isinstance(log, RingLog)
@@ -80,7 +80,7 @@ def test_d15_failures_with_progress_between_them_do_not_end_the_log(member: Memb
 
 
 @pytest.mark.parametrize("what", ["failing_syncs", "failing_writes"])
-def test_d15_after_a_failed_sync_or_write_the_segment_is_made_anew(member: Member, what: str) -> None:
+def test_d15_segment_is_rebuilt_after_a_failed_sync_or_write(member: Member, what: str) -> None:
     """From what was synced of the file, and the ring; the file that failed is never synced again."""
     disk = FaultyDisk()
     log = opened(member, disk)
@@ -102,7 +102,7 @@ def test_d15_after_a_failed_sync_or_write_the_segment_is_made_anew(member: Membe
     recovers(member, 15)
 
 
-def test_d15_a_segment_that_could_be_neither_begun_nor_removed_is_begun_as_another_file(member: Member) -> None:
+def test_d15_segment_file_is_not_reused_after_its_creation_and_removal_fail(member: Member) -> None:
     """The first try's file is in the way: its header's sync failed, and then its removal."""
     disk = FaultyDisk()
     log, _ = member.open(files=disk, segment_size_bytes=1024)
@@ -124,9 +124,7 @@ def test_d15_a_segment_that_could_be_neither_begun_nor_removed_is_begun_as_anoth
     recovers(member, first - 1)
 
 
-def test_d15_the_test_disk_finds_a_second_sync_of_the_same_file(
-    member: Member, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_d15_injected_retry_of_a_failed_sync_is_detected(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted: the file is not given up. The next sync succeeds, and a power cut shows what it was worth."""
     monkeypatch.setattr(Segments, "_suspect", property(lambda self: False, lambda self, value: None), raising=False)
     disk = FaultyDisk()
@@ -143,7 +141,7 @@ def test_d15_the_test_disk_finds_a_second_sync_of_the_same_file(
         member.open()
 
 
-def test_d15_a_sync_that_goes_on_failing_ends_the_log_after_a_few_files(member: Member) -> None:
+def test_d15_persistent_sync_failures_fail_the_log_after_limited_retries(member: Member) -> None:
     disk = FaultyDisk()
     log = opened(member, disk)
     durably(log, entries(1, 1, 2))
@@ -164,7 +162,7 @@ def test_d15_a_sync_that_goes_on_failing_ends_the_log_after_a_few_files(member: 
     recovers(member, 3)
 
 
-def test_d15_disk_mode_ends_at_the_first_failed_sync(folder: Path) -> None:
+def test_d15_first_failed_sync_fails_the_log_in_disk_mode(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
     log = opened(member, disk)
@@ -196,14 +194,16 @@ def after_a_failed_sync(folder: Path) -> tuple[Member, FaultyDisk, int]:
     return member, disk, recovered.last_index
 
 
-def test_d15_what_a_start_finds_behind_a_failed_sync_is_on_disk_before_it_counts(folder: Path) -> None:
+def test_d15_entries_recovered_after_a_failed_sync_survive_a_power_cut(folder: Path) -> None:
     """The page cache still shows what the failed sync has dropped: a start copies it, rather than syncing it again."""
     member, disk, shown = after_a_failed_sync(folder)
     assert disk.synced_again == []
     recovers(member, shown)
 
 
-def test_d15_a_start_that_only_syncs_again_is_found(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d15_injected_recovery_that_only_retries_the_sync_is_detected(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def sync_again(self: Segments, segment: Any) -> None:
         fd = self._files.open(segment.path)
         self._files.fsync(fd)
@@ -214,7 +214,7 @@ def test_d15_a_start_that_only_syncs_again_is_found(folder: Path, monkeypatch: p
         recovers(*after_a_failed_sync(folder)[::2])
 
 
-def test_d15_a_folder_whose_sync_failed_ends_the_log(member: Member) -> None:
+def test_d15_failed_directory_sync_fails_the_log(member: Member) -> None:
     disk = FaultyDisk()
     log = opened(member, disk)
     disk.failing_folder_syncs = 1
@@ -224,7 +224,7 @@ def test_d15_a_folder_whose_sync_failed_ends_the_log(member: Member) -> None:
     recovers(member, 3)
 
 
-def test_a_ring_that_cannot_be_read_ends_the_log_at_once(member: Member) -> None:
+def test_unreadable_log_buffer_fails_the_log_immediately(member: Member) -> None:
     """No file of the drain's disk helps; what was promised is shown to be lost by the next start, not by the drain."""
     disk = FaultyDisk()
     log = opened(member, disk)
@@ -252,7 +252,7 @@ def test_a_ring_that_cannot_be_read_ends_the_log_at_once(member: Member) -> None
 # --- no room ---
 
 
-def test_d6_a_full_disk_stops_nothing_until_the_ring_is_full_and_is_told(member: Member) -> None:
+def test_d6_full_disk_raises_alarms_while_the_log_buffer_accepts_appends(member: Member) -> None:
     disk = FaultyDisk()
     log = opened(member, disk)
     disk.full = True
@@ -269,7 +269,7 @@ def test_d6_a_full_disk_stops_nothing_until_the_ring_is_full_and_is_told(member:
     recovers(member, 6)
 
 
-def test_d6_no_room_for_a_segment_made_anew_is_waited_for(member: Member) -> None:
+def test_d6_segment_rebuild_waits_for_free_space(member: Member) -> None:
     disk = FaultyDisk()
     log = opened(member, disk)
     durably(log, entries(1, 1, 3))
@@ -287,7 +287,7 @@ def test_d6_no_room_for_a_segment_made_anew_is_waited_for(member: Member) -> Non
     recovers(member, 9)
 
 
-def test_disk_mode_waits_for_room_and_goes_on(folder: Path) -> None:
+def test_disk_mode_waits_for_free_space_and_resumes(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
     log = opened(member, disk, segment_size_bytes=1024)
@@ -316,7 +316,7 @@ def fill(log: Log, index: int, until_pressure: float) -> int:
     return index
 
 
-def test_d6_a_stalled_disk_rides_on_the_ring_and_recovers_by_itself(member: Member) -> None:
+def test_d6_log_buffer_absorbs_a_disk_stall_until_full_and_then_recovers(member: Member) -> None:
     """75%, 90%, full: nothing is overwritten, reads go on, the log says what is wrong; then the disk answers again."""
     disk = FaultyDisk()
     log = opened(member, disk)
@@ -346,7 +346,7 @@ def test_d6_a_stalled_disk_rides_on_the_ring_and_recovers_by_itself(member: Memb
     recovers(member, last + 1)
 
 
-def test_a_log_that_was_never_in_trouble_says_nothing(either: Member) -> None:
+def test_healthy_log_reports_no_errors_backpressure_or_lag(either: Member) -> None:
     log = opened(either, FaultyDisk())
     durably(log, entries(1, 1, 3))
     until(lambda: drained(log))
@@ -356,7 +356,7 @@ def test_a_log_that_was_never_in_trouble_says_nothing(either: Member) -> None:
     log.close()
 
 
-def test_errors_of_the_drain_are_an_alarm_until_it_succeeds(member: Member) -> None:
+def test_drain_error_raises_an_alarm_until_a_drain_succeeds(member: Member) -> None:
     disk = FaultyDisk()
     log = opened(member, disk)
     assert isinstance(log, RingLog)
@@ -378,7 +378,7 @@ def test_errors_of_the_drain_are_an_alarm_until_it_succeeds(member: Member) -> N
 # --- scheduling ---
 
 
-def test_a_drain_begins_by_age(member: Member) -> None:
+def test_log_buffer_is_drained_after_the_drain_interval(member: Member) -> None:
     log, _ = member.open(drain_interval_seconds=SOON_SECONDS)
     assert isinstance(log, RingLog)
     assert log._drain_at_bytes == NEVER_BYTES
@@ -387,7 +387,7 @@ def test_a_drain_begins_by_age(member: Member) -> None:
     log.close()
 
 
-def test_a_drain_begins_by_bytes(member: Member) -> None:
+def test_log_buffer_is_drained_at_the_size_threshold(member: Member) -> None:
     log, _ = member.open(drain_interval_seconds=3600.0, drain_size_bytes=4096)
     assert isinstance(log, RingLog)
     log._drain_at_bytes = min(log._options.drain_size_bytes, log._ring.data_bytes // 2)
@@ -469,7 +469,7 @@ def test_flushes_in_disk_mode_seldom_make_a_segment_larger(on_disk: Member) -> N
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_an_opening_cuts_off_what_was_ahead(on_disk: Member, clean: bool) -> None:
+def test_reopening_the_log_truncates_preallocated_zeros(on_disk: Member, clean: bool) -> None:
     """D3. Where the manifest proves the segment (clean) it is cut off, else a copy takes the segment's place."""
     log = opened(on_disk, Files())
     durably(log, entries(1, 1, 9))
@@ -481,7 +481,7 @@ def test_an_opening_cuts_off_what_was_ahead(on_disk: Member, clean: bool) -> Non
     assert segment.stat().st_size == SEGMENT_HEADER_BYTES + end
 
 
-def test_each_segment_has_zeros_and_only_where_no_record_was(on_disk: Member) -> None:
+def test_zero_preallocation_covers_each_segment_and_overwrites_no_record(on_disk: Member) -> None:
     files = Writes()
     log = opened(on_disk, files, zero_ahead_bytes=1 << 10, segment_size_bytes=4 << 10)
     index = 1
@@ -500,7 +500,7 @@ def test_each_segment_has_zeros_and_only_where_no_record_was(on_disk: Member) ->
 
 
 @pytest.mark.parametrize("payload_bytes", [LARGE_WRITE_BYTES // 2, LARGE_WRITE_BYTES])
-def test_zeros_follow_only_small_writes(on_disk: Member, payload_bytes: int) -> None:
+def test_zeros_are_preallocated_only_after_small_writes(on_disk: Member, payload_bytes: int) -> None:
     log, _ = on_disk.open(zero_ahead_bytes=4096, segment_size_bytes=1 << 20)
     durably(log, [entry(1, 1, 0, b"x" * payload_bytes)])
     (segment,) = on_disk.data.rglob("*.seg")
@@ -508,7 +508,7 @@ def test_zeros_follow_only_small_writes(on_disk: Member, payload_bytes: int) -> 
     log.close(clean=False)
 
 
-def test_zeros_take_no_room_that_records_need(on_disk: Member) -> None:
+def test_zero_preallocation_does_not_take_space_from_records(on_disk: Member) -> None:
     """Records come first, and go into what zeros have got: as much is taken as without zeros, to the last record."""
     log = opened(on_disk, Files(), zero_ahead_bytes=0)
     durably(log, entries(1, 1, 40))
@@ -527,7 +527,7 @@ def test_zeros_take_no_room_that_records_need(on_disk: Member) -> None:
     recovers(on_disk, 80)
 
 
-def test_room_for_zeros_is_not_looked_for_with_each_flush(on_disk: Member) -> None:
+def test_zero_preallocation_on_a_full_disk_is_not_retried_at_every_flush(on_disk: Member) -> None:
     files = Writes()
     files.zeros_fail_with = errno.ENOSPC
     tries: list[int] = []
@@ -542,7 +542,7 @@ def test_room_for_zeros_is_not_looked_for_with_each_flush(on_disk: Member) -> No
     recovers(on_disk, 200)
 
 
-def test_d15_zeros_that_cannot_be_written_end_the_log(on_disk: Member) -> None:
+def test_d15_io_error_during_zero_preallocation_fails_the_log(on_disk: Member) -> None:
     """As records do: what of the file is on disk is not known."""
     files = Writes()
     log = opened(on_disk, files)
@@ -557,7 +557,7 @@ def test_d15_zeros_that_cannot_be_written_end_the_log(on_disk: Member) -> None:
 
 
 @pytest.mark.parametrize(("ring", "ahead"), [(True, 4096), (False, 0)])
-def test_a_drain_and_whoever_does_not_want_it_write_no_zeros(folder: Path, ring: bool, ahead: int) -> None:
+def test_zeros_are_not_preallocated_with_a_log_buffer_or_when_disabled(folder: Path, ring: bool, ahead: int) -> None:
     """Nobody waits for a drain: it would be more to write, and nothing won."""
     member = Member(folder, Machine(), ring=ring).make()
     files = Writes()

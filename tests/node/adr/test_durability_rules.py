@@ -56,7 +56,7 @@ def poke(path: Path, offset: int, data: bytes) -> None:
 # --- D1 ---
 
 
-def test_d1_a_payload_that_is_a_records_bytes_is_no_record(path: Path) -> None:
+def test_d1_record_forged_inside_a_payload_is_not_recovered(path: Path) -> None:
     """A client writes the bytes of a record, aligned and at the right LSN: without the secret it is none."""
     index = LogIndex()
     forged = log_encode([entry(9, 9, 0, b"forged")], 128, 0, 1, SEED + 1, LogIndex())
@@ -68,7 +68,7 @@ def test_d1_a_payload_that_is_a_records_bytes_is_no_record(path: Path) -> None:
     assert not image.holds_any(1, SEED)
 
 
-def test_d1_no_record_wraps_and_pads_fill(path: Path) -> None:
+def test_d1_records_are_aligned_and_never_wrap_around_the_ring(path: Path) -> None:
     ring, index = ring_at(path), LogIndex()
     for number in range(1, 40):
         start, end = ring.append([entry(1, number, 0, bytes(300))], index)
@@ -85,7 +85,7 @@ def test_d1_a_record_larger_than_half_of_the_ring_is_refused(path: Path) -> None
         ring.append([entry(1, 2, 0, bytes(1024))], index)
 
 
-def test_d1_a_record_of_half_the_ring_fits_wherever_the_log_stands(path: Path) -> None:
+def test_d1_record_of_half_the_ring_size_fits_at_any_position(path: Path) -> None:
     ring, index = ring_at(path), LogIndex()
     for number in range(1, 40):
         size = 1024 - 64 if number % 3 == 0 else 64 * (number % 7)
@@ -101,13 +101,13 @@ def three_batches(path: Path) -> list[int]:
     return [ring.append(entries(1, 1 + 2 * n, 2), index)[0] for n in range(3)] + [ring.durable_lsn]
 
 
-def test_d2_a_torn_record_of_the_last_batch_is_the_end(path: Path) -> None:
+def test_d2_recovery_stops_at_a_torn_record_in_the_last_batch(path: Path) -> None:
     starts = three_batches(path)
     poke(path, DATA_OFFSET_BYTES + starts[2] + 70, b"torn")
     assert ends(path) == (starts[2], None), "the valid record behind it is dropped with it"
 
 
-def test_d2_a_bad_record_below_a_fence_is_corruption(path: Path) -> None:
+def test_d2_damaged_record_before_the_last_batch_is_corruption(path: Path) -> None:
     starts = three_batches(path)
     poke(path, DATA_OFFSET_BYTES + starts[1] + 70, b"rot")
     end, why = ends(path)
@@ -116,14 +116,14 @@ def test_d2_a_bad_record_below_a_fence_is_corruption(path: Path) -> None:
     assert "durable" in why
 
 
-def test_d2_the_scan_begins_at_drained_and_the_end_is_never_below_it(path: Path) -> None:
+def test_d2_recovery_scan_ignores_already_drained_records(path: Path) -> None:
     starts = three_batches(path)
     poke(path, DATA_OFFSET_BYTES, bytes(64))
     assert ends(path, starts[1]) == (starts[3], None)
     assert ends(path, starts[3]) == (starts[3], None)
 
 
-def test_d2_unreadable_bytes_in_the_scanned_range_are_corruption_and_behind_it_are_not(path: Path) -> None:
+def test_d2_unreadable_bytes_in_the_scanned_range_are_corruption(path: Path) -> None:
     """What the file does not have reads as an error, as a poisoned page does."""
     starts = three_batches(path)
     image = RingImage.load(str(path), 2048)
@@ -152,7 +152,7 @@ def test_d2_a_record_that_reaches_into_unreadable_bytes_is_corruption(path: Path
     assert why == f"the log buffer cannot be read at LSN {last}"
 
 
-def test_d2_segments_of_disk_mode_follow_the_same_rule() -> None:
+def test_d2_segment_scan_distinguishes_a_torn_tail_from_corruption() -> None:
     index = LogIndex()
     first = log_encode(entries(1, 1, 2), 0, 0, 1, SEED, index)
     second = log_encode(entries(1, 3, 2), len(first), len(first), 1, SEED, index)
@@ -187,7 +187,7 @@ def test_d2_a_segment_of_disk_mode_that_cannot_be_read_is_corrupt(
 # --- D3 ---
 
 
-def test_d3_a_dropped_tail_never_comes_back(folder: Path) -> None:
+def test_d3_truncated_torn_tail_does_not_reappear_after_a_restart(folder: Path) -> None:
     """Disk mode: a batch of three is torn in its first record."""
     member = Member(folder, Machine(), ring=False).make()
     log, _ = member.open()
@@ -220,7 +220,7 @@ def test_d3_the_next_generation_starts_where_the_log_ends(either: Member) -> Non
 # --- D4 ---
 
 
-def test_d4_one_fence_per_batch(member: Member) -> None:
+def test_d4_each_batch_issues_one_memory_fence(member: Member) -> None:
     log, _ = member.open()
     for count in (1, 5, 20):
         before = log.stats()["fences"]
@@ -239,7 +239,7 @@ def test_d4_stores_and_flushes_come_before_the_fence(path: Path) -> None:
 
 
 @pytest.mark.parametrize("payload_bytes", [0, 1, 64, 100, 900])
-def test_d4_every_line_of_a_batch_is_written_back_before_the_fence(path: Path, payload_bytes: int) -> None:
+def test_d4_every_cache_line_of_a_batch_is_flushed_before_the_fence(path: Path, payload_bytes: int) -> None:
     """The recorder counts the lines that the flush's loop reaches, not the range that it was asked for."""
     ring, index = ring_at(path), LogIndex()
     recording = ring.record()
@@ -251,7 +251,7 @@ def test_d4_every_line_of_a_batch_is_written_back_before_the_fence(path: Path, p
     ring.close()
 
 
-def test_d4_disk_mode_says_durable_only_after_the_sync(folder: Path) -> None:
+def test_d4_disk_mode_reports_durability_only_after_the_sync(folder: Path) -> None:
     class Slow(Files):
         syncing: Any = None
 
@@ -308,7 +308,9 @@ class Order(Files):
         self.done.append("manifest")
 
 
-def test_d6_space_is_reclaimed_in_order(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d6_buffer_space_is_reclaimed_after_segment_manifest_and_header_writes(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
     files = Order()
     log, _ = member.open(files=files)
     assert isinstance(log, RingLog)
@@ -342,7 +344,7 @@ def test_d6_undrained_bytes_are_never_overwritten(path: Path) -> None:
 # --- D7 ---
 
 
-def test_d7_the_higher_valid_header_copy_counts(member: Member) -> None:
+def test_d7_newest_valid_header_copy_is_used(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     for first in range(1, 6):
@@ -362,7 +364,7 @@ def test_d7_the_higher_valid_header_copy_counts(member: Member) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [0, DATA_OFFSET_BYTES, DATA_OFFSET_BYTES + 1, 1 << 40, 1 << 62])
-def test_d7_a_header_of_a_size_that_no_ring_has_is_none(member: Member, size_bytes: int) -> None:
+def test_d7_header_copy_with_an_invalid_ring_size_is_ignored(member: Member, size_bytes: int) -> None:
     log, _ = member.open()
     log.append([hard_state(1, 1, 0)])
     log.close(clean=False)
@@ -375,7 +377,7 @@ def test_d7_a_header_of_a_size_that_no_ring_has_is_none(member: Member, size_byt
     log.close()
 
 
-def test_d7_a_header_flip_torn_anywhere_leaves_a_valid_header(path: Path) -> None:
+def test_d7_torn_header_update_leaves_a_valid_header(path: Path) -> None:
     """Every subset of the words of a flip, where few; else many."""
     from raftkv_node.adr.ring_file import RingHeader
 
@@ -395,7 +397,7 @@ def test_d7_a_header_flip_torn_anywhere_leaves_a_valid_header(path: Path) -> Non
         assert 2 not in sequences or all(choices)
 
 
-def test_d7_every_subset_of_the_unfenced_words_of_a_batch_recovers_a_prefix(path: Path) -> None:
+def test_d7_any_partially_persisted_batch_recovers_to_a_prefix(path: Path) -> None:
     ring, index = ring_at(path), LogIndex()
     ring.append([hard_state(1, 1, 0)], index)
     recording = ring.record()
@@ -413,7 +415,7 @@ def test_d7_every_subset_of_the_unfenced_words_of_a_batch_recovers_a_prefix(path
     assert ends(path) == (end, None)
 
 
-def test_d7_a_torn_write_over_older_records_of_the_ring_is_never_taken_for_one(path: Path) -> None:
+def test_d7_torn_write_over_old_records_is_never_accepted_as_a_record(path: Path) -> None:
     """A reclaimed lap lies beneath: any mix of its words with new ones ends the log at a record boundary."""
     ring, index = ring_at(path), LogIndex()
     for number in range(1, 33):
@@ -431,7 +433,7 @@ def test_d7_a_torn_write_over_older_records_of_the_ring_is_never_taken_for_one(p
 # --- D8 and generations ---
 
 
-def test_d8_a_file_reused_under_the_next_generation_shows_nothing_of_the_last(path: Path) -> None:
+def test_d8_reused_ring_file_exposes_no_record_of_the_previous_generation(path: Path) -> None:
     """The record of the next generation at the same LSN as a dropped one, torn in any way, is never a mix of both."""
     first, index = ring_at(path, 1), LogIndex()
     first.append([hard_state(1, 1, 1), hard_state(1, 1, 2)], index)
@@ -459,7 +461,7 @@ def test_d8_each_generation_has_its_own_uuid_file_and_secret(member: Member) -> 
 # --- D9 ---
 
 
-def test_d9_a_clean_end_marks_ring_and_manifest(member: Member) -> None:
+def test_d9_clean_shutdown_is_recorded_in_log_buffer_and_manifest(member: Member) -> None:
     log, _ = member.open()
     end = durably(log, entries(1, 1, 3))
     assert member.manifest().state == State.DIRTY
@@ -473,7 +475,7 @@ def test_d9_a_clean_end_marks_ring_and_manifest(member: Member) -> None:
 # --- D11 ---
 
 
-def test_d11_files_are_the_members_own(member: Member) -> None:
+def test_d11_log_files_are_accessible_only_to_their_owner(member: Member) -> None:
     log, _ = member.open()
     durably(log, entries(1, 1, 1))
     log.close()
@@ -483,7 +485,7 @@ def test_d11_files_are_the_members_own(member: Member) -> None:
     assert member.ring_directory == member.pmem / "00000000000000c1" / "3"
 
 
-def test_d11_the_folder_of_the_ring_is_never_made(member: Member) -> None:
+def test_d11_missing_adr_path_is_reported_and_not_created(member: Member) -> None:
     shutil.rmtree(member.pmem)
     with pytest.raises(Refused, match="does not exist") as caught:
         member.open()
@@ -508,7 +510,7 @@ def test_d14_the_newest_segment_is_never_deleted(either: Member) -> None:
     log.close()
 
 
-def test_d16_a_record_of_a_later_version_is_not_the_end(path: Path) -> None:
+def test_d16_record_with_a_newer_format_version_is_an_error(path: Path) -> None:
     """A newer program wrote it: valid by its checksum, unknown to this one."""
     from raftkv_node._engine import crc32c
 
@@ -526,7 +528,7 @@ def test_d16_a_record_of_a_later_version_is_not_the_end(path: Path) -> None:
         LogIndex().absorb(bytes(data), 0, 1, SEED)
 
 
-def test_sizes_are_as_documented() -> None:
+def test_record_sizes_match_the_documented_format() -> None:
     assert record_bytes(0) == 64
     assert record_bytes(1) == 128
     assert SMALL_RING_BYTES > DATA_OFFSET_BYTES

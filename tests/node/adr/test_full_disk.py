@@ -46,7 +46,7 @@ def filled(member: Member) -> SmallDisk:
 
 
 @pytest.mark.parametrize("committed", [30, 101])
-def test_d14_committed_segments_make_room_for_a_start(either: Member, committed: int) -> None:
+def test_d14_startup_deletes_committed_segments_to_free_space(either: Member, committed: int) -> None:
     disk = filled(either)
     before = len(either.segments())
     with pytest.raises(Unusable, match="no space"):
@@ -64,7 +64,7 @@ def test_d14_committed_segments_make_room_for_a_start(either: Member, committed:
     log.close()
 
 
-def test_d14_what_is_not_committed_stays_however_full_the_disk(either: Member) -> None:
+def test_d14_segments_with_uncommitted_entries_are_kept_on_a_full_disk(either: Member) -> None:
     disk = filled(either)
     before = {path.name for path in either.segments()}
     for committed in (0, 3):
@@ -73,7 +73,7 @@ def test_d14_what_is_not_committed_stays_however_full_the_disk(either: Member) -
         assert {path.name for path in either.segments()} >= before
 
 
-def test_with_room_enough_nobody_is_asked(either: Member) -> None:
+def test_startup_deletes_no_segments_when_space_is_sufficient(either: Member) -> None:
     filled(either)
     before = {path.name for path in either.segments()}
 
@@ -85,7 +85,7 @@ def test_with_room_enough_nobody_is_asked(either: Member) -> None:
     log.close()
 
 
-def test_d14_the_segment_behind_a_deleted_one_was_synced(either: Member) -> None:
+def test_d14_segment_is_deleted_only_if_its_successor_was_synced(either: Member) -> None:
     """In disk mode nothing proves that of the newest one after a crash: the one before it has the votes, too."""
     filled(either)
     names = [path.name for path in either.segments()]

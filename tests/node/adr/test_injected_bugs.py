@@ -16,7 +16,7 @@ from raftkv_node.adr.ring_log import RingLog
 from tests.support.adr.harness import Member, durably, entries
 
 
-def test_a_drain_past_what_is_durable_is_found(member: Member) -> None:
+def test_drain_beyond_the_durable_position_is_detected(member: Member) -> None:
     """What is not fenced is not looked at; a drain that goes on nevertheless finds no record there, and fails."""
     log, _ = member.open()
     durably(log, entries(1, 1, 2))
@@ -57,7 +57,7 @@ def row_5(member: Member) -> None:
         member.open()
 
 
-def test_no_generation_bump_is_found(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_generation_increment_is_detected(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     following = next_generation._next_manifest
 
     def same(opened: Any, findings: Any, mode: Any) -> Any:
@@ -73,5 +73,5 @@ def test_no_generation_bump_is_found(member: Member, monkeypatch: pytest.MonkeyP
         row_5(member)
 
 
-def test_the_scenario_of_row_5_passes_without_the_bug(member: Member) -> None:
+def test_stale_disk_is_rejected_when_no_bug_is_injected(member: Member) -> None:
     row_5(member)

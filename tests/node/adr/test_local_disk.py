@@ -204,7 +204,7 @@ def test_d15_a_failed_write_or_sync_fails_the_log_and_is_not_retried(local: Memb
         (Level.PROCESS, True, Level.PROCESS),
     ],
 )
-def test_d12_the_level_is_power_only_if_declared_and_detected(
+def test_d12_power_durability_must_be_both_declared_and_detected(
     local: Member, disk: Level, declared: bool, level: Level
 ) -> None:
     local.machine.disk_level = disk
@@ -214,12 +214,12 @@ def test_d12_the_level_is_power_only_if_declared_and_detected(
     assert (log.level, log.medium) == (level, Medium.LOCAL_DISK)
 
 
-def test_an_undeclared_disk_is_refused_at_minimum_power_with_the_flag_to_set(local: Member) -> None:
+def test_error_for_undeclared_power_loss_safety_names_the_flag(local: Member) -> None:
     with pytest.raises(DurabilityTooLow, match=r"--adr-survives-power-loss.*level kernel"):
         local.open(adr_survives_power_loss=False)
 
 
-def test_the_buffer_survives_a_reboot_at_level_kernel_and_never_proves_the_disk(local: Member) -> None:
+def test_buffer_survives_a_reboot_but_does_not_prove_the_data_volume_is_current(local: Member) -> None:
     local.changes.update(adr_survives_power_loss=False, minimum_durability=Level.KERNEL)
     killed_with_undrained_entries(local)
     local.machine.boot = "boot-2"
@@ -282,7 +282,7 @@ def test_d9_after_a_clean_stop_the_data_volume_starts_on_any_host_and_medium(
     assert recovered_indexes(local, adr_medium=medium, minimum_durability=Level.PROCESS) == [1, 2, 3]
 
 
-def test_a_release_without_the_medium_refuses_the_manifest_until_the_buffer_is_drained(local: Member) -> None:
+def test_older_release_rejects_the_manifest_until_the_buffer_is_drained(local: Member) -> None:
     path = local.data / MANIFEST_FILE
     local.open(adr_medium=None)[0].close()
     known_fields = set(read_document(path) or {})

@@ -62,7 +62,7 @@ def test_all_that_was_durable_is_recovered(either: Member, clean: bool) -> None:
     log.close()
 
 
-def test_a_later_entry_supersedes_all_from_its_index_on(either: Member) -> None:
+def test_conflicting_entry_replaces_the_log_from_its_index(either: Member) -> None:
     log, _ = either.open()
     durably(log, entries(1, 1, 8))
     durably(log, entries(2, 4, 2, b"new"))
@@ -175,7 +175,7 @@ def test_only_the_end_of_the_log_is_kept_in_the_page_cache(either: Member) -> No
     log.close()
 
 
-def test_a_power_cut_in_a_release_leaves_no_hole(member: Member) -> None:
+def test_directory_is_synced_after_each_segment_deletion(member: Member) -> None:
     """An older segment must not come back beside a later one that is gone."""
     files = Operations()
     log, _ = member.open(segment_size_bytes=500, files=files)
@@ -192,7 +192,7 @@ def test_a_power_cut_in_a_release_leaves_no_hole(member: Member) -> None:
 
 
 @pytest.mark.parametrize("ring", [True, False])
-def test_folders_that_a_killed_process_made_are_made_durable(folder: Path, ring: bool) -> None:
+def test_startup_syncs_directories_created_by_a_killed_process(folder: Path, ring: bool) -> None:
     member = Member(folder, Machine(), ring=ring).make()
     (member.data / "wal").mkdir()
     if ring:
@@ -204,7 +204,7 @@ def test_folders_that_a_killed_process_made_are_made_durable(folder: Path, ring:
     log.close()
 
 
-def test_an_emptied_log_knows_where_it_ends(either: Member) -> None:
+def test_fully_compacted_log_keeps_its_last_index_and_term(either: Member) -> None:
     """All entries are released: the position at the start of the segment that is left says where the log goes on."""
     log, _ = either.open()
     durably(log, entries(4, 1, 10))
@@ -225,7 +225,7 @@ def test_an_emptied_log_knows_where_it_ends(either: Member) -> None:
     log.close()
 
 
-def test_a_full_ring_refuses_and_goes_on_after_a_drain(member: Member) -> None:
+def test_full_log_buffer_rejects_appends_until_it_is_drained(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     index = 1
@@ -244,7 +244,7 @@ def test_a_full_ring_refuses_and_goes_on_after_a_drain(member: Member) -> None:
     log.close()
 
 
-def test_the_ring_is_used_round_and_round(member: Member) -> None:
+def test_entries_survive_repeated_ring_wraparound(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     for first in range(1, 301, 3):
@@ -295,7 +295,7 @@ class DrainedAtOnce:
         return places
 
 
-def test_a_drain_that_overtakes_its_appender_never_passes_the_next_segments_start(member: Member) -> None:
+def test_drain_during_an_append_respects_segment_boundaries(member: Member) -> None:
     """The drain thread may see a batch before `append` has returned: by then it must know where a segment begins."""
     log, _ = member.open(segment_size_bytes=KIB)
     assert isinstance(log, RingLog)
@@ -312,7 +312,7 @@ def test_a_drain_that_overtakes_its_appender_never_passes_the_next_segments_star
     log.close()
 
 
-def test_a_refused_batch_begins_no_segment(member: Member) -> None:
+def test_rejected_batch_does_not_create_a_segment(member: Member) -> None:
     log, _ = member.open(segment_size_bytes=KIB)
     assert isinstance(log, RingLog)
     log.append([hard_state(1, 1, 0), *entries(1, 1, 20)])
@@ -345,7 +345,7 @@ class ReleasedMeanwhile:
         return places
 
 
-def test_a_read_that_a_release_overtakes_ends_empty_however_long_it_is(member: Member) -> None:
+def test_read_of_concurrently_compacted_entries_returns_nothing(member: Member) -> None:
     """Released entries are in no segment: they were looked for in the ring, in a range that is longer than the ring."""
     log, _ = member.open(segment_size_bytes=KIB)
     assert isinstance(log, RingLog)
@@ -365,7 +365,7 @@ def test_a_read_that_a_release_overtakes_ends_empty_however_long_it_is(member: M
     log.close()
 
 
-def test_entries_are_read_from_ring_and_segments_alike(member: Member) -> None:
+def test_read_spans_segments_and_the_log_buffer(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     log.append(entries(1, 1, 10))
@@ -387,7 +387,7 @@ def test_disk_mode_calls_back_when_durable(folder: Path) -> None:
     log.close()
 
 
-def test_one_owner(either: Member) -> None:
+def test_open_log_cannot_be_opened_again(either: Member) -> None:
     log, _ = either.open()
     with pytest.raises(Owned):
         either.open()
@@ -396,14 +396,14 @@ def test_one_owner(either: Member) -> None:
     log.close()
 
 
-def test_a_closed_log_takes_nothing(either: Member) -> None:
+def test_closed_log_rejects_appends(either: Member) -> None:
     log, _ = either.open()
     log.close()
     with pytest.raises(LogFailed):
         log.append(entries(1, 1, 1))
 
 
-def test_retiring_leaves_nothing(either: Member) -> None:
+def test_retiring_a_log_deletes_all_its_files(either: Member) -> None:
     log, _ = either.open()
     durably(log, entries(1, 1, 3))
     log.retire()
@@ -413,7 +413,7 @@ def test_retiring_leaves_nothing(either: Member) -> None:
     log.close()
 
 
-def test_sizes_out_of_bounds_are_refused(member: Member) -> None:
+def test_log_buffer_size_outside_the_limits_is_rejected(member: Member) -> None:
     limits = LogOptions(data_dir=member.data, identity=member.options().identity).adr_size_limits_bytes
     assert limits == (4 << 20, 100 << 20)
     for size in ((4 << 20) - 1, (100 << 20) + 1):
@@ -422,7 +422,7 @@ def test_sizes_out_of_bounds_are_refused(member: Member) -> None:
     assert list(member.data.iterdir()) == []
 
 
-def test_a_small_ring_is_drained_when_half_of_it_is_used(member: Member) -> None:
+def test_small_log_buffer_is_drained_when_half_full(member: Member) -> None:
     log, _ = member.open()
     assert isinstance(log, RingLog)
     log._drain_at_bytes = log._ring.data_bytes // 2
@@ -434,7 +434,7 @@ def test_a_small_ring_is_drained_when_half_of_it_is_used(member: Member) -> None
     log.close()
 
 
-def test_reads_race_with_appends_drains_laps_and_releases(either: Member) -> None:
+def test_reads_are_correct_during_appends_drains_and_segment_deletion(either: Member) -> None:
     """What any thread reads is right or not there, while the ring is overwritten and segments go."""
     log, _ = either.open(drain_interval_seconds=0.001, segment_size_bytes=3000)
     wrong: list[str] = []
@@ -485,7 +485,7 @@ def test_reads_race_with_appends_drains_laps_and_releases(either: Member) -> Non
     log.close()
 
 
-def test_the_real_machine_is_probed_and_never_overstated(folder: Path, tmp_path: Path) -> None:
+def test_probe_does_not_overstate_the_durability_of_the_real_host(folder: Path, tmp_path: Path) -> None:
     """No test machine is assumed to have persistent memory; what it has is named, and nothing is left behind."""
     machine = Environment()
     assert machine.boot_id()

@@ -71,7 +71,7 @@ def example(name: str, room: Path) -> list[str]:
     return [sys.executable, str(room / name), str(room / "log"), str(room / "ring")]
 
 
-def test_the_guides_example_runs_and_finds_its_orders_again(room: Path) -> None:
+def test_documented_orders_example_recovers_its_data_on_the_second_run(room: Path) -> None:
     command = example("orders.py", room)
     first = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
     assert first == ["level process: 0 orders from before"]
@@ -79,7 +79,7 @@ def test_the_guides_example_runs_and_finds_its_orders_again(room: Path) -> None:
     assert second == ["level process: 3 orders from before", "1 2 coffees", "2 1 tea", "3 3 cakes"]
 
 
-def test_the_guides_counter_is_killed_and_has_all_that_it_acknowledged(room: Path) -> None:
+def test_documented_counter_example_keeps_acknowledged_items_after_sigkill(room: Path) -> None:
     command, acknowledged = example("counter.py", room), 0
     for turn in range(KILLS):
         process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
@@ -100,7 +100,7 @@ def test_the_guides_counter_is_killed_and_has_all_that_it_acknowledged(room: Pat
         assert all(data == b"number %d" % position for position, data in log.replay())
 
 
-def test_what_was_appended_is_replayed_at_once_and_by_the_next_process(options: dict[str, Any]) -> None:
+def test_appended_items_can_be_replayed_before_and_after_reopening(options: dict[str, Any]) -> None:
     with DurableLog.open(**options) as log:
         assert (log.first, log.last, list(log.replay())) == (1, 0, [])
         assert log.append(b"one") == 1
@@ -117,7 +117,7 @@ def test_what_was_appended_is_replayed_at_once_and_by_the_next_process(options: 
         assert log.append(b"five") == 5
 
 
-def test_a_release_holds_at_once_and_after_a_crash(options: dict[str, Any]) -> None:
+def test_releasing_old_items_takes_effect_immediately_and_survives_a_crash(options: dict[str, Any]) -> None:
     options["segment_size_bytes"] = 20_000
     log = DurableLog.open(**options)
     for number in range(1, 101):
@@ -140,7 +140,7 @@ def test_a_release_holds_at_once_and_after_a_crash(options: dict[str, Any]) -> N
         assert (log.first, log.last, log.append(b"next")) == (101, 100, 101)
 
 
-def test_released_segments_go(options: dict[str, Any]) -> None:
+def test_segments_of_released_items_are_deleted(options: dict[str, Any]) -> None:
     with DurableLog.open(**options, segment_size_bytes=20_000, drain_interval_seconds=0.01) as log:
         for number in range(60):
             log.wait(log.append(b"%d" % number * 1000))
@@ -152,7 +152,7 @@ def test_released_segments_go(options: dict[str, Any]) -> None:
         until(released)
 
 
-def test_a_replay_that_is_overtaken_by_a_release_says_so(options: dict[str, Any]) -> None:
+def test_replay_fails_if_its_items_are_released_concurrently(options: dict[str, Any]) -> None:
     with DurableLog.open(**options, segment_size_bytes=100_000, drain_interval_seconds=0.01) as log:
         for _ in range(60):
             log.wait(log.append(b"x" * 60_000))
@@ -184,7 +184,7 @@ def test_a_replay_is_bounded_in_memory(options: dict[str, Any]) -> None:
         assert peak < 5 * MIB, f"{peak} bytes for 18 MB of items"
 
 
-def test_threads_append_and_read_beside_each_other(options: dict[str, Any]) -> None:
+def test_threads_can_append_and_replay_concurrently(options: dict[str, Any]) -> None:
     with DurableLog.open(**options) as log:
 
         def write(name: int) -> None:
@@ -204,7 +204,7 @@ def test_threads_append_and_read_beside_each_other(options: dict[str, Any]) -> N
             assert [int(number) for who, number in found if int(who) == name] == list(range(200))
 
 
-def test_a_full_ring_makes_an_append_wait_for_the_drain(room: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_append_to_a_full_log_buffer_waits_for_the_drain(room: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gate, drain = threading.Event(), RingLog.drain
 
     def held(self: RingLog) -> None:
@@ -224,7 +224,7 @@ def test_a_full_ring_makes_an_append_wait_for_the_drain(room: Path, monkeypatch:
 
 
 @pytest.mark.parametrize("call", ["append", "release"])
-def test_a_close_ends_what_waits_for_room_on_a_full_disk(
+def test_close_cancels_calls_that_wait_for_disk_space(
     options: dict[str, Any], call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An append without a timeout used to hold `close` back for as long as the disk was full."""
@@ -274,7 +274,7 @@ def test_a_close_ends_what_waits_for_room_on_a_full_disk(
         assert log.first == 1 and log.last == (last if options["ring"] is not None else 2)
 
 
-def test_what_never_fits_is_refused_at_once(room: Path) -> None:
+def test_oversized_batch_is_rejected_immediately(room: Path) -> None:
     with DurableLog.open(room / "log", ring=room / "ring", size_bytes=4 * MIB, minimum_durability="process") as log:
         for batch in ([b"x" * (3 * MIB)], [b"x" * MIB] * 4):
             with pytest.raises(ValueError, match=r"larger than half|in parts"):
@@ -284,7 +284,7 @@ def test_what_never_fits_is_refused_at_once(room: Path) -> None:
         assert log.append([b"x" * MIB] * 2) == 2
 
 
-def test_after_a_failure_nothing_is_promised(room: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_append_and_close_fail_after_a_failed_sync(room: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = DurableLog.open(room / "log", minimum_durability="process")
     log.wait(log.append(b"kept"))
 
@@ -304,7 +304,7 @@ def test_after_a_failure_nothing_is_promised(room: Path, monkeypatch: pytest.Mon
         assert next(iter(log.replay())) == (1, b"kept")
 
 
-def test_a_closed_log_says_so(options: dict[str, Any]) -> None:
+def test_closed_log_rejects_append_replay_and_release(options: dict[str, Any]) -> None:
     log = DurableLog.open(**options)
     log.append(b"one")
     log.close()
@@ -315,19 +315,19 @@ def test_a_closed_log_says_so(options: dict[str, Any]) -> None:
     log.wait(1)
 
 
-def test_wait_knows_what_was_appended(options: dict[str, Any]) -> None:
+def test_wait_rejects_a_position_that_was_not_appended(options: dict[str, Any]) -> None:
     with DurableLog.open(**options) as log:
         for position in (1, -1):
             with pytest.raises(ValueError, match="ends at 0"):
                 log.wait(position)
 
 
-def test_a_log_has_one_owner(options: dict[str, Any]) -> None:
+def test_open_log_cannot_be_opened_again(options: dict[str, Any]) -> None:
     with DurableLog.open(**options), pytest.raises(Owned):
         DurableLog.open(**options)
 
 
-def test_of_two_that_find_a_folder_empty_the_second_leaves_the_firsts_ids(
+def test_concurrent_creation_does_not_overwrite_the_log_identity(
     options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It saw no log before the first one made it: the folder would be of one log, and its document of another."""
@@ -350,7 +350,7 @@ def test_of_two_that_find_a_folder_empty_the_second_leaves_the_firsts_ids(
         assert [*log.replay()] == [(1, b"one")]
 
 
-def test_a_folder_that_is_no_log_is_left_alone(room: Path) -> None:
+def test_directory_with_unrelated_files_is_rejected_unchanged(room: Path) -> None:
     (room / "mine").mkdir()
     (room / "mine" / "letter").write_text("dear")
     with pytest.raises(Unusable, match="not empty"):
@@ -362,7 +362,7 @@ def test_a_folder_that_is_no_log_is_left_alone(room: Path) -> None:
         DurableLog.open(room / "log", minimum_durability="forever")
 
 
-def test_the_weaker_medium_is_refused_unless_asked_for(room: Path) -> None:
+def test_medium_below_the_default_minimum_durability_is_rejected(room: Path) -> None:
     with pytest.raises(DurabilityTooLow):
         DurableLog.open(room / "log", ring=room / "ring", environment=Machine(level=Level.PROCESS))
     with DurableLog.open(room / "log", ring=room / "ring", environment=Machine()) as log:
@@ -385,7 +385,7 @@ def test_a_lost_log_is_not_taken_for_a_new_one(options: dict[str, Any]) -> None:
         DurableLog.open(**options)
 
 
-def test_the_log_of_a_newer_release_is_left_to_it(options: dict[str, Any]) -> None:
+def test_log_written_by_a_newer_release_is_rejected(options: dict[str, Any]) -> None:
     DurableLog.open(**options).close()
     path = options["path"] / "log.json"
     document = read_document(path)
@@ -396,7 +396,7 @@ def test_the_log_of_a_newer_release_is_left_to_it(options: dict[str, Any]) -> No
     assert isinstance(caught.value, Unusable), "what programs caught before there was another release"
 
 
-def test_a_lost_ring_is_refused_until_it_is_back(room: Path) -> None:
+def test_open_fails_until_the_missing_log_buffer_is_provided(room: Path) -> None:
     log = DurableLog.open(room / "log", ring=room / "ring", environment=Machine())
     log.append(b"only in the ring")
     log._log.close(clean=False)

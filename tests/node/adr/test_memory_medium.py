@@ -8,7 +8,7 @@ from raftkv_node.adr import Level, Medium
 from tests.support.adr.harness import Member, durably, entries, until
 
 
-def test_the_level_is_process_even_on_persistent_memory(member: Member) -> None:
+def test_memory_medium_has_process_durability_even_on_persistent_memory(member: Member) -> None:
     log, _ = member.open(adr_medium=Medium.MEMORY, minimum_durability=Level.PROCESS)
     log.close()
     assert (log.level, log.medium) == (Level.PROCESS, Medium.MEMORY)

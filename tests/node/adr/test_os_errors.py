@@ -37,7 +37,7 @@ def descriptors(left: int) -> Iterator[None]:
             os.close(fd)
 
 
-def test_a_lack_of_descriptors_is_never_damage_or_absence(either: Member) -> None:
+def test_file_descriptor_exhaustion_is_not_reported_as_data_loss(either: Member) -> None:
     """Wherever in an opening they run out."""
     log, _ = either.open()
     durably(log, entries(1, 1, 3))
@@ -60,7 +60,7 @@ def test_a_lack_of_descriptors_is_never_damage_or_absence(either: Member) -> Non
 @pytest.mark.parametrize(
     "number", [errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS, errno.ENFILE, errno.ESTALE, errno.ETIMEDOUT]
 )
-def test_a_segment_that_may_not_be_read_is_not_damaged(
+def test_segment_access_error_is_not_reported_as_corruption(
     either: Member, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     log, _ = either.open()
@@ -85,7 +85,9 @@ def test_a_segment_that_may_not_be_read_is_not_damaged(
     assert contents(either.folder) == before
 
 
-def test_a_former_ring_that_may_not_be_looked_at_is_not_absent(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inaccessible_previous_log_buffer_is_not_reported_as_absent(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It was crashed in one folder, and is started with another: its log's tail is in the first one."""
     log, _ = member.open()
     durably(log, entries(1, 1, 3))
@@ -105,7 +107,9 @@ def test_a_former_ring_that_may_not_be_looked_at_is_not_absent(member: Member, m
     log.close()
 
 
-def test_the_sentence_names_what_blocks_the_way(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_permission_error_names_the_blocking_path_owner_and_mode(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The file, or the folder around it that may not be searched, and whose it is."""
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o500)
@@ -120,7 +124,7 @@ def test_the_sentence_names_what_blocks_the_way(tmp_path: Path, monkeypatch: pyt
     assert "lsattr" in os_errors.describe_error(error), "owner and mode are not it"
 
 
-def test_verify_says_the_same(member: Member) -> None:
+def test_verify_reports_file_descriptor_exhaustion(member: Member) -> None:
     log, _ = member.open()
     durably(log, entries(1, 1, 3))
     log.close(clean=False)

@@ -23,7 +23,7 @@ words = st.integers(0, 2**64 - 1)
 
 
 @given(st.binary(max_size=2048), words, words, st.integers(0, 2**32 - 1))
-def test_any_bytes_are_scanned_without_harm(data: bytes, lsn: int, generation: int, seed: int) -> None:
+def test_record_scanner_handles_arbitrary_bytes(data: bytes, lsn: int, generation: int, seed: int) -> None:
     end, count, _, _ = log_scan(data, lsn, generation, seed)
     assert end >= lsn
     assert count == 0 or end > lsn
@@ -40,7 +40,7 @@ def test_any_bytes_are_scanned_without_harm(data: bytes, lsn: int, generation: i
 
 
 @given(st.binary(max_size=4096), st.integers(0, 2**40).map(lambda n: n * 64), words)
-def test_any_ring_is_scanned_without_harm(data: bytes, lsn: int, generation: int) -> None:
+def test_ring_scanner_finds_no_records_in_arbitrary_bytes(data: bytes, lsn: int, generation: int) -> None:
     with tempfile.NamedTemporaryFile() as file:
         file.write(bytes(8192) + data)
         file.flush()
@@ -51,7 +51,7 @@ def test_any_ring_is_scanned_without_harm(data: bytes, lsn: int, generation: int
 
 
 @given(st.binary(max_size=1024))
-def test_any_header_is_read_without_harm(data: bytes) -> None:
+def test_header_decoders_reject_arbitrary_bytes(data: bytes) -> None:
     for padded in (data, data.ljust(1024, b"\0"), b"RAFTKVRB" + data, b"RAFTKVSG" + data.ljust(512, b"\0")):
         assert decode_ring_header(padded) is None
         assert decode_segment_header(padded) is None
@@ -64,7 +64,7 @@ json_values = st.recursive(
 
 
 @given(st.binary(max_size=512) | st.dictionaries(st.text(), json_values).map(encode_document))
-def test_any_manifest_is_read_without_harm(data: bytes) -> None:
+def test_manifest_reader_rejects_arbitrary_content(data: bytes) -> None:
     folder = laboratory()
     try:
         (folder / "manifest.json").write_bytes(data)
@@ -76,7 +76,7 @@ def test_any_manifest_is_read_without_harm(data: bytes) -> None:
 
 @settings(max_examples=30)
 @given(st.dictionaries(st.text(), json_values))
-def test_a_document_is_read_as_written(document: dict[str, object]) -> None:
+def test_json_document_encoding_round_trips(document: dict[str, object]) -> None:
     assert decode_document(encode_document(document)) == json.loads(json.dumps(document))
 
 
@@ -85,7 +85,7 @@ indexes = st.integers(1, 2**63)
 
 
 @given(st.lists(st.tuples(words, st.integers(0, 255), payloads), max_size=8), words.map(lambda n: n % 2**40 * 64))
-def test_records_are_read_as_written(items: list[tuple[int, int, bytes]], lsn: int) -> None:
+def test_record_encoding_round_trips(items: list[tuple[int, int, bytes]], lsn: int) -> None:
     batch = [entry(term, number, kind, payload) for number, (term, kind, payload) in enumerate(items, 1)]
     batch += [configuration(1, 2, b"c"), hard_state(7, 8, 9), mark(20, 1, 2, b"m")]
     index = LogIndex()
@@ -100,7 +100,7 @@ def test_records_are_read_as_written(items: list[tuple[int, int, bytes]], lsn: i
 
 @settings(max_examples=60)
 @given(st.data())
-def test_a_member_with_any_damaged_file_opens_or_refuses(data: st.DataObject) -> None:
+def test_log_with_a_damaged_file_recovers_valid_entries_or_fails_cleanly(data: st.DataObject) -> None:
     """Anything may be flipped, cut or lengthened: a LogError, or a log; never another exception, and never an entry
     that
     was not written."""

@@ -125,7 +125,7 @@ ABSENT = [
     "kind, recorded, level, change, row",
     [pytest.param(*case, id=name) for name, *case in (*ORDINARY, *LOST, *ABSENT)],
 )
-def test_what_becomes_of_a_killed_member(
+def test_killed_member_recovers_after_a_host_change_only_with_its_log_buffer(
     member: Member, kind: str, recorded: str, level: Level, change: Change, row: int
 ) -> None:
     member.machine = Machine(level=level, file_system=recorded, kind=kind, shutdowns=4)
@@ -148,7 +148,7 @@ def test_what_becomes_of_a_killed_member(
 
 
 @pytest.mark.parametrize("first, then", [("type:ext4", UUID), (UUID, "type:ext4")])
-def test_a_disk_older_than_its_ring_is_found_out_under_either_name(member: Member, first: str, then: str) -> None:
+def test_stale_disk_is_detected_when_the_file_system_id_format_changes(member: Member, first: str, then: str) -> None:
     """Row 12: what is known of the file system says nothing about the volume's age."""
     member.machine.file_system = first
     log, _ = member.open()
@@ -168,7 +168,9 @@ def test_a_disk_older_than_its_ring_is_found_out_under_either_name(member: Membe
 
 
 @pytest.mark.parametrize("recorded, found", [("type:ext4", UUID), (UUID, "type:ext4")])
-def test_a_former_place_is_known_again_under_its_other_name(member: Member, recorded: str, found: str) -> None:
+def test_previous_adr_path_is_recognized_when_the_file_system_id_format_changes(
+    member: Member, recorded: str, found: str
+) -> None:
     """The member was killed, and is started with another folder of persistent memory under another kernel."""
     member.machine.file_system = recorded
     log, _ = member.open()
@@ -188,7 +190,9 @@ def test_a_former_place_is_known_again_under_its_other_name(member: Member, reco
     assert not member.rings(), "a retired member leaves none behind"
 
 
-def test_what_is_written_is_what_was_written_before(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_system_id_format_is_compatible_with_earlier_releases(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A rollback compares letter by letter: the uuid where it is told, else the type."""
     environment = Environment()
     boot = environment.boot_id()

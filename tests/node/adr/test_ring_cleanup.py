@@ -28,7 +28,7 @@ def outlast_retention(member: Member) -> None:
     os.utime(marker, (0, marker.stat().st_mtime - RETENTION_SECONDS))
 
 
-def test_d10_a_ring_is_kept_although_its_disk_was_found_damaged_on_another_host(member: Member) -> None:
+def test_d10_old_log_buffer_of_a_removed_member_is_not_deleted_immediately(member: Member) -> None:
     left(member)
     rings = list(member.ring_directory.iterdir())
     for ring in rings:
@@ -38,7 +38,7 @@ def test_d10_a_ring_is_kept_although_its_disk_was_found_damaged_on_another_host(
     assert all(ring.exists() for ring in rings)
 
 
-def test_the_ring_of_a_removed_member_goes_when_another_one_starts(member: Member) -> None:
+def test_log_buffer_of_a_removed_member_is_deleted_after_the_retention_period(member: Member) -> None:
     left(member)
     outlast_retention(member)
     assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_directory]
@@ -53,7 +53,7 @@ def test_the_ring_of_a_removed_member_goes_when_another_one_starts(member: Membe
     "why",
     ["not removed", "not clean", "another cluster", "its own", "in use", "more in it", "set aside", "damaged disk"],
 )
-def test_any_other_ring_stays(member: Member, why: str) -> None:
+def test_cleanup_keeps_log_buffers_that_may_still_be_needed(member: Member, why: str) -> None:
     left(member, clean=why != "not clean")
     held = lock(member.ring_directory, "log buffer") if why == "in use" else None
     if why == "more in it":
@@ -73,11 +73,11 @@ def test_any_other_ring_stays(member: Member, why: str) -> None:
         os.close(held)
 
 
-def test_without_any_folder_there_is_nothing_to_clear(member: Member) -> None:
+def test_cleanup_ignores_a_missing_directory(member: Member) -> None:
     assert clean_up_removed_rings(Files(), member.pmem / "none", NEXT, {MEMBER}) == []
 
 
-def test_rings_are_kept_for_a_damaged_disk_until_it_can_be_read_again(member: Member) -> None:
+def test_log_buffers_are_kept_for_a_damaged_disk_until_it_is_readable_again(member: Member) -> None:
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     assert not member.ring_directory.exists(), "there is nothing to keep"
     left(member)
@@ -91,7 +91,7 @@ def test_rings_are_kept_for_a_damaged_disk_until_it_can_be_read_again(member: Me
 
 
 @pytest.mark.parametrize("way", ["wiped", "adopted"])
-def test_whoever_takes_the_rings_away_takes_their_mark_with_them(member: Member, way: str) -> None:
+def test_deleting_log_buffers_also_deletes_their_keep_marker(member: Member, way: str) -> None:
     left(member)
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     if way == "wiped":

@@ -40,7 +40,7 @@ def rings_in(place: Path) -> list[Path]:
 
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("other_file_system", [True, False])
-def test_d8_a_ring_moves_to_another_folder(member: Member, clean: bool, other_file_system: bool) -> None:
+def test_d8_log_buffer_can_move_to_another_directory(member: Member, clean: bool, other_file_system: bool) -> None:
     """After a crash, too: recovered from where the manifest says, then the next generation in the new place."""
     if other_file_system:
         member.machine.others = {ELSEWHERE: "uuid:pmem1"}
@@ -63,7 +63,7 @@ def test_d8_a_ring_moves_to_another_folder(member: Member, clean: bool, other_fi
     log.close()
 
 
-def test_d8_the_old_ring_goes_only_when_the_new_generation_is_in_use(member: Member) -> None:
+def test_d8_old_log_buffer_is_deleted_only_after_the_new_one_is_in_use(member: Member) -> None:
     class Watched(Files):
         def unlink(self, path: Path) -> None:
             if path.suffix == ".ring":
@@ -80,7 +80,7 @@ def test_d8_the_old_ring_goes_only_when_the_new_generation_is_in_use(member: Mem
     log.close()
 
 
-def test_d8_an_old_ring_that_could_not_be_removed_is_remembered(member: Member) -> None:
+def test_d8_unreachable_old_log_buffer_is_deleted_at_a_later_start(member: Member) -> None:
     """Its folder was not mounted when the ring moved away after a clean stop."""
     used(member, clean=True)
     old, hidden = member.pmem, member.folder / "hidden"
@@ -95,7 +95,7 @@ def test_d8_an_old_ring_that_could_not_be_removed_is_remembered(member: Member) 
     assert member.manifest().old_places == ()
 
 
-def test_d8_so_many_old_places_are_remembered_and_no_more(member: Member) -> None:
+def test_d8_manifest_records_a_limited_number_of_previous_directories(member: Member) -> None:
     for number in range(MAX_FORMER_DIRECTORIES + 3):
         member.place = f"gone-{number}"
         member.pmem.mkdir()
@@ -107,7 +107,7 @@ def test_d8_so_many_old_places_are_remembered_and_no_more(member: Member) -> Non
     assert names == [f"gone-{number}" for number in range(3, MAX_FORMER_DIRECTORIES + 3)]
 
 
-def test_row_11_the_same_path_on_another_host_is_another_place(member: Member) -> None:
+def test_row_11_previous_adr_path_on_a_different_file_system_is_not_used(member: Member) -> None:
     """The recorded folder counts only on the recorded file system; what lies there is not touched."""
     last = used(member, clean=False)
     old = member.pmem
@@ -124,7 +124,7 @@ def test_row_11_the_same_path_on_another_host_is_another_place(member: Member) -
     log.close()
 
 
-def test_row_11_the_recorded_place_seen_from_another_host_is_another_place(member: Member) -> None:
+def test_row_11_previous_adr_path_is_not_used_from_another_host(member: Member) -> None:
     """Two hosts that share what lies behind a path, as the playground's do: the ring stays on its host (D10)."""
     last = used(member, clean=False)
     home = member.machine.name
@@ -140,7 +140,7 @@ def test_row_11_the_recorded_place_seen_from_another_host_is_another_place(membe
     log.close()
 
 
-def test_row_11_a_copied_ring_in_the_new_place_is_not_the_ring(member: Member) -> None:
+def test_row_11_log_buffer_copied_to_another_file_system_is_rejected(member: Member) -> None:
     used(member, clean=False)
     member.machine.others = {ELSEWHERE: "uuid:pmem1"}
     old = member.ring_directory
@@ -153,7 +153,7 @@ def test_row_11_a_copied_ring_in_the_new_place_is_not_the_ring(member: Member) -
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_row_5_is_seen_in_the_recorded_place_too(member: Member, clean: bool) -> None:
+def test_row_5_stale_disk_is_detected_after_the_adr_path_changes(member: Member, clean: bool) -> None:
     """A restored disk, started with another folder: the ring in its own one has gone on."""
     used(member, clean=clean)
     copy = member.folder / "copy"
@@ -167,7 +167,7 @@ def test_row_5_is_seen_in_the_recorded_place_too(member: Member, clean: bool) ->
     assert (caught.value.row, caught.value.kind) == (5, Refusal.MISMATCH)
 
 
-def test_d11_a_recorded_place_in_use_is_not_taken(member: Member) -> None:
+def test_d11_start_fails_while_the_previous_buffer_directory_is_locked(member: Member) -> None:
     """Another process has the folder where this disk's ring is said to be."""
     used(member, clean=False)
     fd = os.open(member.ring_directory, os.O_RDONLY)
@@ -186,7 +186,9 @@ def test_d11_a_recorded_place_in_use_is_not_taken(member: Member) -> None:
 
 @pytest.mark.parametrize("first_bytes, second_bytes", [(24 * KIB, 64 * KIB), (64 * KIB, 24 * KIB)])
 @pytest.mark.parametrize("clean", [True, False])
-def test_d8_a_ring_grows_and_shrinks(member: Member, first_bytes: int, second_bytes: int, clean: bool) -> None:
+def test_d8_log_buffer_can_be_resized_at_a_restart(
+    member: Member, first_bytes: int, second_bytes: int, clean: bool
+) -> None:
     member.changes["adr_size_bytes"] = first_bytes
     last = used(member, clean)
     member.changes["adr_size_bytes"] = second_bytes
@@ -201,7 +203,7 @@ def test_d8_a_ring_grows_and_shrinks(member: Member, first_bytes: int, second_by
     log.close()
 
 
-def test_d12_from_ring_to_disk_and_back_only_through_clean_and_no_old_ring_stays(member: Member) -> None:
+def test_d12_switch_to_disk_mode_needs_a_clean_stop_and_deletes_the_log_buffer(member: Member) -> None:
     last = used(member, clean=False)
     member.ring = False
     with pytest.raises(Refused) as caught:
@@ -232,7 +234,7 @@ def neighbour(member: Member, cluster: int, number: int, name: str) -> Member:
     return other
 
 
-def test_d11_members_and_clusters_share_a_folder_of_persistent_memory(member: Member) -> None:
+def test_d11_members_and_clusters_can_share_a_persistent_memory_directory(member: Member) -> None:
     """Each has a folder, a lock and files of its own, and removes nobody else's."""
     members = [
         member,
@@ -277,7 +279,7 @@ class Small(Files):
         return super().create(path)
 
 
-def test_a_file_system_without_room_for_one_more_ring_says_what_to_do(member: Member) -> None:
+def test_error_for_a_log_buffer_that_does_not_fit_names_the_remedy(member: Member) -> None:
     files = Small(member.pmem, 1)
     log, _ = member.open(files=files)
     other = neighbour(member, CLUSTER, NUMBER + 1, "second")
@@ -290,7 +292,7 @@ def test_a_file_system_without_room_for_one_more_ring_says_what_to_do(member: Me
     log.close()
 
 
-def test_a_damaged_ring_that_was_set_aside_may_be_moved_away(member: Member) -> None:
+def test_damaged_log_buffer_is_kept_even_when_space_runs_out(member: Member) -> None:
     """D10: it is kept, also where there is room for one only; then the start says what to do."""
     used(member, clean=False)
     ring = member.rings()[0].path
@@ -308,7 +310,7 @@ def test_a_damaged_ring_that_was_set_aside_may_be_moved_away(member: Member) -> 
     assert aside.exists()
 
 
-def test_no_room_in_the_new_place_leaves_the_ring_in_the_old_one(member: Member) -> None:
+def test_failed_move_to_a_full_directory_keeps_the_old_log_buffer(member: Member) -> None:
     last = used(member, clean=False)
     member.place = ELSEWHERE
     with pytest.raises(Unusable, match="does not fit"):
@@ -319,7 +321,7 @@ def test_no_room_in_the_new_place_leaves_the_ring_in_the_old_one(member: Member)
     log.close()
 
 
-def test_two_members_make_the_folder_of_their_cluster_at_once(member: Member) -> None:
+def test_concurrent_creation_of_the_cluster_directory_is_tolerated(member: Member) -> None:
     class Late(Files):
         def mkdir(self, path: Path) -> None:
             path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
@@ -337,7 +339,7 @@ def sysfs(tmp_path: Path, folder: Path) -> Sysfs:
     return Sysfs(tmp_path / "sys", folder)
 
 
-def test_d7_unsafe_shutdowns_are_those_of_the_regions_own_modules(folder: Path, sysfs: Sysfs) -> None:
+def test_d7_unsafe_shutdown_count_sums_only_the_nvdimms_of_the_region(folder: Path, sysfs: Sysfs) -> None:
     media = Media(sysfs.root)
     assert media.unsafe_shutdowns(folder) == 2
     (sysfs.bus / "nmem1" / "nfit" / "dirty_shutdown").write_text("0x5\n")
@@ -371,7 +373,7 @@ def test_d12_the_persistence_domain_is_the_weakest_of_all_regions(folder: Path, 
     assert media.persistence_domain(folder) == "cpu_cache"
 
 
-def test_bad_blocks_are_counted_and_placed(folder: Path, sysfs: Sysfs) -> None:
+def test_bad_block_count_and_offsets_are_read_from_sysfs(folder: Path, sysfs: Sysfs) -> None:
     media = Media(sysfs.root)
     assert media.bad_blocks(folder) == BadBlocks(0, ())
     (sysfs.disk / "badblocks").write_text("8 2\n4096 1\n")
@@ -399,22 +401,20 @@ def test_bad_blocks_are_found_in_a_files_extents() -> None:
     assert BadBlocks(1, None).overlap_sectors([(0, 1)]) is None
 
 
-def test_a_files_extents_are_found_where_the_file_system_tells(tmp_path: Path) -> None:
+def test_file_extents_cover_the_file_if_the_file_system_reports_them(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_bytes(bytes(100 * KIB))
     extents = file_extents(file)
     assert extents is None or sum(size for _, size in extents) >= 100 * KIB
 
 
-def test_a_machine_that_tells_nothing_is_no_error(folder: Path, tmp_path: Path) -> None:
+def test_missing_sysfs_is_not_an_error(folder: Path, tmp_path: Path) -> None:
     media = Media(tmp_path / "nowhere")
     assert (media.regions(folder), media.unsafe_shutdowns(folder), media.persistence_domain(folder)) == ([], None, None)
     assert (media.bad_blocks(folder), media.deep_flush(folder)) == (BadBlocks(), None)
 
 
-def test_deep_flush_is_asked_for_where_it_is_offered(
-    folder: Path, sysfs: Sysfs, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_deep_flush_is_requested_only_if_supported(folder: Path, sysfs: Sysfs, monkeypatch: pytest.MonkeyPatch) -> None:
     media = Media(sysfs.root)
     (sysfs.region / "deep_flush").write_text("0\n")
     assert media.deep_flush(folder) is None
@@ -437,7 +437,7 @@ def test_deep_flush_is_asked_for_where_it_is_offered(
     assert media.deep_flush(folder) is False
 
 
-def test_d7_the_header_is_deeply_flushed_before_the_generation_is_in_use(member: Member) -> None:
+def test_d7_header_gets_a_deep_flush_before_the_log_buffer_is_used(member: Member) -> None:
     """Row 10 rests on it: the count and "in use" must not be lost with what they tell of."""
     seen: list[tuple[State, list[int]]] = []
 
@@ -455,7 +455,7 @@ def test_d7_the_header_is_deeply_flushed_before_the_generation_is_in_use(member:
     log.close()
 
 
-def test_row_10_holds_in_the_recorded_place_too(member: Member) -> None:
+def test_row_10_unsafe_shutdown_is_detected_after_the_adr_path_changes(member: Member) -> None:
     member.machine.shutdowns = 3
     used(member, clean=False)
     member.machine.shutdowns = 4
@@ -479,7 +479,7 @@ class Worn(Machine):
 
 
 @pytest.mark.parametrize("hits", [0, 1, 2])
-def test_a_ring_is_put_where_there_are_no_bad_blocks(member: Member, hits: int) -> None:
+def test_log_buffer_allocation_avoids_bad_blocks(member: Member, hits: int) -> None:
     worn = Worn(bad=BadBlocks(2, ((4096, 1024),)))
     worn.hits = hits
     member.machine = worn
@@ -492,7 +492,7 @@ def test_a_ring_is_put_where_there_are_no_bad_blocks(member: Member, hits: int) 
     log.close()
 
 
-def test_a_memory_that_is_bad_everywhere_is_refused_and_nothing_is_lost(member: Member) -> None:
+def test_start_fails_without_data_loss_if_every_allocation_has_bad_blocks(member: Member) -> None:
     last = used(member, clean=False)
     worn = Worn(bad=BadBlocks(2, ((4096, 1024),)))
     worn.hits = 100
@@ -506,7 +506,9 @@ def test_a_memory_that_is_bad_everywhere_is_refused_and_nothing_is_lost(member: 
     log.close()
 
 
-def test_where_a_file_lies_is_not_told_reading_it_decides(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bad_blocks_are_detected_by_reading_if_file_extents_are_unknown(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from raftkv_node.adr import next_generation
 
     class Mapped(Machine):
@@ -521,7 +523,7 @@ def test_where_a_file_lies_is_not_told_reading_it_decides(member: Member, monkey
     log.close()
 
 
-def test_memory_that_cannot_be_written_is_left_for_another(member: Member) -> None:
+def test_log_buffer_is_reallocated_after_a_write_error(member: Member) -> None:
     class Poisoned(Files):
         left = 1
 
@@ -557,7 +559,7 @@ class Stops(Files):
 
 
 @pytest.mark.parametrize("deletions", range(7))
-def test_an_interrupted_wipe_is_finished(member: Member, deletions: int) -> None:
+def test_interrupted_wipe_can_be_completed(member: Member, deletions: int) -> None:
     """Rings in both places, segments in a folder of their own, one that was being made anew; the manifest last."""
     drain = member.folder / "drain"
     drain.mkdir()
@@ -589,7 +591,7 @@ def test_an_interrupted_wipe_is_finished(member: Member, deletions: int) -> None
     log.close()
 
 
-def test_a_wipe_touches_no_other_clusters_ring(member: Member) -> None:
+def test_wipe_does_not_delete_the_log_buffer_of_another_cluster(member: Member) -> None:
     used(member, clean=True)
     header = member.rings()[0].header
     path = ring_directory(member.pmem, CLUSTER, NUMBER) / ("ff" * 16 + ".ring")
@@ -600,7 +602,7 @@ def test_a_wipe_touches_no_other_clusters_ring(member: Member) -> None:
     assert path.exists() and len(member.rings()) == 2
 
 
-def test_a_manifest_of_another_shape_is_invalid(member: Member) -> None:
+def test_manifest_with_a_malformed_directory_list_is_rejected(member: Member) -> None:
     used(member, clean=True)
     write_manifest(Files(), member.data, member.manifest().replace(old_places=(("only one",),)))  # type: ignore[arg-type]
     with pytest.raises(Refused) as caught:
@@ -608,7 +610,7 @@ def test_a_manifest_of_another_shape_is_invalid(member: Member) -> None:
     assert caught.value.row == 2
 
 
-def test_the_real_machine_is_asked_without_harm(tmp_path: Path) -> None:
+def test_file_system_id_and_bad_blocks_can_be_read_on_the_real_host(tmp_path: Path) -> None:
     machine = Environment()
     found = machine.whereabouts(tmp_path)
     assert found.file_system == machine.probe_ring(tmp_path).identity
@@ -618,7 +620,7 @@ def test_the_real_machine_is_asked_without_harm(tmp_path: Path) -> None:
 
 @pytest.mark.interpreted("replaces a step of the opening")
 @pytest.mark.parametrize("rival_ends", [False, True])
-def test_d11_members_that_begin_at_once_never_share_a_log_buffer(
+def test_d11_members_that_start_concurrently_never_share_a_log_buffer(
     member: Member, monkeypatch: pytest.MonkeyPatch, rival_ends: bool
 ) -> None:
     """Started by hand all members have number 0. Two of one host had one folder, and neither could be started again."""

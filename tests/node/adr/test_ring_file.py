@@ -65,7 +65,7 @@ def bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("bounded")
 @pytest.mark.parametrize("state", [State.DIRTY, State.PREPARED])
 @pytest.mark.parametrize("more_bytes", [-64, 64, LARGE])
-def test_d7_a_header_of_another_size_than_the_manifests_is_corrupt(
+def test_d7_size_mismatch_between_header_and_manifest_is_corruption(
     member: Member, more_bytes: int, state: State
 ) -> None:
     """With a wrong size every record lies elsewhere: what was acknowledged was dropped in silence, and half a GiB was
@@ -82,7 +82,7 @@ def test_d7_a_header_of_another_size_than_the_manifests_is_corrupt(
     assert contents(member.folder) == before
 
 
-def test_d7_a_ring_file_that_is_too_long_is_corrupt_to_the_drain_tool_too(member: Member) -> None:
+def test_d7_drain_command_reports_an_oversized_ring_file_as_corrupt(member: Member) -> None:
     used(member)
     with member.rings()[0].path.open("ab") as file:
         file.write(bytes(64))
@@ -95,7 +95,7 @@ def test_d7_a_ring_file_that_is_too_long_is_corrupt_to_the_drain_tool_too(member
     "changes",
     [{"sequence": (1 << 64) - 2}, {"generation": 1 << 62}, {"start_lsn": 1 << 63}, {"reclaimed_lsn": (1 << 64) - 64}],
 )
-def test_d7_a_header_with_a_number_that_no_ring_reaches_is_none(member: Member, changes: dict[str, int]) -> None:
+def test_d7_header_with_an_out_of_range_field_is_invalid(member: Member, changes: dict[str, int]) -> None:
     """The next sequence number could not be written: `adr drain` ended in a traceback."""
     used(member)
     header = member.rings()[0].header
@@ -106,7 +106,7 @@ def test_d7_a_header_with_a_number_that_no_ring_reaches_is_none(member: Member, 
         member.open()
 
 
-def test_d5_a_ring_that_does_not_begin_as_a_segment_is_corrupt(member: Member) -> None:
+def test_d5_ring_without_an_initial_hard_state_is_corrupt(member: Member) -> None:
     """Its records were copied to a segment that the start after this one refused."""
     log, _ = member.open()
     log.append([hard_state(1, 1, 0), *entries(1, 1, 3)])
@@ -143,7 +143,7 @@ def test_d5_a_ring_that_does_not_begin_as_a_segment_is_corrupt(member: Member) -
         {"unsafe_shutdowns": "many"},
     ],
 )
-def test_a_manifest_with_a_value_that_no_log_has_is_damaged(member: Member, changes: dict[str, Any]) -> None:
+def test_manifest_with_an_invalid_value_is_corrupt(member: Member, changes: dict[str, Any]) -> None:
     used(member)
     assert read_manifest(member.data) is not None
     member.rewrite_manifest(**changes)
@@ -154,7 +154,7 @@ def test_a_manifest_with_a_value_that_no_log_has_is_damaged(member: Member, chan
     assert (found.value.kind, found.value.row) == (Refusal.CORRUPT, 2)
 
 
-def test_a_log_buffer_too_small_for_what_a_generation_begins_with_changes_nothing(member: Member) -> None:
+def test_log_buffer_too_small_for_its_initial_records_is_rejected(member: Member) -> None:
     """It was found full after the manifest said that it was in use."""
     log, _ = member.open()
     log.append([mark(MARK_USER + n, 1, 0, b"m" * 900) for n in range(3)])

@@ -274,7 +274,7 @@ STEPS = list(itertools.product(EVENTS, OPENINGS))
 
 
 @pytest.mark.parametrize("level", [Level.POWER, Level.PROCESS])
-def test_every_pair_of_steps_after_every_first(room: Path, level: Level) -> None:
+def test_short_fault_sequences_lose_no_acknowledged_write(room: Path, level: Level) -> None:
     """Each first opening, a disk saved or not, then each event and opening; a plain opening tells how it ended."""
     stories = list(itertools.product(FIRST, STEPS))
     # The lower level differs in reboots only: a third of the stories will do.
@@ -283,14 +283,14 @@ def test_every_pair_of_steps_after_every_first(room: Path, level: Level) -> None
 
 
 @pytest.mark.parametrize("level", [Level.POWER, Level.PROCESS])
-def test_long_stories(room: Path, level: Level) -> None:
+def test_long_random_fault_sequences_lose_no_acknowledged_write(room: Path, level: Level) -> None:
     rng = random.Random(2015)
     for _ in range(WALKS):
         tell(room, [rng.choice(STEPS) for _ in range(WALK_STEPS)], level)
 
 
 @pytest.mark.parametrize("row", [5, 11])
-def test_a_row_that_is_left_out_is_found(room: Path, monkeypatch: pytest.MonkeyPatch, row: int) -> None:
+def test_disabling_a_startup_check_is_detected(room: Path, monkeypatch: pytest.MonkeyPatch, row: int) -> None:
     """Planted: where this row refuses, the log opens with what it has."""
 
     def blind(observed: Observed) -> Verdict:
@@ -310,7 +310,7 @@ def test_a_row_that_is_left_out_is_found(room: Path, monkeypatch: pytest.MonkeyP
                 tell(room, [first, ("save_disk", opening), (event, ("write_and_die", None)), third])
 
 
-def test_the_same_stories_with_all_rows_hold(room: Path) -> None:
+def test_disk_restore_sequences_pass_with_all_startup_checks_enabled(room: Path) -> None:
     for first, third in itertools.product(FIRST, ("restore_disk", "nothing")):
         for event in EVENTS:
             for opening in OPENINGS[:3]:
@@ -332,7 +332,7 @@ class OneRing(Mortal):
 
 
 @pytest.mark.parametrize("change", range(12))
-def test_a_medium_with_room_for_one_ring_is_enough(room: Path, change: int) -> None:
+def test_restart_needs_space_for_only_one_log_buffer(room: Path, change: int) -> None:
     """D8 where two rings do not fit: `prepared` first, then the old file goes; killed anywhere, nothing is lost."""
     story = Story(room / "story")
     story.write_drain_and_die()

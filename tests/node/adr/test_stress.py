@@ -215,7 +215,7 @@ def eager_switches() -> Iterator[None]:
     sys.setswitchinterval(before)
 
 
-def test_append_drain_reads_and_releases_beside_each_other(either: Member) -> None:
+def test_concurrent_appends_drains_reads_and_compactions_keep_entries_intact(either: Member) -> None:
     first = int(os.environ.get("STRESS_SEED") or choose_seed())
     for seed in range(first, first + ROUNDS):
         print("STRESS_SEED", seed)
