@@ -43,7 +43,9 @@ changes = st.builds(
 
 
 @given(configurations(), changes)
-def test_a_change_is_refused_or_gives_what_was_wished(before: Configuration, change: ConfigurationChange) -> None:
+def test_change_is_rejected_or_produces_the_requested_configuration(
+    before: Configuration, change: ConfigurationChange
+) -> None:
     try:
         entered = before.change(change)
     except ConfigurationError:
@@ -70,7 +72,9 @@ def test_a_change_is_refused_or_gives_what_was_wished(before: Configuration, cha
 
 
 @given(configurations(), changes)
-def test_bytes_round_trip_also_when_joint(before: Configuration, change: ConfigurationChange) -> None:
+def test_simple_and_joint_configuration_encodings_round_trip(
+    before: Configuration, change: ConfigurationChange
+) -> None:
     assert Configuration.decode(before.encode()) == before
     try:
         entered = before.change(change)
@@ -114,12 +118,12 @@ IMPOSSIBLE = {
 
 
 @pytest.mark.parametrize("change", IMPOSSIBLE.values(), ids=IMPOSSIBLE.keys())
-def test_impossible_changes(change: ConfigurationChange) -> None:
+def test_invalid_membership_changes_are_rejected(change: ConfigurationChange) -> None:
     with pytest.raises(ConfigurationError):
         THREE.change(change)
 
 
-def test_a_removed_id_never_returns() -> None:
+def test_removed_member_id_cannot_be_reused() -> None:
     burned = THREE.change(ConfigurationChange(remove=frozenset({9})))
     assert burned.removed == {9}
     for change in (ConfigurationChange(add_learners={9: b""}), ConfigurationChange(remove=frozenset({9}))):
@@ -127,7 +131,7 @@ def test_a_removed_id_never_returns() -> None:
             burned.change(change)
 
 
-def test_a_joint_configuration_is_left_first() -> None:
+def test_joint_configuration_must_be_left_before_another_change() -> None:
     joint = THREE.change(ConfigurationChange(remove=frozenset({3})))
     with pytest.raises(ConfigurationError):
         joint.change(ConfigurationChange(settings=b"x"))
@@ -146,13 +150,13 @@ INVALID = {
 
 
 @pytest.mark.parametrize("fields", INVALID.values(), ids=INVALID.keys())
-def test_invalid_configurations(fields: dict[str, object]) -> None:
+def test_invalid_configurations_are_rejected(fields: dict[str, object]) -> None:
     frozen = {name: frozenset(value) if isinstance(value, set) else value for name, value in fields.items()}
     with pytest.raises(ConfigurationError):
         Configuration(**frozen)  # type: ignore[arg-type]
 
 
-def test_a_swap_of_a_lost_voter_for_a_standby_is_one_joint_step() -> None:
+def test_replacing_a_voter_with_a_standby_takes_one_joint_change() -> None:
     before = THREE.change(ConfigurationChange(add_standbys={4: b"a"}))
     joint = before.change(ConfigurationChange(voters=frozenset({1, 2, 4}), demote_to_standby=True))
     assert (joint.voters, joint.voters_outgoing, joint.standbys) == ({1, 2, 4}, {1, 2, 3}, frozenset())

@@ -33,14 +33,14 @@ def stuck(lines: list[str]) -> bool:
     return not any("LEADER" in line and line.endswith("commit 2 applied 2") for line in lines)
 
 
-def test_m9_a_change_into_a_dead_quorum_is_refused() -> None:
+def test_m9_change_to_an_unreachable_quorum_is_rejected() -> None:
     lines = seen(INTO_A_DEAD_QUORUM)
     assert "refused DEAD_QUORUM" in lines[0], lines
     assert not stuck(lines), lines
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_m9_planted_change_into_a_dead_quorum_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m9_disabling_the_reachable_quorum_check_stalls_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Raft, "_new_quorum_active", lambda self, voters: True)
     lines = seen(INTO_A_DEAD_QUORUM)
     assert lines[0].startswith("proposed"), lines
@@ -62,7 +62,7 @@ elapse 40
 status"""
 
 
-def test_m1_planted_identity_from_the_url_after_a_wipe_loses_a_committed_entry() -> None:
+def test_m1_reusing_a_member_id_after_a_wipe_loses_a_committed_entry() -> None:
     """Member 2 has acknowledged x, is wiped, and comes back under its old id: with 3, which never had x, it elects a
     leader that lacks it. That is what hearing it would mean; the binding of id and disk is why it is not heard."""
     lines = seen(WIPED)

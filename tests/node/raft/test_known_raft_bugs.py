@@ -24,7 +24,7 @@ def test_etcd_14370_a_single_member_acknowledges_only_what_is_durable() -> None:
     assert "last 1 durable 1 commit 1" in after[-1] and "1 applies 1/2=a" not in after, "lost, and never promised"
 
 
-def test_raft_397_an_answer_to_an_earlier_read_confirms_no_later_one() -> None:
+def test_raft_397_read_index_response_from_a_previous_leader_is_ignored() -> None:
     """A context used again let the answer to a try before a leader change confirm a read after it (#20418)."""
     story = """
 cluster 1 2 3
@@ -57,7 +57,7 @@ process 3
     assert served == ["3 may read r at 3"], rest
 
 
-def test_raft_397_an_answer_to_an_earlier_round_confirms_no_later_read() -> None:
+def test_raft_397_stale_heartbeat_response_does_not_confirm_a_later_read() -> None:
     """The same within one term: an answer to the round of an earlier read arrives (again) after a later read began."""
     begin = "cluster 1 2 3\nisolate 3\ncampaign 1\nrun silent\n"
     first = begin + "read 1 a\nprocess 1\ndeliver 1->2\nprocess 2\nhold 2->1\nrelease\nrun quiet\n"
@@ -67,7 +67,7 @@ def test_raft_397_an_answer_to_an_earlier_round_confirms_no_later_read() -> None
     assert "1 may read b at 1" in seen(second + "elapse 2")
 
 
-def test_raft_397_an_answer_to_an_earlier_request_serves_no_later_one() -> None:
+def test_raft_397_duplicate_read_index_response_does_not_serve_a_later_read() -> None:
     """The same for a member that forwards: the leader's answer is doubled, and comes again when a later read waits."""
     first = "cluster 1 2 3\ncampaign 1\nrun silent\nread 3 a\nprocess 3\ndeliver 3->1\nprocess 1\ndeliver 1->2\n"
     first += "process 2\ndeliver 2->1\nprocess 1\nhold READ_INDEX_RESPONSE\nrelease\nrun quiet\n"
@@ -76,13 +76,13 @@ def test_raft_397_an_answer_to_an_earlier_request_serves_no_later_one() -> None:
     assert not [line for line in seen(second) if "may read b" in line], "it would not see x"
 
 
-def test_raft_80_no_second_change_while_one_is_in_flight() -> None:
+def test_raft_80_second_membership_change_is_rejected_while_one_is_in_flight() -> None:
     """Two changes of the membership at once have majorities that need not meet."""
     lines = seen("cluster 1 2 3\nnode 4\nnode 5\ncampaign 1\nrun silent\nchange 1 add=4\nchange 1 add=5")
     assert lines[0].startswith("proposed") and "refused CHANGE_IN_FLIGHT" in lines[1], lines
 
 
-def test_raft_83_a_leader_that_was_removed_leads_no_longer() -> None:
+def test_raft_83_removed_leader_steps_down() -> None:
     """A leader that had removed itself went on leading; it steps down when its removal is committed."""
     lines = seen("cluster 1 2 3\ncampaign 1\nrun silent\nchange 1 remove=1\nrun quiet\nelapse 40\nstatus")
     assert any(line.startswith("1 is FOLLOWER") for line in lines), lines
@@ -91,7 +91,7 @@ def test_raft_83_a_leader_that_was_removed_leads_no_longer() -> None:
     assert sum(line.split(" of ")[0].endswith("LEADER") for line in final[1:]) == 1
 
 
-def test_thesis_4_2_3_a_removed_member_that_does_not_know_it_disrupts_nobody() -> None:
+def test_thesis_4_2_3_removed_member_cannot_disrupt_the_leader() -> None:
     """A member that was removed while it was away campaigns for ever; the others neither vote nor lose their leader."""
     lines = seen(
         "cluster 1 2 3\ncampaign 1\nrun silent\nisolate 3\nchange 1 remove=3\nrun silent\ntick 3 times=40\nheal"
@@ -100,7 +100,7 @@ def test_thesis_4_2_3_a_removed_member_that_does_not_know_it_disrupts_nobody() -
     assert "1 is LEADER of term 1" in lines[-3] and "term 1" in lines[-2], lines
 
 
-def test_etcd_15247_a_leader_that_a_quorum_does_not_hear_stops_leading() -> None:
+def test_etcd_15247_leader_without_a_quorum_steps_down() -> None:
     """A leader stuck on its disk went on acting as one. One whose answers nobody hears steps down by itself, though its
     own process runs, and confirms no read in between."""
     lines = seen("cluster 1 2 3\ncampaign 1\nrun silent\nisolate 1\nread 1 r\ntick 1 times=25\nrun quiet\nstatus 1")

@@ -42,7 +42,7 @@ actions = st.lists(
 
 @settings(max_examples=400)
 @given(actions)
-def test_durable_survives_every_crash(steps: list[tuple[str, int, int]]) -> None:
+def test_entries_up_to_the_durable_index_survive_every_crash(steps: list[tuple[str, int, int]]) -> None:
     """D4 and the append-ABA case: whatever prefix of the pending writes a crash leaves, the entries up to `durable` are
     there; and once everything has completed all of them are durable."""
     log, disk, number, term = make([]), Disk(), 0, 1
@@ -75,7 +75,7 @@ def test_durable_survives_every_crash(steps: list[tuple[str, int, int]]) -> None
     assert log.durable == log.last_index
 
 
-def test_window() -> None:
+def test_in_memory_log_compacts_only_applied_entries() -> None:
     log = make([1, 1, 2, 2, 3])
     log.commit_to(5)
     assert [entry.index for entry in log.take_committed(5, 1)] == [1]
@@ -93,7 +93,7 @@ def test_window() -> None:
     assert violation.value.name == Invariant.WINDOW_BELOW_APPLIED
 
 
-def test_block_is_shared_until_the_log_changes() -> None:
+def test_entry_block_is_cached_until_the_log_changes() -> None:
     log = make([1, 1])
     assert log.block(1, 100) is log.block(1, 100)
     before = log.block(1, 100)
@@ -116,7 +116,9 @@ def test_block_is_shared_until_the_log_changes() -> None:
         ([], 7, 7, (0, 0)),
     ],
 )
-def test_where_logs_may_agree(mine: list[int], index: int, term: int, expected: tuple[int, int]) -> None:
+def test_conflict_search_finds_the_last_entry_at_or_below_an_index_and_term(
+    mine: list[int], index: int, term: int, expected: tuple[int, int]
+) -> None:
     assert make(mine).last_at_or_below(index, term) == expected
 
 
@@ -150,5 +152,5 @@ def violation_of(action: str) -> Invariant:
         ("applied", Invariant.STATE_MACHINE_SAFETY),
     ],
 )
-def test_invariants_of_the_log(action: str, name: Invariant) -> None:
+def test_invalid_log_operations_report_the_violated_invariant(action: str, name: Invariant) -> None:
     assert violation_of(action) == name

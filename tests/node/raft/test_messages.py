@@ -52,12 +52,12 @@ def messages(draw: st.DrawFn) -> Message:
 
 
 @given(messages())
-def test_round_trip(message: Message) -> None:
+def test_message_encoding_round_trips(message: Message) -> None:
     assert decode_message(encode_message(message)) == message
 
 
 @given(st.binary(max_size=300))
-def test_arbitrary_bytes(data: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_or_round_trip(data: bytes) -> None:
     try:
         message = decode_message(data)
     except MessageError:
@@ -66,7 +66,7 @@ def test_arbitrary_bytes(data: bytes) -> None:
 
 
 @given(messages(), st.integers(0, 500), st.integers(0, 255))
-def test_damaged_and_cut_bytes(message: Message, position: int, value: int) -> None:
+def test_damaged_or_truncated_messages_are_rejected_or_round_trip(message: Message, position: int, value: int) -> None:
     data = bytearray(encode_message(message))
     data[position % len(data)] = value
     for damaged in (bytes(data), bytes(data[:position])):
@@ -77,7 +77,7 @@ def test_damaged_and_cut_bytes(message: Message, position: int, value: int) -> N
         assert encode_message(decoded) == damaged
 
 
-def test_every_shorter_prefix_is_refused() -> None:
+def test_truncated_or_extended_message_is_rejected() -> None:
     entries = EntryBlock([Entry(1, 1, 0, b"abc"), Entry(2, 2, 0, b"defg")])
     data = encode_message(Message(MessageType.APPEND, 1, 2, 3, context=b"c", data=b"d", entries=entries))
     for length in range(len(data)):
@@ -88,7 +88,7 @@ def test_every_shorter_prefix_is_refused() -> None:
 
 
 @given(st.lists(messages(), max_size=4))
-def test_a_frame_is_its_messages_each_behind_its_length(given_messages: list[Message]) -> None:
+def test_frame_consists_of_length_prefixed_messages(given_messages: list[Message]) -> None:
     parts = [b"k"]
     for message in given_messages:
         frame_message(message, parts)
@@ -113,7 +113,7 @@ def test_a_frame_that_is_cut_short_is_refused() -> None:
                 messages_of_frame(frame[:length], 0)
 
 
-def test_peers_share_the_bytes_of_a_block() -> None:
+def test_entries_are_encoded_once_for_all_peers() -> None:
     block = EntryBlock([Entry(1, 1, 0, b"abc")])
     first = encode_message(Message(MessageType.APPEND, 1, 2, 1, entries=block))
     encoded = block.encoded
@@ -125,7 +125,7 @@ def test_peers_share_the_bytes_of_a_block() -> None:
 @pytest.mark.parametrize(
     ("offset", "value"), [(0, 99), (1, 0), (1, 200), (2, 255)], ids=["version", "no type", "unknown type", "flags"]
 )
-def test_unknown_versions_types_and_flags(offset: int, value: int) -> None:
+def test_unknown_versions_types_and_flags_are_rejected(offset: int, value: int) -> None:
     data = bytearray(encode_message(Message(MessageType.HEARTBEAT, 1, 2, 1)))
     data[offset] = value
     with pytest.raises(MessageError):

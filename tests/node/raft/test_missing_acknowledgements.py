@@ -68,7 +68,7 @@ class Watched:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_fewer_acknowledgements_than_are_missing_commit_nothing(seed: int) -> None:
+def test_commit_needs_at_least_the_reported_number_of_missing_acks(seed: int) -> None:
     watched = Watched(seed)
     for _ in range(STEPS):
         watched.act()
@@ -76,7 +76,7 @@ def test_fewer_acknowledgements_than_are_missing_commit_nothing(seed: int) -> No
     assert watched.least, "the number is not so low that it never says anything"
 
 
-def test_commits_in_joint_configurations_are_among_them() -> None:
+def test_random_schedules_cover_commits_in_joint_configurations() -> None:
     groups = [Watched(seed) for seed in range(20)]
     for group in groups:
         for _ in range(STEPS):

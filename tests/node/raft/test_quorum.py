@@ -45,18 +45,22 @@ def naive_can_win(voters: frozenset[int], votes: dict[int, bool]) -> bool:
 
 
 @given(voter_sets, match_maps)
-def test_agreed_value_is_that_of_the_best_quorum(voters: frozenset[int], values: dict[int, int]) -> None:
+def test_agreed_value_is_the_highest_reached_by_a_quorum(voters: frozenset[int], values: dict[int, int]) -> None:
     assert agreed_value(voters, values) == naive_agreed(voters, values)
 
 
 @given(nonempty, voter_sets, match_maps)
-def test_joint_agreement_needs_both(voters: frozenset[int], outgoing: frozenset[int], values: dict[int, int]) -> None:
+def test_joint_consensus_requires_both_majorities(
+    voters: frozenset[int], outgoing: frozenset[int], values: dict[int, int]
+) -> None:
     expected = min(naive_agreed(voters, values), naive_agreed(outgoing, values))
     assert joint_agreed_value(voters, outgoing, values) == expected
 
 
 @given(nonempty, voter_sets, vote_maps)
-def test_votes(voters: frozenset[int], outgoing: frozenset[int], votes: dict[int, bool]) -> None:
+def test_vote_counting_matches_a_naive_implementation(
+    voters: frozenset[int], outgoing: frozenset[int], votes: dict[int, bool]
+) -> None:
     won = naive_won(voters, votes) and naive_won(outgoing, votes)
     can_win = naive_can_win(voters, votes) and naive_can_win(outgoing, votes)
     expected = VoteResult.WON if won else VoteResult.PENDING if can_win else VoteResult.LOST
@@ -64,12 +68,12 @@ def test_votes(voters: frozenset[int], outgoing: frozenset[int], votes: dict[int
 
 
 @given(nonempty, nonempty)
-def test_any_two_quorums_meet(voters: frozenset[int], present: frozenset[int]) -> None:
+def test_any_two_quorums_intersect(voters: frozenset[int], present: frozenset[int]) -> None:
     """A majority and its complement are never both majorities: the ground that everything stands on."""
     assert not (has_majority(voters, present) and has_majority(voters, voters - present))
 
 
-def test_nobody_decides_without_voters() -> None:
+def test_empty_configuration_cannot_commit_or_elect() -> None:
     assert joint_agreed_value((), (), {1: 5}) == 0
     assert joint_count_votes((), (), {1: True}) == VoteResult.LOST
     assert count_votes((), {}) == VoteResult.WON  # as the outgoing half of a configuration that is not joint

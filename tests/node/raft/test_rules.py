@@ -14,7 +14,7 @@ def seen(story: str) -> list[str]:
     return lines
 
 
-def test_m15_a_commit_index_covers_no_more_than_the_append_has_verified() -> None:
+def test_m15_follower_commits_only_entries_verified_by_the_append() -> None:
     """The tail behind what an append compares may be an older leader's: that the cluster has committed so many entries
     does not say that it is these."""
     story = """
@@ -47,7 +47,7 @@ SIDES = pytest.mark.parametrize("lost", [(2, 3), (4, 5)], ids=["without the old 
 
 
 @SIDES
-def test_m8_a_read_between_two_sets_of_voters_needs_a_quorum_of_both(lost: tuple[int, int]) -> None:
+def test_m8_read_in_a_joint_configuration_requires_both_quorums(lost: tuple[int, int]) -> None:
     """The old voters alone may elect another leader as long as the change is not committed, and so may the new ones if
     it is: neither can vouch for this leader."""
     story = ENTERING.format(*lost) + "read 1 r\nelapse 3\n"
@@ -57,14 +57,14 @@ def test_m8_a_read_between_two_sets_of_voters_needs_a_quorum_of_both(lost: tuple
 
 
 @SIDES
-def test_m8_a_leader_between_two_sets_of_voters_leads_only_while_a_quorum_of_both_answers(
+def test_m8_leader_of_a_joint_configuration_steps_down_if_either_quorum_is_lost(
     lost: tuple[int, int],
 ) -> None:
     lines = seen(ENTERING.format(*lost) + "elapse 30\nstatus 1")
     assert not lines[-1].startswith("1 is LEADER"), lines
 
 
-def test_m15_what_was_acknowledged_before_a_snapshot_is_not_lost_until_that_is_written() -> None:
+def test_m15_follower_reports_no_log_loss_while_it_persists_a_snapshot() -> None:
     """In disk mode: an append is under way to the disk while a snapshot takes the log's place."""
     story = """
 cluster 1 2 3

@@ -13,7 +13,7 @@ SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=[path.stem for path in SCRIPTS])
-def test_script(path: Path) -> None:
+def test_raft_script_produces_its_recorded_output(path: Path) -> None:
     told = path.read_text()
     seen = run_script(told)
     if os.environ.get("RAFT_REWRITE"):
