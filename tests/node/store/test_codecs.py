@@ -26,7 +26,7 @@ positive = st.one_of(st.integers(1, 20000), st.integers(1, 2**63 - 1))
 
 
 @given(st.one_of(int64s, uint64s))
-def test_varint(number: int) -> None:
+def test_varint_encoding_matches_protobuf(number: int) -> None:
     encoded = enc.varint(number)
     assert enc.read_varint(encoded, 0) == (number & (2**64 - 1), len(encoded))
     if number < 2**63:
@@ -37,7 +37,9 @@ def test_varint(number: int) -> None:
 @given(
     st.binary(min_size=1, max_size=200), positive, positive, positive, st.binary(max_size=300), st.integers(0, 2**62)
 )
-def test_record(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> None:
+def test_record_encoding_matches_protobuf(
+    key: bytes, create: int, mod: int, version: int, value: bytes, lease: int
+) -> None:
     kv = KeyValue(key=key, create_revision=create, mod_revision=mod, version=version, value=value, lease=lease)
     data = enc.record(key, create, mod, version, value=value, lease=lease)
     assert data == kv.SerializeToString()
@@ -48,7 +50,7 @@ def test_record(key: bytes, create: int, mod: int, version: int, value: bytes, l
 
 
 @given(st.integers(0, 2**63), st.integers(0, enc.MAX_SUB_REVISION), st.booleans(), st.integers(0, 2**63), st.booleans())
-def test_record_ids_order_as_revisions(main: int, sub: int, tombstone: bool, other: int, flag: bool) -> None:
+def test_record_ids_sort_by_revision(main: int, sub: int, tombstone: bool, other: int, flag: bool) -> None:
     one, two = enc.record_id(main, sub, tombstone), enc.record_id(other, sub, flag)
     assert (enc.main_of(one), enc.is_tombstone(one)) == (main, tombstone)
     if main != other:
@@ -56,7 +58,7 @@ def test_record_ids_order_as_revisions(main: int, sub: int, tombstone: bool, oth
 
 
 @given(uint64s, uint64s, uint64s, st.integers(1, 2**63 - 1))
-def test_header(cluster: int, member: int, term: int, revision: int) -> None:
+def test_response_header_encoding_matches_protobuf(cluster: int, member: int, term: int, revision: int) -> None:
     header = rpc_pb2.ResponseHeader(cluster_id=cluster, member_id=member, revision=revision, raft_term=term)
     assert (
         enc.HeaderEncoder(cluster, member, term).field(revision)
@@ -65,7 +67,7 @@ def test_header(cluster: int, member: int, term: int, revision: int) -> None:
 
 
 @given(st.binary(max_size=140), st.binary(max_size=140), st.integers(-2, 2))
-def test_simple_put_recognises_only_what_it_may(key: bytes, value: bytes, cut: int) -> None:
+def test_put_fast_path_matches_only_a_short_key_and_value_without_options(key: bytes, value: bytes, cut: int) -> None:
     payload = rpc_pb2.PutRequest(key=key, value=value).SerializeToString()
     simple = 0 < len(key) < 128 and len(value) > 0
     assert enc.simple_put(payload) == (len(key) + 2 if simple else 0)
@@ -81,7 +83,7 @@ def test_simple_put_recognises_only_what_it_may(key: bytes, value: bytes, cut: i
 
 @settings(max_examples=500)
 @given(st.one_of(st.binary(max_size=40), st.binary(max_size=12).map(lambda data: b"\x0a\x02ab\x12" + data)))
-def test_simple_put_never_errs(payload: bytes) -> None:
+def test_put_fast_path_matches_only_canonical_protobuf(payload: bytes) -> None:
     end = enc.simple_put(payload)
     if end:
         message = rpc_pb2.PutRequest.FromString(payload)
@@ -90,7 +92,7 @@ def test_simple_put_never_errs(payload: bytes) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 127, 128, 16383, 16384, 2_097_151])
-def test_simple_put_sizes(size: int) -> None:
+def test_put_fast_path_handles_value_sizes_at_varint_boundaries(size: int) -> None:
     assert enc.simple_put(rpc_pb2.PutRequest(key=b"k", value=b"v" * size).SerializeToString()) == 3
 
 
@@ -98,7 +100,7 @@ commands_of_a_batch = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size
 
 
 @given(uint64s, uint64s, commands_of_a_batch)
-def test_batches_come_back_as_they_went(origin: int, first: int, items: list[tuple[int, bytes]]) -> None:
+def test_batch_encoding_round_trips(origin: int, first: int, items: list[tuple[int, bytes]]) -> None:
     kinds = bytes(kind for kind, _ in items)
     payloads = [payload for _, payload in items]
     batch = commands.decode_batch(commands.encode_batch(origin, first, kinds, payloads))
@@ -123,7 +125,7 @@ def test_a_cut_or_lengthened_batch_is_an_error(items: list[tuple[int, bytes]], d
             commands.decode_batch(bad)
 
 
-def test_batches_that_cannot_be() -> None:
+def test_invalid_batches_are_rejected() -> None:
     with pytest.raises(CommandError):
         commands.encode_batch(1, 1, b"\x01", [])
     with pytest.raises(CommandError):
@@ -145,11 +147,11 @@ key_steps = st.lists(
 
 @settings(deadline=None)
 @given(key_steps, st.lists(st.tuples(st.integers(0, 300), st.integers(0, 300), st.integers(0, 5)), max_size=10))
-def test_key_order(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]]) -> None:
+def test_sorted_keys_match_a_reference_model(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]]) -> None:
     _check_order(steps, reads, sorted_keys.MERGE_THRESHOLD_KEYS)
 
 
-def test_key_order_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_keys_match_a_reference_model_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "CHUNK_KEYS", 4)
     monkeypatch.setattr(sorted_keys, "UNSORTED_KEYS", 3)
     monkeypatch.setattr(sorted_keys, "_BISECTED_SHARE", 3)
@@ -162,7 +164,7 @@ def test_key_order_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     check()
 
 
-def test_key_order_with_many_keys_at_random() -> None:
+def test_sorted_keys_match_a_reference_model_with_many_random_keys() -> None:
     """Chunks of their real size, read and changed while their ends are not sorted."""
     chance, order, model = random.Random(1), SortedKeys(), set()
     for _ in range(60):
@@ -186,7 +188,7 @@ def test_key_order_with_many_keys_at_random() -> None:
 @pytest.mark.parametrize(
     "count", [len, lambda order: order.count(b"", None), lambda order: len(order.slice(b"", None))]
 )
-def test_who_reads_while_another_sorts_misses_no_key(count, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_during_a_concurrent_sort_misses_no_key(count, monkeypatch: pytest.MonkeyPatch) -> None:
     """The turn reads without the store's lock, while a worker may be in the middle of a chunk."""
     order, seen = SortedKeys(), []
     order.build(b"%04d" % number for number in range(3000))
@@ -253,7 +255,7 @@ def txn_op(success: list[Op], failure: list[Op] = []) -> Op:  # noqa: B006
     return Op(request_txn=rpc_pb2.TxnRequest(success=success, failure=failure))
 
 
-def test_static_checks_of_single_requests() -> None:
+def test_invalid_range_put_and_delete_requests_are_rejected() -> None:
     assert validate.check_range(rpc_pb2.RangeRequest()) == e.EMPTY_KEY
     assert validate.check_range(rpc_pb2.RangeRequest(key=b"a", sort_order=7)) == e.INVALID_SORT_OPTION  # type: ignore[arg-type]
     assert validate.check_range(rpc_pb2.RangeRequest(key=b"a", sort_target=5)) == e.INVALID_SORT_OPTION  # type: ignore[arg-type]
@@ -286,12 +288,14 @@ def test_static_checks_of_single_requests() -> None:
         ([delete_op(b"")], e.EMPTY_KEY),
     ],
 )
-def test_static_checks_of_branches(ops: list[Op], error: e.EtcdError | None) -> None:
+def test_txn_branches_with_duplicate_keys_or_invalid_operations_are_rejected(
+    ops: list[Op], error: e.EtcdError | None
+) -> None:
     assert validate.check_txn(rpc_pb2.TxnRequest(success=ops)) == error
     assert validate.check_txn(rpc_pb2.TxnRequest(failure=ops)) == error
 
 
-def test_numbers_of_operations() -> None:
+def test_txn_operation_limit_is_enforced() -> None:
     many = [put_op(b"%d" % n) for n in range(129)]
     assert validate.check_txn(rpc_pb2.TxnRequest(success=many[:128])) is None
     assert validate.check_txn(rpc_pb2.TxnRequest(success=many)) == e.TOO_MANY_OPERATIONS
@@ -305,7 +309,7 @@ def test_numbers_of_operations() -> None:
 
 @settings(deadline=None)
 @given(any_txns)
-def test_branches_that_pass_write_each_key_once_on_a_level(request_: Any) -> None:
+def test_valid_txn_branch_has_no_conflicting_writes(request_: Any) -> None:
     """The check of one level, done naively."""
     if validate.check_txn(request_) is not None:
         return
@@ -320,7 +324,7 @@ def test_branches_that_pass_write_each_key_once_on_a_level(request_: Any) -> Non
 
 
 @given(st.one_of(puts, deletes, ranges))
-def test_what_strategies_make_passes(request_: Any) -> None:
+def test_generated_requests_pass_validation(request_: Any) -> None:
     checks = {
         rpc_pb2.PutRequest: validate.check_put,
         rpc_pb2.DeleteRangeRequest: validate.check_delete,
@@ -329,7 +333,7 @@ def test_what_strategies_make_passes(request_: Any) -> None:
     assert checks[type(request_)](request_) is None
 
 
-def test_read_only_transactions() -> None:
+def test_transactions_are_classified_as_read_only_or_serializable() -> None:
     def read(serializable: bool) -> Op:
         return Op(request_range=rpc_pb2.RangeRequest(key=b"a", serializable=serializable))
 
@@ -342,7 +346,7 @@ def test_read_only_transactions() -> None:
 
 
 @pytest.mark.parametrize("shape", ["random", "ascending", "descending", "one prefix", "few"])
-def test_many_keys_are_put_in_order_in_small_parts(shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_key_sets_are_sorted_in_small_partitions(shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """One sort of millions of keys lets no other thread run for as long as it takes: a member that prepared a snapshot
     stood still."""
     monkeypatch.setattr(sorted_keys, "MAX_SORT_KEYS", 2000)

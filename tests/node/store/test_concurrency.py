@@ -17,7 +17,7 @@ from tests.support.store.driver import TERM, batch_of
 KEYS = [b"k%04d" % n for n in range(1500)]
 
 
-def test_reads_commits_compactions_and_watches_beside_writes(tmp_path: Path) -> None:
+def test_reads_and_watches_stay_consistent_during_writes_and_compactions(tmp_path: Path) -> None:
     rng = random.Random(7)
     store = Store.open(tmp_path / "s", commit_interval_seconds=0.001, value_cache_bytes=60_000)
     hub = WatchHub(store, stream_limit_bytes=200_000)

@@ -30,7 +30,7 @@ def stream(watching: Watching) -> WatchStream:
 
 
 @pytest.mark.parametrize("committed", range(7))
-def test_etcd_13766_what_is_applied_and_what_was_written_are_committed_together(
+def test_etcd_13766_applied_index_and_data_are_committed_atomically(
     committed: int, make_driver: Callable[..., Driver]
 ) -> None:
     """3.5.0-2: the applied index was saved before the data, and a crash between made the member skip entries."""
@@ -45,7 +45,7 @@ def test_etcd_13766_what_is_applied_and_what_was_written_are_committed_together(
 
 
 @pytest.mark.parametrize("sweep_keys", [1, 2, 100])
-def test_etcd_17780_the_revision_never_goes_back_when_a_compaction_is_cut_off(
+def test_etcd_17780_crash_during_compaction_does_not_decrease_the_revision(
     sweep_keys: int, make_driver: Callable[..., Driver]
 ) -> None:
     """The newest revision was derived from the records that were left, and a compaction takes the newest when it is a
@@ -69,7 +69,7 @@ def test_etcd_17780_the_revision_never_goes_back_when_a_compaction_is_cut_off(
 
 
 @pytest.mark.interpreted("plants a bug")
-def test_etcd_18667_a_transaction_that_reads_what_was_compacted_changes_no_member_differently(
+def test_etcd_18667_txn_that_reads_a_compacted_revision_causes_no_divergence(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Members whose purge had come differently far answered the range inside a transaction differently, and one of them
@@ -128,7 +128,7 @@ def test_etcd_15220_progress_never_overtakes_events(driver: Driver) -> None:
         raise AssertionError(f"told up to {told} of {driver.store.revision}, and no progress")
 
 
-def test_etcd_17507_progress_is_told_on_the_stream_that_asked(watching: Watching, stream: WatchStream) -> None:
+def test_etcd_17507_progress_response_is_sent_on_the_requesting_stream(watching: Watching, stream: WatchStream) -> None:
     """Requests for progress of one stream were answered on another."""
     other = watching.hub.open_stream(0.0)
     for one in (stream, other):
@@ -143,7 +143,7 @@ def test_etcd_17507_progress_is_told_on_the_stream_that_asked(watching: Watching
 
 @pytest.mark.parametrize("restart", [False, True], ids=["running", "after a restart"])
 @pytest.mark.parametrize("swept", [False, True], ids=["not purged", "purged"])
-def test_etcd_18089_a_deletion_at_the_compacted_revision_is_still_told(
+def test_etcd_18089_delete_event_at_the_compaction_revision_is_delivered(
     restart: bool, swept: bool, make_driver: Callable[..., Driver]
 ) -> None:
     """A compaction exactly at a deletion took its event away (#18089, #19179), though one may watch from there."""
@@ -165,7 +165,9 @@ def test_etcd_18089_a_deletion_at_the_compacted_revision_is_still_told(
     assert summary(watching.take(stream)[1:]) == [(0, [(1, b"a", 4)])]
 
 
-def test_etcd_20221_a_watch_of_the_future_hears_nothing_of_the_past(watching: Watching, stream: WatchStream) -> None:
+def test_etcd_20221_watch_from_a_future_revision_gets_no_earlier_events(
+    watching: Watching, stream: WatchStream
+) -> None:
     """A member that lagged replayed old revisions to a watch that had started beyond them (#15271, #20221)."""
     create(stream, b"a", b"z", start_revision=6, progress_notify=True)
     assert watching.take(stream)[0].created
@@ -215,7 +217,7 @@ def nested(depth: int, innermost: rpc_pb2.TxnRequest) -> rpc_pb2.TxnRequest:
 
 
 @pytest.mark.parametrize("depth", [1, 2, 5])
-def test_etcd_nested_transactions_count_against_one_bound_and_are_looked_into(depth: int) -> None:
+def test_etcd_nested_transactions_are_validated_and_share_the_operation_limit(depth: int) -> None:
     """What was asked of a transaction was not asked of the ones in it (3.6, 3.7: cost, rights)."""
     puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k%d" % number)) for number in range(4)]
     assert check_txn(nested(depth, rpc_pb2.TxnRequest(success=puts)), depth + 4) is None

@@ -24,7 +24,9 @@ from tests.support.store.strategies import quotas, range_txns, ranges, txns, wri
     reads=st.lists(ranges, max_size=6),
     crash_first=st.booleans(),
 )
-def test_every_answer_is_the_models(steps: list[tuple[list[Any], str]], reads: list[Any], crash_first: bool) -> None:
+def test_every_response_matches_the_reference_model(
+    steps: list[tuple[list[Any], str]], reads: list[Any], crash_first: bool
+) -> None:
     with fast_folder() as folder:
         pair = Pair(Path(folder))
         for requests, moment in steps:
@@ -82,7 +84,7 @@ def test_quotas_reject_and_count_as_the_model_does(first: list[Any], steps: list
     st.lists(st.tuples(st.one_of(writes, writes, ranges, range_txns), moments), max_size=20),
     st.lists(st.one_of(ranges, range_txns), max_size=4),
 )
-def test_reads_are_as_of_their_start(steps: list[tuple[Any, str]], late: list[Any]) -> None:
+def test_deferred_reads_return_the_state_at_their_start(steps: list[tuple[Any, str]], late: list[Any]) -> None:
     """Reads that a worker does later, after writes, compactions, purges and commits, answer as if done at once."""
     with fast_folder() as folder:
         pair = Pair(Path(folder), value_cache_bytes=0)
@@ -132,7 +134,7 @@ def dump(driver: Driver) -> list[list[tuple[bytes, bytes]]]:
 
 @SETTINGS
 @given(st.lists(st.tuples(st.lists(writes, min_size=1, max_size=4), moments, moments), max_size=14))
-def test_members_agree_to_the_byte(steps: list[tuple[list[Any], str, str]]) -> None:
+def test_members_store_byte_identical_data(steps: list[tuple[list[Any], str, str]]) -> None:
     """One that answers clients and one that does not, disturbed at different times, with different caches."""
     with fast_folder() as folder:
         one = Driver(Path(folder) / "one")
@@ -166,7 +168,7 @@ def test_members_agree_to_the_byte(steps: list[tuple[list[Any], str, str]]) -> N
         two.close()
 
 
-def test_a_lease_that_was_never_committed_leaves_the_files_version() -> None:
+def test_lease_revoked_before_a_backend_commit_keeps_the_format_version() -> None:
     put, grant, revoke = (
         rpc_pb2.PutRequest(key=b"a"),
         rpc_pb2.LeaseGrantRequest(ID=7, TTL=2),
@@ -188,9 +190,7 @@ def test_a_lease_that_was_never_committed_leaves_the_files_version() -> None:
 
 @settings(SETTINGS, max_examples=100)
 @given(st.lists(st.tuples(writes, st.booleans(), st.booleans()), max_size=20), st.booleans(), st.booleans())
-def test_d17_what_was_fetched_ahead_changes_no_result(
-    steps: list[tuple[Any, bool, bool]], want: bool, prev: bool
-) -> None:
+def test_d17_prefetching_changes_no_result(steps: list[tuple[Any, bool, bool]], want: bool, prev: bool) -> None:
     """Records that were fetched for this entry, and all that were fetched for earlier ones and may be outdated."""
     with fast_folder() as folder:
         plain_one = Driver(Path(folder) / "plain")
@@ -260,7 +260,7 @@ def _index(driver: Driver) -> dict[bytes, Any]:
 
 @settings(SETTINGS, max_examples=40)
 @given(txns)
-def test_parsed_and_opaque_requests_give_the_same(request_: Any) -> None:
+def test_parsed_and_serialized_requests_give_identical_results(request_: Any) -> None:
     with fast_folder() as folder:
         answers = []
         for decoded in (None, [request_]):

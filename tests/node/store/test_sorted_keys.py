@@ -10,7 +10,7 @@ from raftkv_node.store.sorted_keys import SortedKeys
 
 @settings(deadline=None)
 @given(st.sets(st.integers(0, 9000)), st.lists(st.tuples(st.integers(0, 9000), st.integers(0, 5000)), max_size=5))
-def test_runs_leave_an_order_and_come_back(some: set[int], runs: list[tuple[int, int]]) -> None:
+def test_consecutive_keys_can_be_removed_and_reinserted_in_bulk(some: set[int], runs: list[tuple[int, int]]) -> None:
     order = SortedKeys()
     keys = {b"%04d" % number for number in range(3000, 7500)} | {b"%04d" % number for number in some}
     order.build(keys)
@@ -29,7 +29,7 @@ def test_runs_leave_an_order_and_come_back(some: set[int], runs: list[tuple[int,
         assert order.count(b"", None) == len(keys)
 
 
-def test_a_run_with_a_stranger_in_it_is_refused() -> None:
+def test_bulk_removal_rejects_non_consecutive_keys() -> None:
     order = SortedKeys()
     order.build([b"a", b"b", b"c"])
     with pytest.raises(KeyError):

@@ -53,7 +53,7 @@ def delete_op(key: bytes, range_end: bytes = b"", **more: object) -> RequestOp:
     )
 
 
-def test_revisions_versions_and_headers(driver: Driver) -> None:
+def test_puts_and_deletes_update_revisions_versions_and_headers(driver: Driver) -> None:
     assert driver.store.revision == 1
     first = driver.put(b"k", b"1")
     assert (first.header.cluster_id, first.header.member_id, first.header.raft_term) == (CLUSTER, MEMBER, TERM)
@@ -73,7 +73,7 @@ def test_revisions_versions_and_headers(driver: Driver) -> None:
     assert driver.range(b"k", revision=6) == e.FUTURE_REVISION
 
 
-def test_put_options(driver: Driver) -> None:
+def test_put_honors_ignore_value_and_prev_kv(driver: Driver) -> None:
     assert driver.put(b"k", ignore_value=True) == e.KEY_NOT_FOUND
     assert driver.put(b"k", lease=7) == e.LEASE_NOT_FOUND
     driver.put(b"k", b"v")
@@ -122,7 +122,7 @@ def test_txn_sees_its_writes_and_takes_one_revision(driver: Driver) -> None:
     assert driver.txn(rpc_pb2.TxnRequest(failure=[put_op(b"c")])).header.revision == 3
 
 
-def test_compares_of_a_missing_key(driver: Driver) -> None:
+def test_missing_key_compares_as_zero_and_fails_value_comparisons(driver: Driver) -> None:
     for target, field in (
         (Compare.VERSION, "version"),
         (Compare.CREATE, "create_revision"),
@@ -136,7 +136,7 @@ def test_compares_of_a_missing_key(driver: Driver) -> None:
         assert not driver.txn(rpc_pb2.TxnRequest(compare=[value])).succeeded
 
 
-def test_nested_compares_come_before_all_writes(driver: Driver) -> None:
+def test_nested_comparisons_are_evaluated_before_any_write(driver: Driver) -> None:
     nested = rpc_pb2.TxnRequest(
         compare=[Compare(key=b"a", target=Compare.VERSION, version=0)],
         success=[put_op(b"then")],
@@ -148,7 +148,7 @@ def test_nested_compares_come_before_all_writes(driver: Driver) -> None:
     assert driver.range(b"then").count == 1 and driver.range(b"else").count == 0
 
 
-def test_a_txn_that_cannot_be_done_changes_nothing(driver: Driver) -> None:
+def test_txn_that_returns_an_error_changes_nothing(driver: Driver) -> None:
     driver.put(b"a", b"1")
     bad = [
         ([put_op(b"b"), put_op(b"c", lease=9)], e.LEASE_NOT_FOUND),
@@ -161,7 +161,7 @@ def test_a_txn_that_cannot_be_done_changes_nothing(driver: Driver) -> None:
     assert driver.store.revision == 2 and driver.range(b"b").count == 0
 
 
-def test_compaction(driver: Driver) -> None:
+def test_compaction_removes_history_below_its_revision(driver: Driver) -> None:
     for value in (b"1", b"2", b"3"):
         driver.put(b"k", value)
     driver.delete(b"k")
@@ -184,7 +184,7 @@ def test_compaction(driver: Driver) -> None:
     assert driver.store.mvcc.index.entries.keys() == {b"other"}
 
 
-def test_a_range_stops_at_its_limit_and_counts_on(driver: Driver) -> None:
+def test_range_with_a_limit_still_counts_all_keys(driver: Driver) -> None:
     for n in range(10):
         driver.put(b"k%d" % n)
     answer = driver.range(b"k", b"l", limit=4)
@@ -214,9 +214,7 @@ def test_restart_keeps_what_was_committed(driver: Driver) -> None:
     once_more.close()
 
 
-def test_d13_a_commit_is_synced_and_holds_data_and_applied_index_or_nothing(
-    driver: Driver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_d13_backend_commit_is_synced_and_atomic(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     flags = driver.store.backend.env.flags()
     assert (flags["sync"], flags["metasync"], flags["map_async"]) == (True, True, False)
     driver.put(b"a", b"1")
@@ -249,7 +247,7 @@ def test_d14_a_commit_never_passes_the_durable_index(driver: Driver) -> None:
     assert driver.reopen().store.revision == 3
 
 
-def test_d14_the_durable_index_goes_back_when_the_log_drops_a_tail(driver: Driver) -> None:
+def test_d14_log_truncation_lowers_the_durable_index(driver: Driver) -> None:
     """Entries 2 and 3 were durable, and were dropped for others that are applied before they are durable here."""
     driver.put(b"k")
     driver.store.set_durable_index(3)
@@ -259,7 +257,7 @@ def test_d14_the_durable_index_goes_back_when_the_log_drops_a_tail(driver: Drive
     assert driver.store.committed_index == 1
 
 
-def test_d14_a_commit_beside_a_tail_that_is_dropped_takes_nothing_of_what_replaces_it(driver: Driver) -> None:
+def test_d14_commit_during_log_truncation_excludes_the_replacement_entries(driver: Driver) -> None:
     """The thread that commits has looked at the first chunk when the log goes back by one entry."""
     backend = driver.store.backend
 
@@ -281,7 +279,7 @@ def test_d14_a_commit_beside_a_tail_that_is_dropped_takes_nothing_of_what_replac
     assert driver.store.committed_index == 1
 
 
-def test_entries_must_follow_each_other(driver: Driver) -> None:
+def test_out_of_order_entries_are_rejected(driver: Driver) -> None:
     driver.put(b"a")
     for index, term in ((1, TERM), (3, TERM), (2, TERM - 1)):
         with pytest.raises(StoreError, match="does not follow"):
@@ -296,7 +294,7 @@ def test_d16_an_unknown_command_stops_before_any_effect(driver: Driver) -> None:
     assert driver.store.applied_index == 0 and driver.range(b"a").count == 0
 
 
-def test_d15_a_failed_commit_is_latched(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_d15_failed_commit_fails_the_store_and_is_not_retried(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     driver.put(b"a")
     driver.store.set_durable_index(1)
     calls = []
@@ -314,7 +312,7 @@ def test_d15_a_failed_commit_is_latched(driver: Driver, monkeypatch: pytest.Monk
         driver.put(b"b")
 
 
-def test_a_record_that_the_database_passes_over_is_a_failed_commit(driver: Driver) -> None:
+def test_commit_fails_if_lmdb_skips_a_record(driver: Driver) -> None:
     driver.put(b"a")
     later = record_id(99), driver.store.backend.chunks[0].records[record_id(2)]
     with driver.store.backend.env.begin(write=True) as txn:
@@ -324,7 +322,7 @@ def test_a_record_that_the_database_passes_over_is_a_failed_commit(driver: Drive
     assert "LMDB stored only 0 of 1 records" in str(driver.store.failed)
 
 
-def test_a_listener_that_fails_is_not_overlooked(make_driver: Callable[..., Driver]) -> None:
+def test_exception_in_the_commit_callback_fails_the_store(make_driver: Callable[..., Driver]) -> None:
     def refuse(index: int) -> None:
         raise RuntimeError(f"no room for {index}")
 
@@ -336,7 +334,7 @@ def test_a_listener_that_fails_is_not_overlooked(make_driver: Callable[..., Driv
 
 
 @pytest.mark.interpreted("makes a step fail")
-def test_an_apply_that_breaks_off_is_the_end(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_during_apply_fails_the_store(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail() -> None:
         raise MemoryError
 
@@ -350,7 +348,7 @@ def test_an_apply_that_breaks_off_is_the_end(driver: Driver, monkeypatch: pytest
     assert not driver.store.backend.commit_now() and driver.store.committed_index == 0
 
 
-def test_what_changes_outside_of_an_entry_is_the_end(driver: Driver) -> None:
+def test_change_outside_a_log_entry_fails_the_next_apply(driver: Driver) -> None:
     """It would be in no chunk, so that no commit had it."""
     driver.put(b"a")
     driver.store.mvcc.put_as_revision(b"b", b"\x0a\x01b", b"\x01v")
@@ -358,7 +356,7 @@ def test_what_changes_outside_of_an_entry_is_the_end(driver: Driver) -> None:
         driver.put(b"c")
 
 
-def test_many_new_keys_are_brought_into_order_by_those_who_add_them(driver: Driver) -> None:
+def test_writes_sort_new_keys_once_the_merge_threshold_is_reached(driver: Driver) -> None:
     """Otherwise a range would have to, however many they are."""
     for number in range(sorted_keys.MERGE_THRESHOLD_KEYS - 1):
         driver.put(b"%06d" % number)
@@ -448,7 +446,7 @@ def puts(slices: int, value: bytes = b"v") -> list[rpc_pb2.PutRequest]:
     return [rpc_pb2.PutRequest(key=b"k%06d" % n, value=value) for n in range(slices * backend.SLICE_RECORDS)]
 
 
-def test_a_commit_rests_between_slices_until_the_store_is_closed(make_resting: Callable[..., Driver]) -> None:
+def test_commit_pauses_between_slices_unless_the_store_is_closing(make_resting: Callable[..., Driver]) -> None:
     """After a stall all members commit seconds of changes at once, and their clients waited for the processor."""
     driver = make_resting("at-rest", 1.0)
     driver.apply(*puts(3))
@@ -466,13 +464,13 @@ def test_a_commit_rests_between_slices_until_the_store_is_closed(make_resting: C
     assert seconds_to_commit(driver, close) < 30
 
 
-def test_a_commit_of_one_slice_does_not_rest(make_resting: Callable[..., Driver]) -> None:
+def test_commit_of_a_single_slice_does_not_pause(make_resting: Callable[..., Driver]) -> None:
     driver = make_resting("s")
     driver.apply(*puts(1))
     assert seconds_to_commit(driver) < 30
 
 
-def test_a_commit_that_apply_waits_for_does_not_rest(make_resting: Callable[..., Driver]) -> None:
+def test_commit_does_not_pause_under_backpressure(make_resting: Callable[..., Driver]) -> None:
     """Nothing is added while apply waits, so that nothing new says that there is a hurry."""
     value = bytes(100)
     size = 4 * backend.SLICE_RECORDS * len(value)
@@ -484,7 +482,7 @@ def test_a_commit_that_apply_waits_for_does_not_rest(make_resting: Callable[...,
     assert seconds_to_commit(driver) < 30
 
 
-def test_a_commit_that_becomes_urgent_rests_no_longer(make_resting: Callable[..., Driver]) -> None:
+def test_commit_stops_pausing_when_the_write_buffer_fills(make_resting: Callable[..., Driver]) -> None:
     value = bytes(100)
     size = 8 * backend.SLICE_RECORDS * len(value)
     driver = make_resting("s", buffer_limit_bytes=size)
@@ -509,18 +507,18 @@ def commits_of_a_backlog(driver: Driver) -> int:
     return driver.store.backend.commits_total - before
 
 
-def test_a_backlog_is_committed_little_by_little(make_driver: Callable[..., Driver]) -> None:
+def test_backlog_is_committed_gradually(make_driver: Callable[..., Driver]) -> None:
     """After a stall it was one transaction of up to 16 MiB, of all members at once (`pace`)."""
     driver = make_driver("s", start_thread=True, commit_interval_seconds=0.01)
     assert commits_of_a_backlog(driver) > 4
 
 
-def test_an_urgent_backlog_is_committed_as_fast_as_may_be(make_driver: Callable[..., Driver]) -> None:
+def test_backlog_above_the_buffer_limit_is_committed_in_few_transactions(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver("s", start_thread=True, commit_interval_seconds=0.01, buffer_limit_bytes=1 << 20)
     assert commits_of_a_backlog(driver) <= 4
 
 
-def test_an_urgent_commit_does_not_wait_for_its_time(make_driver: Callable[..., Driver]) -> None:
+def test_full_write_buffer_is_committed_before_the_commit_interval(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver("s", start_thread=True, commit_interval_seconds=60.0, buffer_limit_bytes=1 << 20)
     driver.store.set_durable_index(1 << 30)
     for _ in range(2):
@@ -540,14 +538,14 @@ def test_entries_that_store_nothing_cause_backpressure_and_an_urgent_commit(
     assert not driver.store.backpressure
 
 
-def test_a_store_is_closed_while_a_commit_waits_for_its_time(make_driver: Callable[..., Driver]) -> None:
+def test_close_does_not_wait_for_the_commit_interval(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver("s", start_thread=True, commit_interval_seconds=60.0)
     driver.apply(*puts(1))
     time.sleep(0.1)  # by now it waits
     assert seconds_to_commit(driver, driver.store.close) < 30
 
 
-def test_an_urgent_commit_of_what_is_not_durable_yet_does_not_spin(
+def test_commit_thread_does_not_spin_while_entries_are_not_durable(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = make_driver("s", start_thread=True, commit_interval_seconds=0.1, buffer_limit_bytes=1 << 20)
@@ -566,7 +564,7 @@ def test_an_urgent_commit_of_what_is_not_durable_yet_does_not_spin(
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 5, 6, 7, 20, 29, 30, 31])
-def test_a_limited_read_of_more_keys_than_are_looked_up_at_once(
+def test_range_limit_and_count_are_correct_across_index_slices(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
     """It failed, and was never answered: once it had its keys, it cut what was only to be counted to none."""
@@ -589,7 +587,7 @@ def test_a_limited_read_of_more_keys_than_are_looked_up_at_once(
         assert (len(answer.kvs), answer.count) == (min(limit, total), total)
 
 
-def test_a_foreign_format_version_is_refused(driver: Driver) -> None:
+def test_newer_backend_format_version_is_rejected(driver: Driver) -> None:
     driver.put(b"a")
     driver.commit()
     backend = driver.store.backend
@@ -600,7 +598,7 @@ def test_a_foreign_format_version_is_refused(driver: Driver) -> None:
         Driver(driver.path)
 
 
-def test_garbage_is_refused(tmp_path: Path, driver: Driver) -> None:
+def test_malformed_database_file_or_record_is_rejected(tmp_path: Path, driver: Driver) -> None:
     folder = tmp_path / "garbage"
     folder.mkdir()
     (folder / "data.mdb").write_bytes(b"not a database" * 1000)
@@ -616,7 +614,7 @@ def test_garbage_is_refused(tmp_path: Path, driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("where", ["_measure", "load_meta", "load_members", "all_records"])
-def test_a_damaged_page_is_corrupt_wherever_it_is_met(
+def test_damaged_page_is_reported_as_corruption_at_every_startup_step(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
     """LMDB's own errors ended the node in a traceback, with a code that says nothing."""
@@ -632,13 +630,13 @@ def test_a_damaged_page_is_corrupt_wherever_it_is_met(
         Driver(driver.path)
 
 
-def test_a_path_that_cannot_be_made_is_one_clear_error(tmp_path: Path) -> None:
+def test_failure_to_create_the_backend_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StoreError, match="cannot be created"):
         Store.open(tmp_path / "file" / "store")
 
 
-def test_what_is_refused_is_not_kept(driver: Driver) -> None:
+def test_error_constants_do_not_retain_rejected_requests(driver: Driver) -> None:
     """Refusals were raised as constants, whose tracebacks grew, and kept the refused requests' frames and bytes."""
     for value in (b"1", b"2", b"3"):
         driver.put(b"k", value)
@@ -662,7 +660,9 @@ def test_what_is_refused_is_not_kept(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EROFS, errno.EMFILE, errno.ENOMEM])
-def test_what_can_be_repaired_is_no_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+def test_permission_and_resource_errors_are_not_reported_as_corruption(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
     """The node said *corrupt*, and the operator replaced it."""
 
     class Refused(lmdb.Error):
@@ -713,7 +713,7 @@ def _pages(
 
 @pytest.mark.parametrize("stream", [False, True])
 @pytest.mark.parametrize("cache", [2000, 1 << 30], ids=["cold", "cached"])
-def test_a_list_in_pages_looks_at_each_key_once_while_they_are_written(
+def test_paginated_list_has_linear_cost_during_writes(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch, stream: bool, cache: int
 ) -> None:
     driver = make_driver(value_cache_bytes=cache)
@@ -743,7 +743,7 @@ def test_a_list_in_pages_looks_at_each_key_once_while_they_are_written(
     assert looked_at <= 4 * 3000, "once for each page, and some more where keys are gone"
 
 
-def test_lists_that_nobody_goes_on_with_are_forgotten(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_count_cache_for_paginated_lists_is_bounded(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_counts, "GENERATION_ENTRIES", 3)
     for n in range(40):
         driver.put(b"k%02d" % n)
@@ -752,7 +752,7 @@ def test_lists_that_nobody_goes_on_with_are_forgotten(driver: Driver, monkeypatc
     assert len(known._new) <= 3 and len(known._old) <= 3
 
 
-def test_what_a_compaction_leaves_goes_by_revision_and_a_stop_in_between_brings_nothing_back(driver: Driver) -> None:
+def test_interrupted_compaction_does_not_resurrect_deleted_keys(driver: Driver) -> None:
     """Else a deletion could go before what it has deleted, and a start would find the key alive."""
     turns = compaction.SWEEP_RECORDS
     for turn in range(turns):
@@ -777,7 +777,7 @@ def test_what_a_compaction_leaves_goes_by_revision_and_a_stop_in_between_brings_
     assert stops >= 3
 
 
-def test_compactions_that_follow_each_other_closely_take_records_off_the_disk(driver: Driver) -> None:
+def test_back_to_back_compactions_still_delete_records(driver: Driver) -> None:
     keys = [b"k%d" % number for number in range(5)]
     for key in keys * 2:
         driver.put(key)
@@ -792,7 +792,7 @@ def test_compactions_that_follow_each_other_closely_take_records_off_the_disk(dr
     assert len(driver.store.backend.scan(b"", b"\xff" * 12, 1000)) == len(keys)
 
 
-def test_history_goes_faster_than_it_is_made_however_slow_commits_are(driver: Driver) -> None:
+def test_compaction_outpaces_writes_even_with_slow_commits(driver: Driver) -> None:
     def write(count: int) -> None:
         driver.apply(*[rpc_pb2.PutRequest(key=b"k", value=b"v")] * count)
 
@@ -807,7 +807,7 @@ def test_history_goes_faster_than_it_is_made_however_slow_commits_are(driver: Dr
     assert driver.store.backend.queued_deletes > written
 
 
-def test_a_large_backend_is_opened_after_others_and_its_damage_is_told(
+def test_large_backend_loads_at_low_priority_and_reports_corruption(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = make_driver()

@@ -23,7 +23,7 @@ def alarm(action: Alarm.AlarmAction.ValueType, member: int = 1, kind: str = "NOS
     return Alarm(action=action, memberID=member, alarm=kind)
 
 
-def test_what_stands_in_one_entry_with_an_alarm_is_refused_behind_it_only(driver: Driver) -> None:
+def test_alarm_rejects_only_the_writes_that_follow_it_in_the_same_entry(driver: Driver) -> None:
     put = rpc_pb2.PutRequest(key=b"k", value=b"v")
     answers = driver.apply(put, alarm(Alarm.ACTIVATE), put, alarm(Alarm.DEACTIVATE), put)
     assert answers[2] == NO_SPACE
@@ -31,13 +31,13 @@ def test_what_stands_in_one_entry_with_an_alarm_is_refused_behind_it_only(driver
     assert [one.memberID for one in answers[1].alarms] == [1]
 
 
-def test_corrupt_counts_before_no_space_and_none_is_no_alarm(driver: Driver) -> None:
+def test_corrupt_alarm_takes_precedence_over_nospace_and_none_is_ignored(driver: Driver) -> None:
     driver.apply(alarm(Alarm.ACTIVATE), alarm(Alarm.ACTIVATE, kind="CORRUPT"), alarm(Alarm.ACTIVATE, 2, "NONE"))
     assert len(driver.store.alarms.raised) == 2
     assert (driver.put(b"k"), driver.delete(b"k")) == (CORRUPT, CORRUPT)
 
 
-def test_alarms_are_there_after_a_restart_and_in_snapshots(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+def test_alarms_survive_restarts_and_snapshots(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
     driver = make_driver()
     driver.apply(alarm(Alarm.ACTIVATE), alarm(Alarm.ACTIVATE, 7, "CORRUPT"))
     driver.commit()
@@ -55,20 +55,20 @@ def test_alarms_are_there_after_a_restart_and_in_snapshots(make_driver: Callable
     assert other.store.alarms.raised == raised
 
 
-def test_a_removed_members_alarms_go_with_it(driver: Driver) -> None:
+def test_removing_a_member_clears_its_alarms(driver: Driver) -> None:
     driver.apply(alarm(Alarm.ACTIVATE), alarm(Alarm.ACTIVATE, 7))
     driver.store.apply_configuration(driver.index + 1, TERM, b"x", [7])
     driver.commit()
     assert list(driver.reopen().store.alarms.raised) == [(rpc_pb2.NOSPACE, 1)]
 
 
-def test_there_are_only_so_many(driver: Driver) -> None:
+def test_number_of_active_alarms_is_limited(driver: Driver) -> None:
     answers = driver.apply(*[alarm(Alarm.ACTIVATE, member) for member in range(MAX_ACTIVE_ALARMS + 1)])
     assert answers.index(TOO_MANY_REQUESTS) == MAX_ACTIVE_ALARMS
     assert driver.apply(alarm(Alarm.ACTIVATE, 5))[0].alarms
 
 
-def test_bytes_that_are_no_alarms_are_corrupt(make_driver: Callable[..., Driver]) -> None:
+def test_malformed_stored_alarms_are_reported_as_corruption(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver()
     backend = driver.store.backend
     with backend.env.begin(write=True, db=backend.meta) as txn:

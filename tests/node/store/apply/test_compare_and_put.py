@@ -92,7 +92,7 @@ def parsed(payload: bytes) -> rpc_pb2.TxnRequest | None:
 
 @given(payloads())
 @settings(max_examples=200, deadline=None)
-def test_what_is_read_as_a_swap_is_one_and_needs_no_other_check(payload: bytes) -> None:
+def test_fast_path_matches_only_valid_compare_and_put_transactions(payload: bytes) -> None:
     found, request = match_compare_and_put(payload), parsed(payload)
     if found is None:
         return
@@ -107,14 +107,14 @@ def test_what_is_read_as_a_swap_is_one_and_needs_no_other_check(payload: bytes) 
 
 @given(st.binary(max_size=60), st.integers(0, 60))
 @settings(max_examples=200, deadline=None)
-def test_bytes_of_any_kind_are_no_reason_to_fail(noise: bytes, at: int) -> None:
+def test_fast_path_parser_handles_arbitrary_bytes(noise: bytes, at: int) -> None:
     whole = swap(b"key", 5, read=b"key").SerializeToString()
     for payload in (noise, whole[:at], whole[:at] + noise, whole[:at] + noise + whole[at + len(noise) :]):
         if match_compare_and_put(payload) is not None:
             assert parsed(payload) is not None
 
 
-def test_those_of_kubernetes_are_swaps() -> None:
+def test_kubernetes_transactions_use_the_fast_path() -> None:
     key = b"/registry/leases/kube-node-lease/" + b"n" * 150
     for request in (
         swap(key, 1 << 40, b"v" * 300, read=key),
@@ -131,7 +131,9 @@ def test_those_of_kubernetes_are_swaps() -> None:
     st.booleans(),
 )
 @settings(max_examples=60, deadline=None)
-def test_both_ways_lead_to_the_same(entries: list[list[bytes | None]], want: bool, events: bool, prev: bool) -> None:
+def test_fast_path_and_general_path_give_identical_results(
+    entries: list[list[bytes | None]], want: bool, events: bool, prev: bool
+) -> None:
     """The same answers to the byte, events, records, counts and hash; `None` stands for a plain put in between."""
     with fast_folder() as one, fast_folder() as other:
         ways = [Driver(Path(folder)) for folder in (one, other)]
@@ -164,7 +166,7 @@ def _state(store: Store) -> object:
     return store.metrics(), chunks, entries, [one.key for one in mvcc.index.versioned], mvcc.leases.lease_of
 
 
-def test_a_lease_that_is_not_there_is_refused_only_if_the_key_is_put(driver: Driver) -> None:
+def test_missing_lease_is_an_error_only_if_the_comparison_succeeds(driver: Driver) -> None:
     refused = driver.txn(swap(b"a", 0, lease=5))
     assert isinstance(refused, EtcdError) and str(refused) == str(LEASE_NOT_FOUND)
     assert not driver.txn(swap(b"a", 3, lease=5)).succeeded
@@ -173,7 +175,7 @@ def test_a_lease_that_is_not_there_is_refused_only_if_the_key_is_put(driver: Dri
     assert driver.range(b"a").kvs[0].lease == 5
 
 
-def test_what_a_failed_swap_reads_is_fetched_ahead(make_driver: Callable[..., Driver]) -> None:
+def test_value_read_by_the_failure_branch_is_prefetched(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver(value_cache_bytes=0)
     for key in (b"a", b"b"):
         driver.put(key, b"1")
@@ -192,7 +194,7 @@ def test_what_a_failed_swap_reads_is_fetched_ahead(make_driver: Callable[..., Dr
     assert driver.store.cache_misses_total == 0
 
 
-def test_limits_hold_for_swaps() -> None:
+def test_request_size_and_operation_limits_apply_to_the_fast_path() -> None:
     request = swap(b"a", 0, read=b"a").SerializeToString()
     assert admit_txns([1, 2], [request] * 2, len(request), 1).writes.call_ids == [1, 2]
     assert admit_txns([1], [request], len(request) - 1, 1).writes.errors == [(1, REQUEST_TOO_LARGE)]
@@ -210,7 +212,7 @@ plain_or_not = st.one_of(
 
 @settings(max_examples=500, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(plain_or_not, st.sampled_from([0, 0, 0, 1, 3])), min_size=1, max_size=4))
-def test_an_entry_is_plain_as_a_whole_if_each_request_is_by_itself(requests) -> None:
+def test_entry_qualifies_for_the_fast_path_only_if_all_its_requests_do(requests) -> None:
     """Also where one is cut short, and the next one's bytes follow."""
     kinds = [KINDS[type(one)][0] for one, _ in requests]
     payloads = [one.SerializeToString()[: -cut or None] for one, cut in requests]

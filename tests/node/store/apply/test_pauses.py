@@ -53,7 +53,9 @@ def stored(driver: Driver) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("name", DELETIONS)
-def test_a_deletion_is_sliced_and_invisible_until_its_end(make_driver: Callable[..., Driver], name: str) -> None:
+def test_large_deletion_is_applied_in_slices_and_becomes_visible_atomically(
+    make_driver: Callable[..., Driver], name: str
+) -> None:
     driver, unsliced = fill(make_driver("sliced")), fill(make_driver("unsliced"))
     for member in (driver, unsliced):
         member.compact(member.put(KEYS[1], lease=LEASE).header.revision)
@@ -77,7 +79,7 @@ def test_a_deletion_is_sliced_and_invisible_until_its_end(make_driver: Callable[
     assert stored(driver) == stored(unsliced)
 
 
-def test_d13_a_paused_entry_is_not_committed(make_driver: Callable[..., Driver]) -> None:
+def test_d13_partly_applied_entry_is_not_committed_to_the_backend(make_driver: Callable[..., Driver]) -> None:
     driver = fill(make_driver())
     index, revision = driver.index, driver.store.revision
     progress = slices(driver.store, Put(key=b"a", value=b"1"), Delete(**ALL))
@@ -98,7 +100,7 @@ def test_d13_a_paused_entry_is_not_committed(make_driver: Callable[..., Driver])
     assert (driver.index, driver.store.revision, driver.store.keys_total) == (index + 1, revision + 2, 1)
 
 
-def test_a_snapshot_replaces_a_paused_entry(make_driver: Callable[..., Driver]) -> None:
+def test_snapshot_replaces_a_partly_applied_entry(make_driver: Callable[..., Driver]) -> None:
     driver, newer = fill(make_driver("paused")), fill(make_driver("newer"))
     newer.delete(**ALL)
     next(slices(driver.store, Delete(**ALL)))
@@ -162,7 +164,7 @@ def test_the_prefetch_examines_a_bounded_number_of_cached_keys(driver: Driver) -
     assert len(KEYS) < cold.examined <= prefetch.MAX_EXAMINED_KEYS + 1
 
 
-def test_only_the_affected_watchers_read_a_long_revision_from_the_history(driver: Driver) -> None:
+def test_only_affected_watchers_read_a_large_revision_from_history(driver: Driver) -> None:
     watching = Watching(fill(driver))
     stream = watching.hub.open_stream(0.0)
     create(stream, b"a", b"k", watch_id=1)
@@ -179,7 +181,7 @@ def test_only_the_affected_watchers_read_a_long_revision_from_the_history(driver
     assert [event.prev_kv.value for event in events[2:-1]] == [key[::-1] for key in KEYS]
 
 
-def test_a_followed_revision_is_sliced_and_invisible_until_its_end(make_driver: Callable[..., Driver]) -> None:
+def test_replicated_revision_is_applied_in_slices_and_appears_atomically(make_driver: Callable[..., Driver]) -> None:
     source, replica = fill(make_driver("source")), make_driver("replica", value_cache_bytes=0)
     filled = source.store.revision
     source.delete(**ALL)

@@ -110,7 +110,9 @@ def assert_same(driver: Driver, source: Driver) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_it_is_the_same_whatever_is_repeated_or_cut_off(make_driver: Callable[..., Driver], seed: int) -> None:
+def test_replica_matches_the_source_despite_duplicates_and_restarts(
+    make_driver: Callable[..., Driver], seed: int
+) -> None:
     rng = random.Random(seed)
     source, driver = make_driver("source"), make_driver("driver")
     work(source, seed)
@@ -142,7 +144,7 @@ def test_it_is_the_same_whatever_is_repeated_or_cut_off(make_driver: Callable[..
     driver.crash()
 
 
-def test_after_a_gap_a_snapshot_is_taken_in_on_top(make_driver: Callable[..., Driver]) -> None:
+def test_replica_reloads_a_snapshot_after_the_source_compacts(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     work(source, 1)
     source.put(b"goes", b"1")
@@ -168,7 +170,7 @@ def test_after_a_gap_a_snapshot_is_taken_in_on_top(make_driver: Callable[..., Dr
     driver.crash()
 
 
-def test_a_key_that_has_gone_does_not_come_back_from_what_a_compaction_has_left(
+def test_key_dropped_during_a_compaction_does_not_reappear_after_a_restart(
     make_driver: Callable[..., Driver],
 ) -> None:
     source, driver = make_driver("source"), make_driver("driver")
@@ -197,7 +199,7 @@ def test_the_backend_commits_after_consecutive_steps_have_dropped_keys(make_driv
     assert driver.store.committed_index == driver.index
 
 
-def test_watchers_are_told_as_at_the_source(make_driver: Callable[..., Driver]) -> None:
+def test_replica_emits_the_same_watch_events_as_the_source(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     work(source, 3)
     load(driver, source)
@@ -230,7 +232,7 @@ def test_watchers_are_told_as_at_the_source(make_driver: Callable[..., Driver]) 
     assert heard == told
 
 
-def test_clients_cannot_write_until_it_is_opened(make_driver: Callable[..., Driver]) -> None:
+def test_replica_rejects_client_writes_until_promoted(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")
     load(driver, source)
@@ -249,7 +251,7 @@ def test_clients_cannot_write_until_it_is_opened(make_driver: Callable[..., Driv
     driver.crash()
 
 
-def test_of_a_revision_that_came_in_part_nothing_stays(make_driver: Callable[..., Driver]) -> None:
+def test_promotion_discards_a_partly_replicated_revision(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")
     load(driver, source)
@@ -265,7 +267,7 @@ def test_of_a_revision_that_came_in_part_nothing_stays(make_driver: Callable[...
     driver.crash()
 
 
-def test_a_lease_that_was_not_told_yet_has_some_time(make_driver: Callable[..., Driver]) -> None:
+def test_lease_gets_a_default_ttl_until_its_real_ttl_is_replicated(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"a")
     load(driver, source)
@@ -278,7 +280,9 @@ def test_a_lease_that_was_not_told_yet_has_some_time(make_driver: Callable[..., 
 
 
 @pytest.mark.parametrize("order", [(1,), (0, 2), (0, 1, 1)])
-def test_no_revision_is_left_out(make_driver: Callable[..., Driver], order: tuple[int, ...]) -> None:
+def test_skipped_or_duplicated_revisions_are_rejected(
+    make_driver: Callable[..., Driver], order: tuple[int, ...]
+) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"a")
     load(driver, source)
@@ -303,7 +307,7 @@ def test_no_revision_is_left_out(make_driver: Callable[..., Driver], order: tupl
         ("back", LOADING, [], {"revision": 1}),
     ],
 )
-def test_what_is_no_step_changes_nothing(
+def test_invalid_replication_step_is_rejected_without_effect(
     make_driver: Callable[..., Driver], why: str, phase: int, records: list[Record], more: dict[str, Any]
 ) -> None:
     source, driver = make_driver("source"), make_driver("driver")
@@ -315,7 +319,7 @@ def test_what_is_no_step_changes_nothing(
     assert driver.store.following.phase == FOLLOWING
 
 
-def test_only_an_empty_cluster_can_begin(driver: Driver) -> None:
+def test_only_an_empty_cluster_can_become_a_replica(driver: Driver) -> None:
     driver.put(b"k")
     refused = step(driver, LOADING)
     assert isinstance(refused, EtcdError)
@@ -323,7 +327,7 @@ def test_only_an_empty_cluster_can_begin(driver: Driver) -> None:
     assert driver.put(b"k").header.revision == 3
 
 
-def test_users_come_in_place_of_those_before(make_driver: Callable[..., Driver]) -> None:
+def test_replicated_roles_replace_the_existing_roles(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     load(driver, source)
     for name in ("one", "two"):
@@ -338,7 +342,7 @@ def test_users_come_in_place_of_those_before(make_driver: Callable[..., Driver])
     driver.crash()
 
 
-def test_a_new_member_goes_on_from_a_snapshot(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+def test_new_member_resumes_replication_from_a_snapshot(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"a")
     load(driver, source)
@@ -359,7 +363,7 @@ def test_a_new_member_goes_on_from_a_snapshot(make_driver: Callable[..., Driver]
     assert_same(other, source)
 
 
-def test_leases_rest_until_the_source_is_closed(make_driver: Callable[..., Driver]) -> None:
+def test_lease_expiry_is_suspended_until_the_cutover_completes(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")
     load(driver, source)
@@ -372,7 +376,7 @@ def test_leases_rest_until_the_source_is_closed(make_driver: Callable[..., Drive
     assert not driver.store.following.suspends_lease_expiry
 
 
-def test_only_the_newest_claim_has_it_take_over(make_driver: Callable[..., Driver]) -> None:
+def test_only_the_latest_cutover_claim_is_accepted(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")
     load(driver, source)
@@ -387,7 +391,7 @@ def test_only_the_newest_claim_has_it_take_over(make_driver: Callable[..., Drive
     driver.crash()
 
 
-def test_a_follower_does_not_end_the_snapshot_of_another_one(make_driver: Callable[..., Driver]) -> None:
+def test_incremental_replication_cannot_interrupt_a_snapshot_load(make_driver: Callable[..., Driver]) -> None:
     """While keys have gone that the source has no more, and what it has in their place has not come."""
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")

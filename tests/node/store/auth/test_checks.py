@@ -123,7 +123,7 @@ CASES: list[tuple[str, Any, e.EtcdError | None]] = [
 
 
 @pytest.mark.parametrize(("user", "request_", "error"), CASES)
-def test_a_user_may_do_what_his_roles_permit(
+def test_requests_are_authorized_by_the_roles_of_the_user(
     guarded: Driver, user: str, request_: Any, error: e.EtcdError | None
 ) -> None:
     """Among them are ways around the permissions that etcd had: a nested transaction (CVE-2026-33343), and in one the
@@ -138,7 +138,7 @@ def test_a_user_may_do_what_his_roles_permit(
     assert after == before
 
 
-def test_users_have_to_log_in_only_where_root_can(driver: Driver) -> None:
+def test_enabling_auth_requires_a_root_user_with_the_root_role(driver: Driver) -> None:
     assert driver.apply(ENABLE) == [e.ROOT_USER_MISSING]
     driver.apply(add_user("root"))
     assert driver.apply(ENABLE) == [e.ROOT_ROLE_MISSING]
@@ -150,7 +150,7 @@ def test_users_have_to_log_in_only_where_root_can(driver: Driver) -> None:
     assert not driver.store.accounts.enabled and driver.store.accounts.revision == 4
 
 
-def test_what_stands_behind_it_in_the_same_entry_is_looked_at_too(driver: Driver) -> None:
+def test_enabling_auth_affects_later_requests_in_the_same_entry(driver: Driver) -> None:
     driver.apply(add_user("root"), grant_role("root", "root"))
     put = Put(key=b"k", value=b"v")
     answers = driver.apply(put, ENABLE, put, As("root"), put, DISABLE, put, ENABLE, As(""), put)
@@ -159,7 +159,7 @@ def test_what_stands_behind_it_in_the_same_entry_is_looked_at_too(driver: Driver
     ]  # fmt: skip
 
 
-def test_a_change_of_users_or_roles_outdates_the_writes_on_their_way(guarded: Driver) -> None:
+def test_writes_with_an_old_auth_revision_are_rejected(guarded: Driver) -> None:
     revision = guarded.store.accounts.revision
     put = Put(key=b"a1", value=b"v")
     assert ask(guarded, "both", put, revision=revision)[0].header.revision
@@ -169,14 +169,14 @@ def test_a_change_of_users_or_roles_outdates_the_writes_on_their_way(guarded: Dr
     assert ask(guarded, "root", add_role("more"), revision=revision)[0].header.revision, "as with etcd"
 
 
-def test_what_members_do_of_themselves_needs_no_user(guarded: Driver) -> None:
+def test_internal_commands_require_no_user(guarded: Driver) -> None:
     guarded.apply(rpc_pb2.Member(ID=5, name="five"))
     assert guarded.store.members[5]
     assert not isinstance(guarded.expire(OWN), e.EtcdError)
     assert b"a1" not in guarded.store.mvcc.index.live.slice(b"", None)
 
 
-def test_every_kind_of_command_is_a_members_own_or_needs_somebody(guarded: Driver) -> None:
+def test_every_non_internal_command_requires_a_user(guarded: Driver) -> None:
     """What is added to the log later needs the role root until it has a rule of its own."""
     for kind in sorted(commands.LEVELS.keys() - commands.INTERNAL_KINDS - {commands.CALLER}):
         batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((kind,)), [b""]))
@@ -236,7 +236,7 @@ def test_the_checks_of_a_large_transaction_pause_before_its_last_operation_fails
 # Logging in.
 
 
-def test_a_token_is_good_as_long_as_its_user_has_that_password(guarded: Driver) -> None:
+def test_password_change_or_user_deletion_invalidates_tokens(guarded: Driver) -> None:
     accounts = guarded.store.accounts
     login = Login(b"token", accounts.users["both"])
     guarded.apply(login)
@@ -252,12 +252,12 @@ def test_a_token_is_good_as_long_as_its_user_has_that_password(guarded: Driver) 
     assert guarded.apply(Login(b"token", accounts.users["end"])) == [e.AUTH_NOT_ENABLED]
 
 
-def test_no_token_logs_in_a_user_without_a_password(guarded: Driver) -> None:
+def test_user_without_a_password_cannot_get_a_token(guarded: Driver) -> None:
     ask(guarded, "root", add_user("cert", no_password=True))
     assert guarded.apply(Login(b"token", guarded.store.accounts.users["cert"])) == [e.AUTH_FAILED]
 
 
-def test_tokens_live_while_they_are_used_and_are_bounded() -> None:
+def test_idle_tokens_expire_and_the_number_of_tokens_is_limited() -> None:
     sessions = Sessions()
     sessions.begin(b"early", "ann")
     sessions.tick(1000.0, 300)
@@ -272,7 +272,7 @@ def test_tokens_live_while_they_are_used_and_are_bounded() -> None:
     assert (sessions.user_of(b"early"), sessions.user_of(b"0")) == ("", "bob"), "the oldest has made room"
 
 
-def test_all_of_it_is_there_after_a_restart(make_driver: Callable[..., Driver]) -> None:
+def test_auth_state_survives_a_restart(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver()
     enable(driver)
     driver.commit()
@@ -293,7 +293,7 @@ def snapshot(driver: Driver, into: Path) -> None:
     sink.finish()
 
 
-def test_etcd_14571_members_decide_alike_whatever_they_were_restored_from(
+def test_etcd_14571_authorization_is_identical_after_a_snapshot_or_restart(
     make_driver: Callable[..., Driver], tmp_path: Path
 ) -> None:
     driver, behind = make_driver("one"), make_driver("two")
@@ -312,7 +312,7 @@ def test_etcd_14571_members_decide_alike_whatever_they_were_restored_from(
     assert members[1].hash().hash == members[2].hash().hash
 
 
-def test_a_member_that_catches_up_by_a_snapshot_keeps_the_logins_that_are_still_good(
+def test_installing_a_snapshot_keeps_only_tokens_that_are_still_valid(
     make_driver: Callable[..., Driver], tmp_path: Path
 ) -> None:
     driver, behind = make_driver("one"), make_driver("two")
@@ -327,7 +327,7 @@ def test_a_member_that_catches_up_by_a_snapshot_keeps_the_logins_that_are_still_
     assert ask(behind, "both", Put(key=b"b1")) == [e.PERMISSION]
 
 
-def test_permissions_next_to_each_other_are_one(guarded: Driver) -> None:
+def test_adjacent_permission_ranges_are_merged(guarded: Driver) -> None:
     permissions = guarded.store.accounts.permissions("both")
     assert permissions is not None
     assert permissions.may_read(b"a", b"c") and permissions.may_read(b"a5", b"") and permissions.may_read(b"b", b"b\0")

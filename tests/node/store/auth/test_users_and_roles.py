@@ -64,7 +64,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("request_", "error"), REFUSED, ids=lambda one: getattr(one, "message", type(one).__name__))
-def test_what_makes_no_sense_is_refused_in_etcds_words_and_changes_nothing(
+def test_invalid_requests_return_etcd_errors_and_change_nothing(
     driver: Driver, request_: Any, error: e.EtcdError
 ) -> None:
     driver.apply(add_user("ann"), add_role("reader"), add_role("writer"), grant("reader", b"a"))
@@ -74,7 +74,7 @@ def test_what_makes_no_sense_is_refused_in_etcds_words_and_changes_nothing(
     assert state(driver) == before
 
 
-def test_every_change_counts_once_and_answers_with_the_key_spaces_revision(driver: Driver) -> None:
+def test_each_change_increments_the_auth_revision_but_not_the_kv_revision(driver: Driver) -> None:
     driver.put(b"k", b"v")
     changes = [
         add_user("ann"), add_role("reader"), grant("reader", b"a", b"b", READ), grant_role("ann", "reader"),
@@ -88,7 +88,7 @@ def test_every_change_counts_once_and_answers_with_the_key_spaces_revision(drive
     assert state(driver)[1:] == ({}, {})
 
 
-def test_a_role_that_a_user_has_is_granted_again_without_a_change(driver: Driver) -> None:
+def test_granting_a_role_twice_changes_nothing(driver: Driver) -> None:
     driver.apply(add_user("ann"), grant_role("ann", "root"))
     before = state(driver)
     assert driver.apply(grant_role("ann", "root"))[0].header.revision
@@ -100,7 +100,7 @@ def test_a_user_without_a_password_never_gets_one(driver: Driver) -> None:
     assert driver.store.accounts.users["ann"].password == b""
 
 
-def test_a_deleted_role_is_taken_from_all_users(driver: Driver) -> None:
+def test_deleted_role_is_revoked_from_all_users(driver: Driver) -> None:
     driver.apply(add_role("a"), add_role("b"), add_user("ann"), add_user("bob"))
     driver.apply(grant_role("ann", "b"), grant_role("ann", "a"), grant_role("bob", "b"))
     assert driver.store.accounts.users["ann"].roles == ["a", "b"]
@@ -108,7 +108,7 @@ def test_a_deleted_role_is_taken_from_all_users(driver: Driver) -> None:
     assert [driver.store.accounts.users[name].roles for name in ("ann", "bob")] == [["a"], []]
 
 
-def test_a_permission_for_the_same_keys_takes_the_place_of_the_one_before(driver: Driver) -> None:
+def test_permission_for_the_same_range_replaces_the_previous_one(driver: Driver) -> None:
     driver.apply(add_role("r"), grant("r", b"b"), grant("r", b"a", b"z", READ), grant("r", b"a", b"c", READ))
     driver.apply(grant("r", b"a", b"c", WRITE))
     granted = [(one.key, one.range_end, one.permType) for one in driver.store.accounts.roles["r"].keyPermission]
@@ -121,7 +121,7 @@ def build(driver: Driver) -> None:
     driver.commit()
 
 
-def test_users_and_roles_are_there_after_a_restart(make_driver: Callable[..., Driver]) -> None:
+def test_users_and_roles_survive_a_restart(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver()
     build(driver)
     before = state(driver)
@@ -129,7 +129,7 @@ def test_users_and_roles_are_there_after_a_restart(make_driver: Callable[..., Dr
     assert state(driver.reopen()) == before
 
 
-def test_users_and_roles_travel_in_snapshots(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+def test_snapshots_include_users_and_roles(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
     driver = make_driver()
     build(driver)
     source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
@@ -143,7 +143,9 @@ def test_users_and_roles_travel_in_snapshots(make_driver: Callable[..., Driver],
 
 
 @pytest.mark.parametrize("record", [(b"s", b"1234567"), (b"u\xff", b""), (b"uann", b"\xff"), (b"x", b"")])
-def test_a_record_that_is_none_is_corrupt(make_driver: Callable[..., Driver], record: tuple[bytes, bytes]) -> None:
+def test_malformed_auth_record_is_reported_as_corruption(
+    make_driver: Callable[..., Driver], record: tuple[bytes, bytes]
+) -> None:
     driver = make_driver()
     backend = driver.store.backend
     with backend.env.begin(write=True, db=backend.accounts) as txn:
@@ -152,7 +154,7 @@ def test_a_record_that_is_none_is_corrupt(make_driver: Callable[..., Driver], re
         driver.reopen()
 
 
-def test_bytes_that_are_no_request_are_refused_and_change_nothing(driver: Driver) -> None:
+def test_malformed_request_is_rejected_without_effect(driver: Driver) -> None:
     batch = batch_of(add_user("ann"))
     batch.payloads[0] = b"\xff"
     assert driver.store.apply(driver.index + 1, TERM, batch).results == [e.MALFORMED_REQUEST]

@@ -62,7 +62,7 @@ def test_blocks_and_sums_have_the_documented_format() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_list_and_its_stored_blocks_match_a_dictionary(seed: int) -> None:
+def test_checksum_list_and_its_stored_blocks_match_a_reference_model(seed: int) -> None:
     rng, listed, main, sub = random.Random(seed), ChecksumList(), 1, 0
     model: dict[bytes, bytes] = {}
     stored: dict[bytes, bytes | None] = {}
@@ -86,7 +86,7 @@ def test_the_list_and_its_stored_blocks_match_a_dictionary(seed: int) -> None:
         assert len(listed.blocks(b"", 10_000)) <= len(model) // 32 + 2
 
 
-def test_d21_nothing_is_stored_before_the_migration(driver: Driver) -> None:
+def test_d21_no_checksums_are_stored_before_the_migration(driver: Driver) -> None:
     backend = fill(driver).store.backend
     rewrite(backend, driver.path, Files())
     with backend.env.begin() as txn:
@@ -173,7 +173,7 @@ def test_d22_the_digest_covers_all_state(
     assert digests[0].differences(digests[1]) == [part]
 
 
-def test_d22_the_backend_thread_ends_a_commit_at_the_requested_index(make_driver: MakeDriver) -> None:
+def test_d22_digest_is_computed_at_exactly_the_requested_index(make_driver: MakeDriver) -> None:
     behind, ahead = make_driver("behind"), make_driver("ahead", start_thread=True, commit_interval_seconds=0.001)
     superseded, requested = ahead.store.request_digest(9), ahead.store.request_digest(1)
     for driver in (behind, ahead, ahead):

@@ -343,7 +343,7 @@ def test_reads_on_other_threads_succeed_while_the_backend_thread_defragments(roo
 # -- refusals and failures -------------------------------------------------------------------------------------------
 
 
-def test_it_is_refused_before_anything_is_written_if_the_copy_does_not_fit(sparse: Driver) -> None:
+def test_defragmentation_is_rejected_up_front_if_the_copy_does_not_fit(sparse: Driver) -> None:
     disk = Disk()
     disk.free = sparse.store.db_size_in_use_bytes + defragment.RESERVE_BYTES - 1
     task = start(sparse, disk)

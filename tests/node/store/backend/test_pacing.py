@@ -49,7 +49,7 @@ def run() -> Run:
 
 
 @pytest.mark.parametrize("seconds", [0.02, INTERVAL_SECONDS, NORMAL_PASS_SECONDS])
-def test_what_comes_is_taken(seconds: float) -> None:
+def test_commits_keep_up_with_a_steady_write_rate(seconds: float) -> None:
     run = Run()
     for _ in range(20):
         run.pass_after(seconds)
@@ -74,7 +74,7 @@ def test_a_backlog_is_worked_off_over_seconds(run: Run) -> None:
     assert len(waits) < 4 * in_time
 
 
-def test_passes_that_always_take_long_take_all_that_comes(run: Run) -> None:
+def test_consistently_slow_commits_keep_up_with_writes(run: Run) -> None:
     """A slow disk is no stall: what waits is then no more than comes in a few of its passes."""
     waits = []
     for _ in range(60):
@@ -86,7 +86,7 @@ def test_passes_that_always_take_long_take_all_that_comes(run: Run) -> None:
 
 
 @pytest.mark.parametrize("short_passes", [1, 4, 10])
-def test_long_passes_among_short_ones_leave_no_backlog_that_grows(run: Run, short_passes: int) -> None:
+def test_occasional_slow_commits_do_not_grow_the_backlog(run: Run, short_passes: int) -> None:
     """A disk with uneven flushes: short passes made it forget that long ones are usual; each was held for a stall."""
     waits = []
     for _ in range(100):
@@ -97,7 +97,7 @@ def test_long_passes_among_short_ones_leave_no_backlog_that_grows(run: Run, shor
     assert max(waits[10:]) < 0.5 * RATE
 
 
-def test_what_could_not_be_done_for_long_is_a_backlog(run: Run) -> None:
+def test_backlog_from_blocked_commits_is_committed_gradually(run: Run) -> None:
     """In disk mode nothing may be committed that is not durable in the log."""
     for _ in range(20):
         run.now += INTERVAL_SECONDS
@@ -110,7 +110,7 @@ def test_what_could_not_be_done_for_long_is_a_backlog(run: Run) -> None:
     assert len(run.taken) > 30
 
 
-def test_a_little_after_a_long_rest_is_taken_at_once(run: Run) -> None:
+def test_small_write_after_a_long_idle_period_is_committed_immediately(run: Run) -> None:
     run.now += 3600.0
     run.added += MIN_PASS_BYTES
     assert run.pass_after(0.0) >= MIN_PASS_BYTES
@@ -118,7 +118,7 @@ def test_a_little_after_a_long_rest_is_taken_at_once(run: Run) -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0.0, 30.0), st.integers(0, 100 << 20)), max_size=30))
-def test_it_always_goes_on_and_comes_to_an_end(steps: list[tuple[float, int]]) -> None:
+def test_any_backlog_is_eventually_committed(steps: list[tuple[float, int]]) -> None:
     run = Run()
     for seconds, came in steps:
         run.added += came
@@ -129,7 +129,7 @@ def test_it_always_goes_on_and_comes_to_an_end(steps: list[tuple[float, int]]) -
     assert run.waits == 0
 
 
-def test_what_is_done_may_be_ahead_of_what_the_last_pass_saw() -> None:
+def test_pacer_tolerates_a_commit_larger_than_it_planned() -> None:
     """A commit takes whole chunks, and those that came after the pass had begun."""
     run = Run()
     run.pass_after(INTERVAL_SECONDS)

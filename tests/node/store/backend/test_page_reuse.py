@@ -7,7 +7,7 @@ from tests.support.store.driver import Driver
 RECORDS, VALUE = 1000, bytes(4000)
 
 
-def test_as_much_again_fits_into_what_was_deleted_and_compacted(driver: Driver) -> None:
+def test_space_freed_by_compaction_is_reused(driver: Driver) -> None:
     sizes = []
     for number in range(4):
         for key in range(RECORDS):

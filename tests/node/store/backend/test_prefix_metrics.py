@@ -36,7 +36,7 @@ def _told(driver: Driver, listed: MonitoredPrefixes) -> dict[bytes, tuple[int, i
     return {prefix: (one.keys, one.bytes) for prefix, one in listed.stats(driver.store.mvcc).items()}
 
 
-def test_what_is_counted_is_what_is_there(make_driver: Callable[..., Driver]) -> None:
+def test_prefix_metrics_match_the_stored_records(make_driver: Callable[..., Driver]) -> None:
     listed = MonitoredPrefixes(PREFIXES)
     driver = make_driver(listed=listed)
     chance = random.Random(5)
@@ -75,13 +75,13 @@ def test_a_record_counts_for_the_longest_prefix_of_its_key(prefixes: list[bytes]
 
 
 @given(st.binary(max_size=12), st.binary(min_size=1, max_size=3))
-def test_a_prefix_ends_before_the_first_key_behind_it(key: bytes, prefix: bytes) -> None:
+def test_prefix_range_contains_exactly_the_keys_with_the_prefix(key: bytes, prefix: bytes) -> None:
     end = prefix_end(prefix)
     assert key.startswith(prefix) == (prefix <= key and (end is None or key < end))
 
 
 @given(st.binary(max_size=12) | st.text(max_size=8).map(str.encode))
-def test_a_key_is_text_on_one_line_and_back(key: bytes) -> None:
+def test_key_escaping_is_printable_and_reversible(key: bytes) -> None:
     text = key_text(key)
     assert text.isprintable()
     assert text_key(text) == key
@@ -91,5 +91,5 @@ def test_a_key_is_text_on_one_line_and_back(key: bytes) -> None:
     ("key", "text"),
     [(b"/registry/pods/", "/registry/pods/"), ("/Käse".encode(), "/Käse"), (b"\xff\n\\", r"\xff\x0a\\")],
 )
-def test_how_keys_are_shown(key: bytes, text: str) -> None:
+def test_unprintable_bytes_and_backslashes_in_keys_are_escaped(key: bytes, text: str) -> None:
     assert key_text(key) == text

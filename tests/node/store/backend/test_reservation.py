@@ -61,7 +61,7 @@ def test_d25_no_commit_outgrows_its_allocation_even_without_reusable_pages(drive
                 driver.sweep()
 
 
-def test_d25_a_snapshot_does_not_take_the_last_space(tmp_path: Path, volume: FixedVolume) -> None:
+def test_d25_incoming_snapshot_fails_before_it_fills_the_volume(tmp_path: Path, volume: FixedVolume) -> None:
     sink, volume.free_bytes = SnapshotSink(tmp_path / "partial", 1, 1 << 30, volume), 8 << 20
     with pytest.raises(OSError, match="no space for a second copy"):
         sink._write()

@@ -116,7 +116,7 @@ def state(store: Store) -> tuple[object, ...]:
 
 
 @pytest.mark.parametrize("step", [1, 100, 4096, 1 << 20])
-def test_what_was_streamed_is_the_whole_state(tmp_path: Path, store: Store, step: int) -> None:
+def test_snapshot_stream_reproduces_the_complete_state(tmp_path: Path, store: Store, step: int) -> None:
     snapshot = taken(tmp_path, stream_of(store.backend, max(step, 50)), step)
     assert (snapshot.index, snapshot.term) == (store.applied_index, 3)
     assert snapshot.configuration == REMOVED
@@ -128,13 +128,13 @@ def test_what_was_streamed_is_the_whole_state(tmp_path: Path, store: Store, step
     assert state(copy) == state(store)
 
 
-def test_m4_the_removed_set_travels_in_the_snapshot(tmp_path: Path, store: Store) -> None:
+def test_m4_snapshot_includes_removed_member_ids(tmp_path: Path, store: Store) -> None:
     assert taken(tmp_path, stream_of(store.backend)).configuration.removed == {4, 5}
     copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert Configuration.decode(copy.configuration).removed == {4, 5}
 
 
-def test_d14_a_snapshot_is_the_state_of_a_synced_commit_whatever_is_applied(tmp_path: Path, store: Store) -> None:
+def test_d14_snapshot_contains_only_state_committed_to_the_backend(tmp_path: Path, store: Store) -> None:
     committed = store.applied_index
     apply(store, put(b"k01", b"applied, not committed"))
     source = SnapshotSource(store.backend, CLUSTER, b"")
@@ -152,7 +152,7 @@ def test_d14_a_snapshot_is_the_state_of_a_synced_commit_whatever_is_applied(tmp_
     assert isinstance(read, bytes) and b"not committed" not in read
 
 
-def test_a_backend_without_a_configuration_sends_the_founding_one(tmp_path: Path) -> None:
+def test_backend_without_a_configuration_sends_the_bootstrap_configuration(tmp_path: Path) -> None:
     founding = initial_configuration((1, 2, 3))
     young = Store.open(tmp_path / "backend", start_thread=False)
     apply(young, put(b"a", b"1"))
@@ -163,7 +163,7 @@ def test_a_backend_without_a_configuration_sends_the_founding_one(tmp_path: Path
     assert (copy.configuration_index, copy.configuration) == (0, founding.encode())
 
 
-def test_the_stream_is_as_documented(store: Store) -> None:
+def test_snapshot_stream_matches_the_documented_format(store: Store) -> None:
     """To the byte, read here by other code than the product's."""
     stream = stream_of(store.backend)
     magic, version, backend, cluster, index, term, at, length = struct.unpack_from(">8sIIQQQQI", stream)
@@ -188,7 +188,7 @@ def test_the_stream_is_as_documented(store: Store) -> None:
 
 
 @pytest.mark.parametrize("at", [8, 12])
-def test_d16_a_later_version_is_left_to_the_release_that_made_it(tmp_path: Path, store: Store, at: int) -> None:
+def test_d16_snapshot_with_a_newer_format_version_is_rejected(tmp_path: Path, store: Store, at: int) -> None:
     """The stream's, or its backend's. What is not whole is of no version."""
     stream = bytearray(stream_of(store.backend))
     stream[at : at + 4] = struct.pack(">I", 9)
@@ -206,7 +206,7 @@ def test_another_clusters_snapshot_is_refused(tmp_path: Path, store: Store) -> N
         made.feed(stream_of(store.backend))
 
 
-def test_no_damaged_stream_is_taken(tmp_path: Path, store: Store) -> None:
+def test_damaged_snapshot_stream_is_never_accepted(tmp_path: Path, store: Store) -> None:
     """A flipped bit anywhere, a byte more or less, a stream that ends early: never complete."""
     stream = stream_of(store.backend)
     head = 52 + len(REMOVED.encode()) + 4
@@ -230,7 +230,7 @@ def test_no_damaged_stream_is_taken(tmp_path: Path, store: Store) -> None:
     made.close()
 
 
-def test_a_large_length_reserves_no_memory(tmp_path: Path, store: Store) -> None:
+def test_oversized_length_field_is_rejected_before_allocation(tmp_path: Path, store: Store) -> None:
     stream = stream_of(store.backend)
     head = stream[: 52 + len(REMOVED.encode()) + 4]
     made = sink(tmp_path)
@@ -243,7 +243,7 @@ def test_a_large_length_reserves_no_memory(tmp_path: Path, store: Store) -> None
     made.close()
 
 
-def test_memory_of_a_sink_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_receiver_uses_bounded_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_module, "SINK_BYTES", 1 << 16)
     large = Store.open(tmp_path / "backend", start_thread=False)
     for number in range(200):
@@ -287,7 +287,7 @@ def test_a_failed_sync_fails_the_stream(tmp_path: Path, store: Store, monkeypatc
     made.close()
 
 
-def test_a_sink_is_synced_after_its_last_transaction(tmp_path: Path, store: Store) -> None:
+def test_received_snapshot_is_synced_after_its_last_transaction(tmp_path: Path, store: Store) -> None:
     made = sink(tmp_path)
     made.feed(stream_of(store.backend))
     made._env = env = Mock(wraps=made._env)
@@ -311,7 +311,7 @@ def test_the_next_batch_and_closing_wait_for_the_disk(
             assert not finished_early
 
 
-def test_a_source_fails_before_the_growing_backend_fills_the_disk(
+def test_snapshot_sender_aborts_before_the_growing_backend_fills_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     free_bytes = 4 << 20
@@ -389,7 +389,7 @@ def leftovers(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir()} - {install.BACKEND}
 
 
-def test_d15_a_stop_at_every_step_of_an_installation_leaves_old_or_new(tmp_path: Path) -> None:
+def test_d15_crash_at_any_installation_step_leaves_the_old_or_new_state(tmp_path: Path) -> None:
     """Up to the mark the old state is found, from the mark on the new one, and nothing else remains."""
     steps = 0
     while True:
@@ -414,7 +414,7 @@ def test_d15_a_stop_at_every_step_of_an_installation_leaves_old_or_new(tmp_path:
     assert applied(folder) == 60 and not leftovers(folder)
 
 
-def test_d15_a_stop_while_a_start_finishes_an_installation(tmp_path: Path) -> None:
+def test_d15_recovery_of_an_interrupted_installation_survives_another_crash(tmp_path: Path) -> None:
     for stop in range(20):
         folder, stream = old_and_new(tmp_path / str(stop))
         taken(folder, stream)
@@ -429,7 +429,7 @@ def test_d15_a_stop_while_a_start_finishes_an_installation(tmp_path: Path) -> No
     pytest.fail("it never ends")
 
 
-def test_d15_a_swap_that_was_cut_off_in_the_removal_is_finished(tmp_path: Path) -> None:
+def test_d15_installation_completes_if_the_old_backend_is_partly_deleted(tmp_path: Path) -> None:
     """What is left of the old backend means nothing once the log has the snapshot's mark."""
     folder, stream = old_and_new(tmp_path)
     taken(folder, stream)
@@ -439,14 +439,14 @@ def test_d15_a_swap_that_was_cut_off_in_the_removal_is_finished(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("mark", [None, (59, 3), (60, 2), (5, 1)])
-def test_d15_a_snapshot_without_the_logs_mark_is_removed(tmp_path: Path, mark: tuple[int, int] | None) -> None:
+def test_d15_snapshot_not_recorded_in_the_log_is_deleted(tmp_path: Path, mark: tuple[int, int] | None) -> None:
     folder, stream = old_and_new(tmp_path)
     taken(folder, stream)
     assert not install.recover_interrupted(Files(), folder, mark)
     assert applied(folder) == 10 and not leftovers(folder)
 
 
-def test_d15_a_mark_of_an_installation_that_is_over_touches_nothing(tmp_path: Path) -> None:
+def test_d15_recovery_does_not_repeat_a_completed_installation(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
     taken(folder, stream)
     install.swap(Files(), folder)
@@ -455,7 +455,7 @@ def test_d15_a_mark_of_an_installation_that_is_over_touches_nothing(tmp_path: Pa
 
 
 @pytest.mark.parametrize("remove", ["at a start", "beside clients", "for the next one"])
-def test_d15_a_stop_in_the_removal_of_a_snapshot_leaves_the_backend(
+def test_d15_crash_while_deleting_a_snapshot_keeps_the_backend(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remove: str
 ) -> None:
     """A process that is killed while many gigabytes are deleted. The log still has the mark of an older snapshot."""
@@ -504,7 +504,7 @@ def test_leftovers_of_a_transfer_are_removed(tmp_path: Path) -> None:
 # -- a store that takes a snapshot over --------------------------------------------------------------------------------
 
 
-def test_reads_in_progress_go_on_in_the_old_state(tmp_path: Path) -> None:
+def test_reads_in_progress_finish_on_the_state_before_the_snapshot(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     history = store.start_range(rpc_pb2.RangeRequest(key=b"k", revision=5))
@@ -525,7 +525,7 @@ def test_reads_in_progress_go_on_in_the_old_state(tmp_path: Path) -> None:
     assert applied(folder) == 61
 
 
-def test_a_large_state_that_is_replaced_is_freed_beside_the_turn_and_after_its_last_reader(
+def test_large_replaced_index_is_freed_in_the_background_after_its_last_reader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """To let millions of keys go at once took the turn most of a second, in the middle of an installation."""
@@ -550,7 +550,7 @@ def test_a_large_state_that_is_replaced_is_freed_beside_the_turn_and_after_its_l
     shutil.rmtree(folder / install.BACKEND)
 
 
-def test_counters_do_not_go_back(tmp_path: Path) -> None:
+def test_installing_a_snapshot_does_not_decrease_counters(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     apply(store, put(b"k", b"1"))
@@ -561,7 +561,7 @@ def test_counters_do_not_go_back(tmp_path: Path) -> None:
     shutil.rmtree(folder / install.BACKEND)
 
 
-def test_a_snapshot_that_is_no_news_is_not_taken_over(tmp_path: Path) -> None:
+def test_snapshot_older_than_the_applied_state_is_rejected(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     for number in range(60):
@@ -596,7 +596,7 @@ def told(hub: WatchHub) -> list[rpc_pb2.WatchResponse]:
             return found
 
 
-def test_a_watcher_gets_every_event_over_an_installed_snapshot(tmp_path: Path) -> None:
+def test_watcher_misses_no_event_across_a_snapshot_installation(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     hub, _ = watching(store, 2)
@@ -612,7 +612,7 @@ def test_a_watcher_gets_every_event_over_an_installed_snapshot(tmp_path: Path) -
     assert [event.kv.mod_revision for one in told(hub) for event in one.events] == [62]
 
 
-def test_a_slice_of_history_that_is_under_way_over_the_change_is_read_again(tmp_path: Path) -> None:
+def test_watch_catch_up_in_progress_survives_a_snapshot_installation(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     hub, _ = watching(store, 2)

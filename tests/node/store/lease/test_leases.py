@@ -20,7 +20,7 @@ from raftkv_node.store.lease.apply import MAX_TTL_SECONDS
 from tests.support.store.driver import CLUSTER, TERM, Driver, Expiry, Remaining, batch_of
 
 
-def test_e2_a_lease_ends_with_all_its_keys_in_one_revision(driver: Driver) -> None:
+def test_e2_revoking_a_lease_deletes_all_its_keys_in_one_revision(driver: Driver) -> None:
     driver.grant(7)
     for key in (b"c", b"a", b"b"):
         driver.put(key, lease=7)
@@ -37,13 +37,13 @@ def test_e2_a_lease_ends_with_all_its_keys_in_one_revision(driver: Driver) -> No
     assert driver.put(b"d", lease=7) == e.LEASE_NOT_FOUND
 
 
-def test_a_lease_without_keys_ends_without_a_revision(driver: Driver) -> None:
+def test_revoking_a_lease_without_keys_creates_no_revision(driver: Driver) -> None:
     driver.grant(7)
     before = driver.store.revision
     assert driver.revoke(7).header.revision == before
 
 
-def test_e3_an_expiry_counts_in_the_term_in_which_it_was_decided(driver: Driver) -> None:
+def test_e3_lease_expiry_from_an_earlier_term_is_ignored(driver: Driver) -> None:
     driver.grant(7)
     driver.put(b"k", lease=7)
     assert driver.expire(7, TERM - 1) == e.LEASE_NOT_FOUND
@@ -52,7 +52,7 @@ def test_e3_an_expiry_counts_in_the_term_in_which_it_was_decided(driver: Driver)
     assert driver.range(b"k").count == 0
 
 
-def test_e3_what_is_left_counts_in_the_term_in_which_it_was_told(driver: Driver) -> None:
+def test_e3_ttl_checkpoint_from_an_earlier_term_is_ignored(driver: Driver) -> None:
     driver.grant(7)
     driver.apply(Remaining({7: 12}, TERM - 1))
     assert not driver.store.leases.remaining
@@ -60,7 +60,7 @@ def test_e3_what_is_left_counts_in_the_term_in_which_it_was_told(driver: Driver)
     assert driver.store.leases.remaining == {7: 12}
 
 
-def test_e3_another_lease_of_the_same_id_is_not_what_was_meant(driver: Driver) -> None:
+def test_e3_stale_expiry_or_checkpoint_does_not_affect_a_reused_lease_id(driver: Driver) -> None:
     driver.grant(7)
     known = driver.index
     driver.revoke(7)
@@ -91,14 +91,14 @@ def test_a_put_moves_its_key_to_another_lease_or_to_none(driver: Driver) -> None
 
 
 @pytest.mark.parametrize("ttl", [MAX_TTL_SECONDS + 1, (1 << 63) - 1])
-def test_what_cannot_be_granted(driver: Driver, ttl: int) -> None:
+def test_grant_rejects_an_excessive_ttl_and_a_zero_or_duplicate_id(driver: Driver, ttl: int) -> None:
     assert driver.grant(7, ttl) == e.LEASE_TTL_TOO_LARGE
     assert driver.grant(0) == e.LEASE_NOT_FOUND
     assert driver.grant(-7, MAX_TTL_SECONDS).TTL == MAX_TTL_SECONDS
     assert driver.grant(-7) == e.LEASE_EXISTS
 
 
-def test_a_payload_of_another_length_is_refused_and_changes_nothing(driver: Driver) -> None:
+def test_truncated_expiry_or_checkpoint_is_rejected_without_effect(driver: Driver) -> None:
     class Odd(Expiry):
         def SerializeToString(self) -> bytes:
             return super().SerializeToString()[:-1]
@@ -115,7 +115,7 @@ def test_a_payload_of_another_length_is_refused_and_changes_nothing(driver: Driv
     assert (driver.store.leases.ttls, driver.store.leases.remaining) == ({7: 60}, {})
 
 
-def test_leases_and_their_keys_are_there_after_a_restart(make_driver: Callable[..., Driver]) -> None:
+def test_leases_and_their_keys_survive_a_restart(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver()
     for lease in (7, 8, -9):
         driver.grant(lease)
@@ -133,7 +133,7 @@ def test_leases_and_their_keys_are_there_after_a_restart(make_driver: Callable[.
     assert (leases.keys(7), leases.keys(8), leases.keys(-9)) == ([b"b"], [b"a"], [])
 
 
-def test_a_key_that_names_a_lease_that_is_not_there_is_corrupt(make_driver: Callable[..., Driver]) -> None:
+def test_key_attached_to_a_missing_lease_is_reported_as_corruption(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver()
     driver.grant(7)
     driver.put(b"k", lease=7)
@@ -153,7 +153,7 @@ def _stream(driver: Driver) -> bytes:
     return data
 
 
-def test_leases_travel_in_snapshots(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+def test_snapshots_include_leases(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
     driver = make_driver()
     driver.grant(7)
     driver.put(b"k", lease=7)
@@ -169,7 +169,7 @@ def test_leases_travel_in_snapshots(make_driver: Callable[..., Driver], tmp_path
     assert other.store.leases.keys(7) == [b"k"]
 
 
-def test_a_snapshot_without_leases_is_one_that_older_releases_take(driver: Driver) -> None:
+def test_snapshot_without_leases_is_compatible_with_older_releases(driver: Driver) -> None:
     """They know three databases; `meta`, `members` and `revisions`."""
     driver.put(b"k", b"v")
     driver.grant(7)
@@ -184,7 +184,7 @@ def test_a_snapshot_without_leases_is_one_that_older_releases_take(driver: Drive
     assert records.endswith(last[1]), "nothing follows the revisions"
 
 
-def test_a_release_that_would_pass_over_leases_refuses_the_backend(
+def test_first_lease_permanently_raises_the_backend_format_version(
     make_driver: Callable[..., Driver], tmp_path: Path
 ) -> None:
     """0.1.0 knows version 1 only. Without leases it stays at that, so that an upgrade can be taken back."""
@@ -211,7 +211,9 @@ def test_a_release_that_would_pass_over_leases_refuses_the_backend(
     assert version(make_driver("taken")) == 2
 
 
-def test_d17_what_ends_with_a_lease_is_fetched_ahead_for_watchers(make_driver: Callable[..., Driver]) -> None:
+def test_d17_values_of_a_revoked_or_expired_lease_are_prefetched_for_watchers(
+    make_driver: Callable[..., Driver],
+) -> None:
     driver = make_driver(value_cache_bytes=0)
     store = driver.store
     driver.grant(7)

@@ -16,7 +16,7 @@ def _entry(number: int) -> Entry:
 
 @settings(max_examples=200, derandomize=True, deadline=None)
 @given(st.integers(0, 600), st.lists(st.tuples(st.integers(0, 7), st.none() | st.binary(min_size=1, max_size=200))))
-def test_what_is_counted_is_what_is_held(limit_bytes, steps) -> None:
+def test_cache_accounting_matches_its_contents(limit_bytes, steps) -> None:
     cache, entries = ValueCache(limit_bytes), [_entry(number) for number in range(8)]
     for number, record in steps:
         if record is None:
@@ -29,7 +29,7 @@ def test_what_is_counted_is_what_is_held(limit_bytes, steps) -> None:
         assert cache.used_bytes == sum(len(one) + RECORD_OVERHEAD_BYTES for one in held) <= limit_bytes
 
 
-def test_those_that_came_last_stay() -> None:
+def test_eviction_keeps_the_newest_records() -> None:
     cache, entries = ValueCache(100 * (1 + RECORD_OVERHEAD_BYTES)), [_entry(number) for number in range(10_000)]
     for entry in entries:
         cache.keep(entry, b"v")
@@ -38,7 +38,7 @@ def test_those_that_came_last_stay() -> None:
     assert cache.evicted and len(cache.queue) < 2_000
 
 
-def test_keys_that_come_and_go_leave_nothing_in_the_queue() -> None:
+def test_short_lived_keys_do_not_accumulate_in_the_eviction_queue() -> None:
     cache, stays = ValueCache(1 << 20), _entry(0)
     cache.keep(stays, b"v")
     for number in range(1, 10_000):
@@ -66,7 +66,7 @@ def test_after_a_large_deletion_the_queue_shrinks_a_slice_at_a_time() -> None:
     assert len(cache.queue) < 3_000 and all(one.queued and one.record for one in entries[:10])
 
 
-def test_a_key_that_has_gone_leaves_no_history_in_the_queue() -> None:
+def test_key_removed_from_the_index_frees_its_history() -> None:
     index = Index()
     for revision in range(2, 100):
         compacted, dropped = index.put(b"a", revision, 0), index.put(b"b", revision, 1)
@@ -78,7 +78,7 @@ def test_a_key_that_has_gone_leaves_no_history_in_the_queue() -> None:
     assert not index.entries and compacted.history is None and dropped.history is None
 
 
-def test_an_entry_holds_every_id_that_the_format_has() -> None:
+def test_index_entry_can_hold_the_maximum_record_id() -> None:
     for version in 0, 1:
         rid = record_id((1 << 63) - 1, MAX_SUB_REVISION, tombstone=not version)
         assert Index().restore(b"key", rid, version, version).rid == rid

@@ -35,7 +35,7 @@ def cached(driver):
     return [key for key in KEYS if driver.store.mvcc.index.entries[key].record is not None]
 
 
-def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
+def test_unread_values_do_not_grow_the_cache(driver) -> None:
     write_all(driver)
     assert INITIAL_CAPACITY_BYTES * 0.9 < driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES
     assert cached(driver) == KEYS[-len(cached(driver)) :]
@@ -59,7 +59,7 @@ def test_new_small_records_do_not_grow_the_cache() -> None:
     ],
     ids=["keys", "short-pages", "txn-in-the-log", "prev_kv", "written-again"],
 )
-def test_what_was_missed_stays(driver, read) -> None:
+def test_cache_grows_to_hold_values_that_caused_misses(driver, read) -> None:
     read(write_all(driver))
     driver.put(KEYS[-1], KEYS[-1] + VALUE)
     assert cached(driver) == KEYS
@@ -72,7 +72,7 @@ def test_a_long_range_of_large_values_does_not_grow_the_cache(driver, read) -> N
     assert driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES + SCAN_BYTES
 
 
-def test_watchers_of_previous_records_miss_each_once(driver) -> None:
+def test_prev_kv_watchers_cause_no_repeated_cache_misses(driver) -> None:
     write_all(driver).store.watching(True, True)
     write_all(driver)
     misses = driver.store.cache_misses_total
@@ -80,7 +80,7 @@ def test_watchers_of_previous_records_miss_each_once(driver) -> None:
     assert 0 < misses == driver.store.cache_misses_total
 
 
-def test_a_list_drives_nothing_out_and_keeps_the_limit(make_driver) -> None:
+def test_paginated_list_evicts_nothing_and_respects_the_cache_limit(make_driver) -> None:
     driver = write_all(make_driver(value_cache_bytes=2 * INITIAL_CAPACITY_BYTES))
     written_last = cached(driver)
     read_in_short_pages(driver)
@@ -89,7 +89,7 @@ def test_a_list_drives_nothing_out_and_keeps_the_limit(make_driver) -> None:
     assert set(written_last) < set(cached(driver))
 
 
-def test_a_record_that_was_replaced_while_it_was_read_stays_out(driver) -> None:
+def test_value_overwritten_during_a_read_is_not_cached(driver) -> None:
     store = write_all(driver).store
     changed, deleted = (store.start_range(Get(key=key)) for key in KEYS[:2])
     assert isinstance(changed, ColdRead) and isinstance(deleted, ColdRead)
@@ -104,7 +104,7 @@ def test_a_record_that_was_replaced_while_it_was_read_stays_out(driver) -> None:
     assert not driver.range(KEYS[1]).kvs
 
 
-def test_many_keys_are_read_as_they_were_asked_for_a_part_at_a_time(driver) -> None:
+def test_batched_reads_return_their_start_revision_in_bounded_parts(driver) -> None:
     store, asked = write_all(driver).store, [*KEYS[:40], KEYS[0]]
     expected = [(store.revision, 1, key, key + VALUE) for key in asked]
     entries = [store.start_one_of_many(Get(key=key)) for key in asked]
@@ -125,7 +125,7 @@ def test_many_keys_are_read_as_they_were_asked_for_a_part_at_a_time(driver) -> N
     assert not store.compacting
 
 
-def test_reads_that_are_over_leave_nothing_behind_without_a_compaction(make_driver) -> None:
+def test_finished_reads_release_their_pinned_revisions_without_a_compaction(make_driver) -> None:
     driver = make_driver(value_cache_bytes=0)
     for _ in range(100):
         driver.put(b"key", b"value")

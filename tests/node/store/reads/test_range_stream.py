@@ -65,7 +65,7 @@ piece_sizes = st.sampled_from([1, 60, 250, 10_000])
     first_keys=st.sampled_from([1, 2, 10]),
     data=st.data(),
 )
-def test_merged_pieces_are_the_range_at_its_start(
+def test_merged_chunks_equal_the_range_at_the_start_revision(
     steps: list[tuple[list[Any], str]], opened: list[tuple[Range, int, int]], first_keys: int, data: st.DataObject
 ) -> None:
     with fast_folder() as folder, pytest.MonkeyPatch.context() as patch:
@@ -109,7 +109,7 @@ def _goes_on(pair: Pair, reader: Reader, expected: Any, _asked: int) -> bool:
     return False
 
 
-def test_what_is_refused() -> None:
+def test_empty_key_custom_sort_order_and_revision_filters_are_rejected() -> None:
     def refusal(**more: Any) -> EtcdError | None:
         return check_range_stream(Range(**{"key": b"k", **more}))
 
@@ -136,7 +136,7 @@ def test_a_stream_with_a_sort_target_but_no_order_returns_each_key_once_in_key_o
     assert ([kv.key for kv in reader.merged.kvs], reader.merged.more) == (keys[:25], True)
 
 
-def test_revisions_that_are_not_there(driver: Driver) -> None:
+def test_future_revision_is_rejected(driver: Driver) -> None:
     driver.put(b"a")
     with pytest.raises(EtcdError) as refused:
         driver.store.open_range(Range(key=b"a", revision=9))
@@ -144,7 +144,7 @@ def test_revisions_that_are_not_there(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("cache_bytes", [0, 1 << 30])
-def test_a_piece_is_never_larger_than_asked_and_one_record(
+def test_chunk_exceeds_the_size_limit_by_at_most_one_record(
     make_driver: Callable[..., Driver], cache_bytes: int
 ) -> None:
     """Small records and then large ones: what came before says nothing of what comes."""
@@ -205,7 +205,7 @@ def test_a_stream_reads_no_key_twice(driver: Driver, looked_at: list[int], writt
 
 
 @pytest.mark.interpreted("counts calls")
-def test_dead_keys_make_no_piece_and_no_long_lock(driver: Driver, looked_at: list[int]) -> None:
+def test_deleted_keys_cause_no_empty_chunks_or_long_index_scans(driver: Driver, looked_at: list[int]) -> None:
     """More of them in a row than one look at the index takes, at the start, amid and at the end."""
     batch = SLICE_KEYS + 300
     for name in (b"a", b"c", b"e"):
@@ -229,7 +229,7 @@ def test_dead_keys_make_no_piece_and_no_long_lock(driver: Driver, looked_at: lis
 
 @pytest.mark.parametrize("piece_bytes", [1, 120, 100_000])
 @pytest.mark.parametrize("limit", [0, 1, 3, 9, 10, 11, 12, 19, 20, 21, 30])
-def test_a_limited_stream_of_the_past_is_the_range(driver: Driver, limit: int, piece_bytes: int) -> None:
+def test_stream_with_a_limit_at_a_past_revision_matches_range(driver: Driver, limit: int, piece_bytes: int) -> None:
     """What lies beyond the limit is counted, whether it is dead now or then, and once."""
     for n in range(30):
         driver.put(b"k%02d" % n, b"v")
@@ -249,7 +249,7 @@ def test_a_limited_stream_of_the_past_is_the_range(driver: Driver, limit: int, p
         assert reader.merged == expected
 
 
-def test_keys_of_large_cold_records_come_in_pieces_of_many(make_driver: Callable[..., Driver]) -> None:
+def test_keys_only_stream_batches_keys_of_large_uncached_values(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver(value_cache_bytes=0)
     for n in range(200):
         driver.put(b"k%03d" % n, bytes(5000))
@@ -263,7 +263,7 @@ def test_keys_of_large_cold_records_come_in_pieces_of_many(make_driver: Callable
     assert max(sent) <= read_most + 2 and len(sent) <= 2 + 190 // (read_most // 2)
 
 
-def test_a_stream_goes_on_over_an_installed_snapshot(tmp_path: Path, driver: Driver) -> None:
+def test_stream_continues_across_a_snapshot_installation(tmp_path: Path, driver: Driver) -> None:
     """The state that replaces this one is of the same history: the rest is read from there, or was compacted there."""
     for n in range(40):
         driver.put(b"k%02d" % n, b"v%d" % n)

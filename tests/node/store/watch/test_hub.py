@@ -39,7 +39,7 @@ def stream(watching: Watching) -> WatchStream:
     return watching.hub.open_stream(0.0)
 
 
-def test_created_comes_first_and_in_order(watching: Watching, stream: WatchStream) -> None:
+def test_created_responses_are_sent_in_order_before_events(watching: Watching, stream: WatchStream) -> None:
     watching.put(b"a")
     create(stream, b"b")
     create(stream, b"a", start_revision=1)
@@ -53,7 +53,9 @@ def test_created_comes_first_and_in_order(watching: Watching, stream: WatchStrea
     assert summary(responses[4:]) == [(0, [(0, b"b", 3)]), (1, [(0, b"a", 2)])]
 
 
-def test_refused_watches(watching: Watching, stream: WatchStream) -> None:
+def test_duplicate_watch_id_empty_range_and_negative_revision_are_rejected(
+    watching: Watching, stream: WatchStream
+) -> None:
     create(stream, b"a", watch_id=3)
     create(stream, b"b", watch_id=3)
     create(stream, b"b", b"a")
@@ -69,7 +71,7 @@ def test_refused_watches(watching: Watching, stream: WatchStream) -> None:
     ]
 
 
-def test_intervals(watching: Watching, stream: WatchStream) -> None:
+def test_watchers_receive_only_events_in_their_key_range(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"")  # the key of one zero byte
     create(stream, b"b", b"\0")  # b and everything behind it
     create(stream, b"a", b"c")
@@ -83,7 +85,7 @@ def test_intervals(watching: Watching, stream: WatchStream) -> None:
     assert found == {0: [b"\0"], 1: [b"b", b"z"], 2: [b"a", b"b"], 3: [b"\0", b"a", b"b", b"z"]}
 
 
-def test_events_carry_what_was_asked_for(watching: Watching, stream: WatchStream) -> None:
+def test_events_honor_prev_kv_and_filters(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"a", prev_kv=True)
     create(stream, b"a", filters=[Create.NOPUT])
     create(stream, b"a", filters=[Create.NODELETE])
@@ -104,7 +106,7 @@ def test_events_carry_what_was_asked_for(watching: Watching, stream: WatchStream
     assert not by_id[2][1].HasField("prev_kv")
 
 
-def test_history_is_told_like_the_present(watching: Watching, stream: WatchStream) -> None:
+def test_replayed_events_equal_live_events(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"a", b"z", prev_kv=True)
     watching.take(stream)
     watching.put(b"a", b"1")
@@ -120,7 +122,7 @@ def test_history_is_told_like_the_present(watching: Watching, stream: WatchStrea
     assert [ev for response in responses[1:] for ev in response.events] == live
 
 
-def test_start_below_compaction_is_cancelled(watching: Watching, stream: WatchStream) -> None:
+def test_watch_from_a_compacted_revision_is_cancelled(watching: Watching, stream: WatchStream) -> None:
     for _ in range(5):
         watching.put(b"a")
     create(stream, b"a", start_revision=2, watch_id=4)
@@ -134,7 +136,7 @@ def test_start_below_compaction_is_cancelled(watching: Watching, stream: WatchSt
     assert events == [(4, False), (5, False), (6, False)]
 
 
-def test_a_deletion_at_the_compacted_revision_is_told(watching: Watching, stream: WatchStream) -> None:
+def test_delete_event_at_the_compaction_revision_is_delivered(watching: Watching, stream: WatchStream) -> None:
     watching.put(b"a")
     watching.delete(b"a")
     watching.put(b"b")
@@ -146,7 +148,7 @@ def test_a_deletion_at_the_compacted_revision_is_told(watching: Watching, stream
     assert summary(watching.take(stream)[1:]) == [(0, [(1, b"a", 3), (0, b"b", 4)])]
 
 
-def test_a_future_start_hears_nothing_before(watching: Watching, stream: WatchStream) -> None:
+def test_watch_from_a_future_revision_gets_no_earlier_events(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"a", start_revision=4, progress_notify=True)
     watching.take(stream)
     watching.put(b"a")
@@ -160,7 +162,7 @@ def test_a_future_start_hears_nothing_before(watching: Watching, stream: WatchSt
     assert [(r.watch_id, r.header.revision) for r in watching.take(stream)] == [(-1, 4)]
 
 
-def test_cancel(watching: Watching, stream: WatchStream) -> None:
+def test_cancelled_watch_receives_no_events(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"a")
     cancel(stream, 0)
     cancel(stream, 99)
@@ -172,7 +174,9 @@ def test_cancel(watching: Watching, stream: WatchStream) -> None:
     assert watching.take(stream)[0].watch_id == 1
 
 
-def test_progress(watching: Watching, stream: WatchStream) -> None:
+def test_progress_is_reported_on_request_when_synced_and_periodically_when_idle(
+    watching: Watching, stream: WatchStream
+) -> None:
     ask_progress(stream)
     assert watching.take(stream) == [], "nobody watches on this stream"
     create(stream, b"a", progress_notify=True)
@@ -199,7 +203,7 @@ def test_progress(watching: Watching, stream: WatchStream) -> None:
     assert len(watching.take(stream)) == 1
 
 
-def test_fragments(driver: Driver) -> None:
+def test_large_responses_are_fragmented_only_on_request(driver: Driver) -> None:
     watching = Watching(driver, response_bytes=1000)
     stream = watching.hub.open_stream(0.0)
     create(stream, b"a", b"z", fragment=True)
@@ -216,7 +220,7 @@ def test_fragments(driver: Driver) -> None:
     assert all(r.ByteSize() < 1100 for r in responses if r.watch_id == 0)
 
 
-def test_a_slow_stream_holds_little_and_misses_nothing(driver: Driver) -> None:
+def test_slow_stream_has_a_bounded_buffer_and_misses_no_event(driver: Driver) -> None:
     watching = Watching(driver, stream_limit_bytes=2000)
     slow, quick = watching.hub.open_stream(0.0), watching.hub.open_stream(0.0)
     create(slow, b"a", b"z")
@@ -244,7 +248,7 @@ def test_a_slow_stream_holds_little_and_misses_nothing(driver: Driver) -> None:
     assert told == list(range(2, 202)) and watching.hub.slow_watchers == 0
 
 
-def test_what_is_published_while_catching_up_is_bridged(watching: Watching, stream: WatchStream) -> None:
+def test_events_published_during_catch_up_are_delivered(watching: Watching, stream: WatchStream) -> None:
     for _ in range(5):
         watching.put(b"a")
     create(stream, b"a", start_revision=1)
@@ -261,7 +265,7 @@ def test_what_is_published_while_catching_up_is_bridged(watching: Watching, stre
     assert told == [2, 3, 4, 5, 6, 7, 9, 10]
 
 
-def test_a_closed_stream_is_forgotten(watching: Watching, stream: WatchStream) -> None:
+def test_closing_a_stream_removes_its_watchers(watching: Watching, stream: WatchStream) -> None:
     watching.put(b"a")
     create(stream, b"a", start_revision=1)
     create(stream, b"b")
@@ -308,7 +312,7 @@ steps = st.one_of(
 
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(st.lists(st.tuples(st.integers(0, 1), watch_requests), max_size=3), st.lists(steps, max_size=30))
-def test_watch_guarantees(first: list[Any], script: list[Any]) -> None:
+def test_watch_guarantees_hold_under_random_interleavings(first: list[Any], script: list[Any]) -> None:
     with fast_folder() as folder:
         driver = Driver(Path(folder), value_cache_bytes=300)
         watching = Watching(driver, stream_limit_bytes=400, response_bytes=150)
@@ -410,7 +414,7 @@ def _play(watching: Watching, model: Model, script: list[Any]) -> None:
 
 
 @pytest.mark.parametrize("records", [1, 3])
-def test_catching_up_in_many_slices(
+def test_catch_up_never_splits_a_revision_across_responses(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch, records: int
 ) -> None:
     """Slices end at revisions, however small they are."""
@@ -435,7 +439,7 @@ def test_catching_up_in_many_slices(
     assert sorted(seen) == list(range(2, 42))
 
 
-def test_a_batch_is_cut_where_a_watch_starts(watching: Watching, stream: WatchStream) -> None:
+def test_watch_starting_inside_a_batch_skips_the_earlier_revisions(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"a", start_revision=4)
     create(stream, b"a", b"z", start_revision=3)
     watching.apply(*(rpc_pb2.PutRequest(key=b"a", value=b"%d" % n) for n in range(4)))
@@ -443,7 +447,7 @@ def test_a_batch_is_cut_where_a_watch_starts(watching: Watching, stream: WatchSt
     assert told == {0: [4, 5], 1: [3, 4, 5]}
 
 
-def test_a_whole_batch_that_a_full_stream_missed_is_told_later(driver: Driver) -> None:
+def test_batch_missed_by_a_full_stream_is_delivered_later(driver: Driver) -> None:
     watching = Watching(driver, stream_limit_bytes=100)
     stream = watching.hub.open_stream(0.0)
     create(stream, b"a")
@@ -457,7 +461,7 @@ def test_a_whole_batch_that_a_full_stream_missed_is_told_later(driver: Driver) -
     assert [ev.kv.mod_revision for r in watching.take(stream) for ev in r.events] == [2, 3, 4, 5]
 
 
-def test_a_slice_under_way_keeps_its_history(watching: Watching, stream: WatchStream) -> None:
+def test_compaction_keeps_the_history_that_a_running_catch_up_needs(watching: Watching, stream: WatchStream) -> None:
     for n in range(6):
         watching.put(b"a", b"%d" % n)
     create(stream, b"a", start_revision=3, prev_kv=True)

@@ -130,7 +130,9 @@ def server(driver: Driver) -> Server:
 
 @pytest.mark.parametrize("fragment", [False, True])
 @pytest.mark.parametrize("past", [False, True])
-def test_a_long_revision_comes_in_pieces_and_whole(server: Server, fragment: bool, past: bool) -> None:
+def test_large_revision_is_delivered_completely_with_bounded_buffering(
+    server: Server, fragment: bool, past: bool
+) -> None:
     watching = server.watching
     wire = server.open()
     watching.apply(_txn(100))
@@ -155,7 +157,7 @@ def test_a_long_revision_comes_in_pieces_and_whole(server: Server, fragment: boo
     assert watching.hub.events_total == 102
 
 
-def test_little_of_a_long_revision_is_told_at_once(server: Server) -> None:
+def test_watcher_that_matches_few_keys_of_a_large_revision_stays_synced(server: Server) -> None:
     wire = server.open()
     create(wire.stream, b"k", b"l")
     create(wire.stream, b"k007")
@@ -168,7 +170,7 @@ def test_little_of_a_long_revision_is_told_at_once(server: Server) -> None:
     assert told == {0: 100, 1: 1, 2: 1}
 
 
-def test_watchers_of_the_past_get_little_of_a_long_revision_without_pieces(server: Server) -> None:
+def test_catch_up_delivers_a_few_keys_of_a_large_revision_without_chunking(server: Server) -> None:
     server.watching.apply(_txn(100))
     wire = server.open()
     for n in range(50):
@@ -183,7 +185,7 @@ def test_watchers_of_the_past_get_little_of_a_long_revision_without_pieces(serve
     assert sum(len(response.events) for response in server.read_all(wire)) == 50
 
 
-def test_what_a_stream_has_to_say_waits_for_the_end_of_a_message(server: Server) -> None:
+def test_responses_wait_until_a_partly_sent_message_is_complete(server: Server) -> None:
     wire, watching = server.open(), server.watching
     create(wire.stream, b"k", b"l")
     watching.apply(_txn(100))
@@ -200,7 +202,7 @@ def test_what_a_stream_has_to_say_waits_for_the_end_of_a_message(server: Server)
     assert event.events[0].kv.key == b"z"
 
 
-def test_a_watcher_that_is_cancelled_before_its_revision_begins_is_not_sent_it(server: Server) -> None:
+def test_cancelled_watcher_does_not_receive_a_pending_large_revision(server: Server) -> None:
     wire, watching = server.open(), server.watching
     create(wire.stream, b"k", b"l")
     create(wire.stream, b"k", b"l")
@@ -212,7 +214,7 @@ def test_a_watcher_that_is_cancelled_before_its_revision_begins_is_not_sent_it(s
 
 
 @pytest.mark.parametrize("begun", [False, True])
-def test_a_long_revision_that_is_compacted(server: Server, begun: bool) -> None:
+def test_compacting_a_pending_large_revision_cancels_the_watch_or_stream(server: Server, begun: bool) -> None:
     wire, watching = server.open(), server.watching
     create(wire.stream, b"k", b"l")
     watching.apply(_txn(100))
@@ -234,7 +236,7 @@ def test_a_long_revision_that_is_compacted(server: Server, begun: bool) -> None:
     assert cancelled.canceled and cancelled.compact_revision == 3
 
 
-def test_who_does_not_read_holds_nobody_up(server: Server) -> None:
+def test_stalled_client_does_not_delay_other_streams(server: Server) -> None:
     """Neither others on other streams, nor those who are nearly up to date."""
     stopped, quick = server.open(), server.open()
     create(stopped.stream, b"k", b"l")
@@ -250,7 +252,7 @@ def test_who_does_not_read_holds_nobody_up(server: Server) -> None:
     assert sum(len(response.events) for response in server.read_all(stopped)) == 100
 
 
-def test_who_is_nearly_up_to_date_need_not_wait_for_who_is_far_behind(
+def test_nearly_synced_watcher_does_not_wait_for_one_far_behind(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from raftkv_node.store.watch import catch_up, resync_job
@@ -272,7 +274,7 @@ def test_who_is_nearly_up_to_date_need_not_wait_for_who_is_far_behind(
     assert 0 < sum(len(response.events) for response in far.read(1 << 30)) < 30
 
 
-def test_while_the_transport_is_crowded_only_the_first_gets_more(server: Server) -> None:
+def test_congested_transport_lets_one_stream_catch_up_at_a_time(server: Server) -> None:
     hub = server.watching.hub
     streams = [hub.open_stream(0.0) for _ in range(5)]
     for stream in streams:
@@ -290,7 +292,7 @@ def test_while_the_transport_is_crowded_only_the_first_gets_more(server: Server)
 
 
 @pytest.mark.parametrize("ordered", [True, False])
-def test_very_many_changes_are_matched_as_a_whole(server: Server, ordered: bool) -> None:
+def test_large_event_batch_is_matched_to_the_correct_watch_ranges(server: Server, ordered: bool) -> None:
     hub = server.watching.hub
     stream = hub.open_stream(0.0)
     intervals = [
@@ -331,7 +333,7 @@ steps = st.one_of(
 
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(st.lists(st.tuples(st.integers(0, 1), watch_requests), max_size=3), st.lists(steps, max_size=40))
-def test_the_same_events_at_any_pace(first: list[Any], script: list[Any]) -> None:
+def test_watchers_receive_the_same_events_at_any_read_speed(first: list[Any], script: list[Any]) -> None:
     with fast_folder() as folder:
         driver = Driver(Path(folder), value_cache_bytes=300)
         watching = Watching(driver, stream_limit_bytes=400, response_bytes=150, large_revision_bytes=250)
