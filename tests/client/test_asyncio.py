@@ -35,7 +35,7 @@ async def connected(three: Cluster) -> AsyncIterator[aio.Client]:
 
 
 @pytest.mark.parametrize("name", ["Client", "Watch", "Lease", "Lock", "Leadership", "Leaders"])
-def test_both_clients_have_the_same_names_parameters_and_words(name: str) -> None:
+def test_sync_and_async_clients_have_the_same_methods_and_docstrings(name: str) -> None:
     threads, tasks = getattr(raftkv_client, name), getattr(aio, name)
 
     def surface(one: type) -> dict[str, tuple[list[inspect.Parameter], str | None]]:
@@ -60,7 +60,7 @@ async def test_keys_and_transactions(three: Cluster) -> None:
 
 
 @in_a_loop
-async def test_a_wait_for_an_event_that_times_out_loses_none(three: Cluster) -> None:
+async def test_timed_out_wait_for_a_watch_event_loses_no_event(three: Cluster) -> None:
     async with connected(three) as client, client.watch_prefix("late/") as watch:
         for number in range(5):
             with pytest.raises(TimeoutError):
@@ -70,7 +70,7 @@ async def test_a_wait_for_an_event_that_times_out_loses_none(three: Cluster) -> 
 
 
 @in_a_loop
-async def test_a_watch_goes_on_over_the_death_of_its_member(three: Cluster) -> None:
+async def test_watch_resumes_after_its_member_is_killed(three: Cluster) -> None:
     async with connected(three) as client, aio.Client(endpoints(three)) as watcher:
         async with watcher.watch("counted") as watch:
             await client.put("counted", "0")
@@ -85,7 +85,7 @@ async def test_a_watch_goes_on_over_the_death_of_its_member(three: Cluster) -> N
 
 
 @in_a_loop
-async def test_closing_ends_the_iteration_of_another_task(three: Cluster) -> None:
+async def test_closing_a_watch_stops_iteration_in_another_task(three: Cluster) -> None:
     async with connected(three) as client:
         watch = client.watch("never")
 
@@ -99,7 +99,7 @@ async def test_closing_ends_the_iteration_of_another_task(three: Cluster) -> Non
 
 
 @in_a_loop
-async def test_locks_wait_for_each_other_and_for_no_longer_than_allowed(three: Cluster) -> None:
+async def test_lock_waiters_queue_and_respect_their_timeouts(three: Cluster) -> None:
     async with connected(three) as client:
         fences = []
 
@@ -119,7 +119,7 @@ async def test_locks_wait_for_each_other_and_for_no_longer_than_allowed(three: C
 
 
 @in_a_loop
-async def test_a_lost_lease_is_said(three: Cluster) -> None:
+async def test_revoked_lease_is_reported_to_its_holder_and_to_a_lock_waiter(three: Cluster) -> None:
     async with connected(three) as client:
         async with client.lease(3) as lease:
             await client.revoke(lease)
@@ -135,7 +135,7 @@ async def test_a_lost_lease_is_said(three: Cluster) -> None:
 
 
 @in_a_loop
-async def test_leaders_come_one_after_the_other(three: Cluster) -> None:
+async def test_election_observer_sees_each_value_of_the_leader(three: Cluster) -> None:
     async with connected(three) as client, client.leaders("office") as leaders:
         async with client.elect("office", "first") as leadership:
             assert (await anext(leaders)).value == b"first"
@@ -145,7 +145,7 @@ async def test_leaders_come_one_after_the_other(three: Cluster) -> None:
 
 
 @in_a_loop
-async def test_a_closed_client_says_so(three: Cluster) -> None:
+async def test_calls_and_watches_fail_after_the_client_is_closed(three: Cluster) -> None:
     async with connected(three) as client:
         watch = client.watch("never")
         waiting = asyncio.create_task(anext(watch))

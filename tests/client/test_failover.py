@@ -23,7 +23,7 @@ from tests.support.machine import free_ports
 from tests.support.server.processes import Cluster, wait_until
 
 
-def test_no_write_is_lost_or_done_twice_while_members_die(three: Cluster, client: Client) -> None:
+def test_no_write_is_lost_or_duplicated_while_members_are_killed(three: Cluster, client: Client) -> None:
     """Each value is written by one call. What the call said of it must be what the history has."""
     done, unsure, not_done = [], [], []
     stop = threading.Event()
@@ -61,7 +61,7 @@ def test_no_write_is_lost_or_done_twice_while_members_die(three: Cluster, client
     assert not set(not_done) & set(seen)
 
 
-def test_a_member_that_hangs_is_left(three: Cluster) -> None:
+def test_client_fails_over_from_a_frozen_member(three: Cluster) -> None:
     with Client(endpoints(three), timeout=4) as client:
         client.put("hung", "x")
         hung = next(one for one in three.members if one.endpoint == client.endpoint)
@@ -74,7 +74,7 @@ def test_a_member_that_hangs_is_left(three: Cluster) -> None:
             hung.signal(signal.SIGCONT)
 
 
-def test_a_cluster_that_is_not_there_yet_is_waited_for(tmp_path: Path) -> None:
+def test_write_is_retried_until_the_cluster_starts(tmp_path: Path) -> None:
     """The write was never sent, so it may go out again until somebody listens."""
     with members(tmp_path, 1) as late:
         late.members[0].kill()
@@ -88,7 +88,7 @@ def test_a_cluster_that_is_not_there_yet_is_waited_for(tmp_path: Path) -> None:
             assert written
 
 
-def test_nobody_there_is_said_in_time() -> None:
+def test_unreachable_endpoints_raise_unavailable_promptly() -> None:
     begin = time.monotonic()
     with Client([f"127.0.0.1:{port}" for port in free_ports(2)], timeout=0.5) as client:
         with pytest.raises(Unavailable, match="Connection refused") as raised:
@@ -134,7 +134,7 @@ def put() -> requests.Request[object]:
 
 
 @pytest.mark.parametrize("refusal", [CONNECTION_REFUSED, NO_LEADER, TOO_MANY], ids=lambda one: one.text[:25])
-def test_a_write_that_was_certainly_not_done_goes_to_the_next_member(refusal: Failure) -> None:
+def test_rejected_write_is_retried_on_the_next_member(refusal: Failure) -> None:
     cluster = Members(3, 10, None, None, None)
     sent = tried(cluster.send(put()), iter([refusal, refusal, WRITTEN]))
     assert [one.member for one in sent] == [0, 1, 2]
@@ -142,7 +142,7 @@ def test_a_write_that_was_certainly_not_done_goes_to_the_next_member(refusal: Fa
 
 
 @pytest.mark.parametrize("loss", [CONNECTION_BROKE, LATE], ids=lambda one: one.text)
-def test_a_write_that_may_have_been_done_is_not_sent_again(loss: Failure) -> None:
+def test_write_with_an_unknown_outcome_is_not_retried(loss: Failure) -> None:
     cluster = Members(3, 10, None, None, None)
     with pytest.raises(Error) as raised:
         tried(cluster.send(put()), iter([loss]))
@@ -152,19 +152,19 @@ def test_a_write_that_may_have_been_done_is_not_sent_again(loss: Failure) -> Non
     assert [one.member for one in sent] == [1, 2, 0]
 
 
-def test_a_read_leaves_time_for_other_members() -> None:
+def test_read_attempt_reserves_part_of_its_timeout_for_other_members() -> None:
     sent = tried(Members(3, 8, None, None, None).send(requests.read(b"key")), iter([LATE, READ]))
     assert 3.5 < (sent[0].timeout or 0) <= 4
     alone = tried(Members(1, 8, None, None, None).send(requests.read(b"key")), iter([READ]))
     assert 7.5 < (alone[0].timeout or 0) <= 8
 
 
-def test_the_time_for_a_call_is_kept() -> None:
+def test_retries_stop_at_the_call_deadline() -> None:
     with pytest.raises(DeadlineExceeded):
         tried(Members(2, 0.01, None, None, None).send(requests.read(b"key")), iter([LATE] * 100))
 
 
-def test_an_old_token_is_renewed_and_the_write_sent_again() -> None:
+def test_invalid_auth_token_is_renewed_and_the_write_is_retried() -> None:
     def token(text: str) -> bytes:
         answer: bytes = message("AuthenticateResponse")(token=text).SerializeToString()
         return answer
@@ -176,21 +176,21 @@ def test_an_old_token_is_renewed_and_the_write_sent_again() -> None:
     assert len(tried(cluster.send(put()), iter([WRITTEN]))) == 1
 
 
-def test_logins_come_to_an_end() -> None:
+def test_login_retries_are_bounded() -> None:
     cluster = Members(1, 10, "root", "secret", None)
     token = message("AuthenticateResponse")(token="never good").SerializeToString()
     with pytest.raises(PermissionDenied, match="invalid auth token"):
         tried(cluster.send(put()), iter([token, OLD_TOKEN] * 10))
 
 
-def test_a_cluster_without_logins_takes_a_client_with_a_user() -> None:
+def test_client_with_credentials_works_when_auth_is_disabled() -> None:
     needless = Failure("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")
     cluster = Members(1, 10, "root", "secret", None)
     assert len(tried(cluster.send(put()), iter([needless, WRITTEN]))) == 2
     assert len(tried(cluster.send(put()), iter([WRITTEN]))) == 1
 
 
-def test_a_lease_is_given_up_before_it_can_have_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_is_reported_lost_before_it_can_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     """From the last renewal that was answered, counted from when it was sent, whatever the members do after that."""
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
@@ -219,7 +219,7 @@ def test_a_lease_is_given_up_before_it_can_have_ended(monkeypatch: pytest.Monkey
     assert sent_at + 4 < now[0] < sent_at + 6
 
 
-def test_every_request_is_told_to_the_observer() -> None:
+def test_every_request_attempt_is_reported_to_the_observer() -> None:
     told: list[tuple[str, str]] = []
     cluster = Members(2, 10, None, None, lambda method, seconds, outcome: told.append((method, outcome)))
     tried(cluster.send(put()), iter([NO_LEADER, WRITTEN]))

@@ -34,7 +34,7 @@ def test_a_waiter_does_not_hold_the_lock_and_can_be_released(client):
         assert isinstance(waiting.exception(30), LeaseLost)
 
 
-def test_an_exception_during_a_renewal_sets_lost(three, monkeypatch):
+def test_exception_during_a_renewal_marks_the_lease_as_lost(three, monkeypatch):
     def observer(method, *_):
         if method == "Lease/LeaseKeepAlive" and threading.current_thread().name.startswith("raftkv-lease"):
             raise ZeroDivisionError

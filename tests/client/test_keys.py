@@ -11,7 +11,7 @@ from tests.support.client.clusters import compact
 from tests.support.server.processes import Cluster
 
 
-def test_a_key_from_its_creation_to_its_end(client: Client) -> None:
+def test_put_get_and_delete_return_revisions_and_previous_values(client: Client) -> None:
     assert client.get("pet") is None
     first = client.put("pet", "cat")
     second = client.put(b"pet", b"dog", previous=True)
@@ -27,7 +27,7 @@ def test_a_key_from_its_creation_to_its_end(client: Client) -> None:
     assert client.delete("pet").count == 0
 
 
-def test_a_range_of_many_pages_is_of_one_revision(client: Client) -> None:
+def test_paginated_range_is_read_at_one_revision(client: Client) -> None:
     """While it is read the keys that come late are deleted."""
     for begin in range(0, 2500, 100):
         client.txn(then=[Put(f"many/{number:04}", str(number)) for number in range(begin, begin + 100)])
@@ -48,7 +48,7 @@ def test_a_range_of_many_pages_is_of_one_revision(client: Client) -> None:
     assert len(client.get_prefix("many/", revision=before.mod_revision + 24)) == 2500
 
 
-def test_limits_keys_only_and_ranges(client: Client) -> None:
+def test_range_reads_support_bounds_limit_and_keys_only(client: Client) -> None:
     client.txn(then=[Put(name, "value") for name in "abcd"])
     assert [kv.key for kv in client.get_range("b", "d")] == [b"b", b"c"]
     limited = client.get_prefix("", limit=3, keys_only=True)
@@ -57,7 +57,7 @@ def test_limits_keys_only_and_ranges(client: Client) -> None:
     assert len(client.get_prefix("", serializable=True)) == 4
 
 
-def test_a_key_is_swapped_only_where_nobody_came_in_between(client: Client) -> None:
+def test_create_replace_and_remove_fail_if_the_key_has_changed(client: Client) -> None:
     created = client.create("swap", "1")
     assert created is not None and client.create("swap", "2") is None
     replaced = client.replace("swap", "2", created)
@@ -68,7 +68,7 @@ def test_a_key_is_swapped_only_where_nobody_came_in_between(client: Client) -> N
     assert client.get("swap") is None
 
 
-def test_no_change_is_lost_among_many_that_modify(client: Client) -> None:
+def test_concurrent_modify_calls_lose_no_update(client: Client) -> None:
     def count() -> None:
         for _ in range(20):
             client.modify("counter", lambda old: str(int(old or 0) + 1))
@@ -83,7 +83,7 @@ def test_no_change_is_lost_among_many_that_modify(client: Client) -> None:
     assert client.modify("counter", lambda old: "0").version == 81
 
 
-def test_a_transaction_takes_one_branch_and_tells_all(client: Client) -> None:
+def test_transaction_runs_one_branch_and_returns_all_its_results(client: Client) -> None:
     client.put("stock/apple", "3")
     client.put("basket/apple", "1")
     done = client.txn(
@@ -104,12 +104,12 @@ def test_a_transaction_takes_one_branch_and_tells_all(client: Client) -> None:
     assert not client.txn(when=[Key("stock/apple").mod_revision != 0], otherwise=[Get("stock/apple")]).found
 
 
-def test_a_comparison_by_python_itself_is_a_mistake() -> None:
+def test_using_a_txn_comparison_as_a_bool_raises_type_error() -> None:
     with pytest.raises(TypeError, match="no local truth value"):
         assert Key("a").value == "1"
 
 
-def test_errors_have_etcds_texts(client: Client) -> None:
+def test_errors_have_the_same_messages_as_etcd(client: Client) -> None:
     with pytest.raises(Error, match="etcdserver: key is not provided") as refused:
         client.put("", "value")
     assert (refused.value.code, refused.value.may_have_happened) == ("INVALID_ARGUMENT", False)
@@ -117,7 +117,7 @@ def test_errors_have_etcds_texts(client: Client) -> None:
         client.get("a", revision=1 << 40)
 
 
-def test_what_was_compacted_cannot_be_read(three: Cluster, client: Client) -> None:
+def test_read_at_a_compacted_revision_fails(three: Cluster, client: Client) -> None:
     old = client.put("compacted", "1").revision
     compact(three, client.put("compacted", "2").revision)
     with pytest.raises(Compacted, match="required revision has been compacted"):

@@ -18,7 +18,7 @@ ETCDCTL = shutil.which("etcdctl")
 needs_etcdctl = pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
 
 
-def test_a_lease_lives_as_long_as_it_is_open(client: Client) -> None:
+def test_lease_is_renewed_while_open_and_revoked_on_close(client: Client) -> None:
     with client.lease(2) as lease:
         client.put("leased", "x", lease=lease)
         time.sleep(lease.ttl + 1.5)
@@ -28,7 +28,7 @@ def test_a_lease_lives_as_long_as_it_is_open(client: Client) -> None:
     assert not lease.lost.is_set()
 
 
-def test_a_lost_lease_is_said(client: Client) -> None:
+def test_revoked_lease_is_reported_as_lost(client: Client) -> None:
     told = threading.Event()
     with client.lease(3, on_lost=told.set) as lease:
         client.revoke(lease)
@@ -59,13 +59,13 @@ def test_a_lease_is_lost_when_no_majority_answers(three: Cluster, client: Client
         three.wait_healthy()
 
 
-def test_a_lease_that_nobody_renews_ends(client: Client) -> None:
+def test_lease_expires_without_renewal(client: Client) -> None:
     client.put("short", "x", lease=client.grant(2))
     assert client.get("short") is not None
     wait_until("end of the lease", lambda: client.get("short") is None)
 
 
-def test_a_lock_has_one_holder_at_a_time_and_growing_fences(client: Client) -> None:
+def test_lock_is_exclusive_and_its_fencing_tokens_increase(client: Client) -> None:
     inside: list[int] = []
     fences: list[int] = []
 
@@ -86,7 +86,7 @@ def test_a_lock_has_one_holder_at_a_time_and_growing_fences(client: Client) -> N
     assert len(fences) == 12 and fences == sorted(set(fences))
 
 
-def test_a_lock_whose_holder_dies_goes_to_the_next_and_old_writes_are_refused(three: Cluster, client: Client) -> None:
+def test_lock_of_a_dead_holder_is_reacquired_and_stale_writes_are_fenced(three: Cluster, client: Client) -> None:
     """Its holder is dead to the cluster, and still believes that it holds."""
     dying = Client(endpoints(three))
     old = dying.lock("fenced", ttl=2)
@@ -99,7 +99,7 @@ def test_a_lock_whose_holder_dies_goes_to_the_next_and_old_writes_are_refused(th
     assert old.lost.wait(START_SECONDS)
 
 
-def test_waiting_for_a_lock_has_an_end(client: Client) -> None:
+def test_lock_acquisition_times_out_and_deletes_its_key(client: Client) -> None:
     with client.lock("taken"):
         with (
             pytest.raises(DeadlineExceeded, match="timed out waiting for another holder"),
@@ -111,7 +111,7 @@ def test_waiting_for_a_lock_has_an_end(client: Client) -> None:
         pass
 
 
-def test_who_waits_with_a_lost_lease_is_told(client: Client) -> None:
+def test_lock_waiter_fails_when_its_lease_is_revoked(client: Client) -> None:
     with client.lock("kept"):
         waiting = client.lock("kept", ttl=3)
         raised: list[BaseException] = []
@@ -130,7 +130,7 @@ def test_who_waits_with_a_lost_lease_is_told(client: Client) -> None:
         assert raised
 
 
-def test_leaders_come_one_after_the_other(client: Client) -> None:
+def test_election_observer_sees_successive_leaders(client: Client) -> None:
     assert client.leader("office") is None
     with client.leaders("office") as leaders:
         with client.elect("office", "first") as leadership:
@@ -148,7 +148,7 @@ def test_leaders_come_one_after_the_other(client: Client) -> None:
 
 @needs_etcdctl
 @pytest.mark.parametrize("command", [("lock",), ("elect",)])
-def test_etcdctl_waits_for_this_client_and_the_other_way_round(
+def test_locks_and_elections_interoperate_with_etcdctl(
     three: Cluster, client: Client, command: tuple[str, ...]
 ) -> None:
     name = f"shared-{command[0]}"

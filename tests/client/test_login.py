@@ -37,7 +37,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
-def test_a_user_does_what_is_allowed(guarded: Cluster) -> None:
+def test_user_is_limited_to_the_granted_permissions(guarded: Cluster) -> None:
     with Client(endpoints(guarded), user="root", password="root's") as root:
         root.put("open/door", "ajar")
         root.put("closed", "x")
@@ -49,7 +49,7 @@ def test_a_user_does_what_is_allowed(guarded: Cluster) -> None:
             next(watch)
 
 
-def test_who_is_nobody_is_told_so(guarded: Cluster) -> None:
+def test_missing_or_wrong_credentials_raise_permission_denied(guarded: Cluster) -> None:
     with Client(endpoints(guarded)) as nobody, pytest.raises(PermissionDenied, match="user name is empty"):
         nobody.get("open/door")
     wrong = Client(endpoints(guarded), user="root", password="guessed")
@@ -57,7 +57,7 @@ def test_who_is_nobody_is_told_so(guarded: Cluster) -> None:
         wrong.get("open/door")
 
 
-def test_tokens_that_a_restart_forgot_are_renewed(guarded: Cluster) -> None:
+def test_client_logs_in_again_after_a_member_restart(guarded: Cluster) -> None:
     root = Client(endpoints(guarded), user="root", password="root's", timeout=30)
     with root, root.watch("kept") as watch:
         root.put("kept", "1")
@@ -70,7 +70,7 @@ def test_tokens_that_a_restart_forgot_are_renewed(guarded: Cluster) -> None:
         assert next(watch).kv.value == b"2"
 
 
-def test_certificates_on_both_sides(tmp_path: Path) -> None:
+def test_mutual_tls_requires_a_client_certificate_and_a_trusted_ca(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     server, mine = authority.pair("server"), authority.pair("client")
     member = make_member("n1", tmp_path / "n1", *free_ports(2))
@@ -103,6 +103,8 @@ def test_certificates_on_both_sides(tmp_path: Path) -> None:
         ("a:1", Tls(cert_file="a"), "must be set together"),
     ],
 )
-def test_what_cannot_be_connected_to_is_refused_at_once(addresses: str, tls: Tls | None, text: str) -> None:
+def test_invalid_endpoints_or_tls_settings_are_rejected_by_the_constructor(
+    addresses: str, tls: Tls | None, text: str
+) -> None:
     with pytest.raises(ValueError, match=text):
         Client(addresses, tls=tls)

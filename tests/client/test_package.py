@@ -36,12 +36,12 @@ def run_examples(under_test: Cluster, folder: Path, python: str, first: str = ""
     assert set(PRINTED) <= set(done.stdout.splitlines())
 
 
-def test_the_examples_of_the_manual_run(three: Cluster, tmp_path: Path) -> None:
+def test_readme_examples_run(three: Cluster, tmp_path: Path) -> None:
     run_examples(three, tmp_path, sys.executable, PYTHONPATH=str(ROOT / "client"))
 
 
 @pytest.mark.slow
-def test_an_installation_works_beside_another_client(three: Cluster, tmp_path: Path) -> None:
+def test_installed_package_works_alongside_aetcd(three: Cluster, tmp_path: Path) -> None:
     """aetcd registers etcd's messages by the same names, in the pool that all share."""
     sources = tmp_path / "client"
     shutil.copytree(ROOT / "client", sources, ignore=shutil.ignore_patterns("build", "*.egg-info", "__pycache__"))
@@ -55,11 +55,11 @@ def test_an_installation_works_beside_another_client(three: Cluster, tmp_path: P
     run_examples(three, tmp_path, python, "import aetcd")
 
 
-def test_the_protocol_is_that_of_the_proto_files() -> None:
+def test_bundled_descriptors_match_the_proto_files() -> None:
     assert client_protocol.TARGET.read_bytes() == client_protocol.protocol(), "make protocol writes it anew"
 
 
-def test_the_messages_are_not_in_the_pool_that_all_share() -> None:
+def test_messages_are_not_in_the_default_protobuf_descriptor_pool() -> None:
     from raftkv_node.pb import rpc_pb2
 
     assert protocol.message("PutRequest") is not rpc_pb2.PutRequest

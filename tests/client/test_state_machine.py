@@ -199,7 +199,7 @@ class Machine:
 @pytest.mark.usefixtures("client")
 @pytest.mark.parametrize("kind", [Client, aio.Client], ids=["threads", "asyncio"])
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40))])
-def test_a_holder_is_renewed_or_knows_that_its_lease_is_lost(three, monkeypatch, kind, seed):
+def test_held_lease_is_always_renewed_or_reported_as_lost(three, monkeypatch, kind, seed):
     async def main():
         client = kind(endpoints(three))
         try:

@@ -24,7 +24,7 @@ def asked_by(client: Client, under_test: Cluster) -> NodeProcess:
     return next(one for one in under_test.members if one.endpoint == client.endpoint)
 
 
-def test_events_say_what_happened(client: Client) -> None:
+def test_events_have_type_value_revision_and_previous_value(client: Client) -> None:
     client.put("watched/before", "x")
     with client.watch_prefix("watched/", previous=True) as watch:
         first = client.put("watched/a", "1").revision
@@ -42,7 +42,7 @@ def test_events_say_what_happened(client: Client) -> None:
     assert (events[0].kv.mod_revision, events[3].kv.mod_revision) == (first, gone)
 
 
-def test_a_watch_goes_on_over_the_death_of_its_member(three: Cluster, client: Client, watcher: Client) -> None:
+def test_watch_resumes_after_its_member_is_killed(three: Cluster, client: Client, watcher: Client) -> None:
     """Nothing is lost and nothing comes twice, written before the death, while nobody watches, and after it."""
     with watcher.watch_prefix("counted/") as watch:
         client.put("counted/0", "0")
@@ -60,7 +60,9 @@ def test_a_watch_goes_on_over_the_death_of_its_member(three: Cluster, client: Cl
             wait_until("healthy member", victim.healthy)
 
 
-def test_a_watch_that_has_seen_nothing_yet_misses_nothing(three: Cluster, client: Client, watcher: Client) -> None:
+def test_watch_that_fails_over_before_its_first_event_misses_nothing(
+    three: Cluster, client: Client, watcher: Client
+) -> None:
     """It began after the newest revision of then, not of when it connects again."""
     client.put("quiet", "before")
     with watcher.watch("quiet") as watch:
@@ -74,7 +76,7 @@ def test_a_watch_that_has_seen_nothing_yet_misses_nothing(three: Cluster, client
             wait_until("healthy member", victim.healthy)
 
 
-def test_what_cannot_be_caught_up_with_is_said(three: Cluster, client: Client) -> None:
+def test_watch_from_a_compacted_revision_raises_compacted(three: Cluster, client: Client) -> None:
     old = client.put("compacted", "1").revision
     kept = client.put("compacted", "2").revision
     compact(three, kept)
@@ -85,7 +87,7 @@ def test_what_cannot_be_caught_up_with_is_said(three: Cluster, client: Client) -
         assert next(watch).kv.value == b"2"
 
 
-def test_a_revision_counts_as_delivered_when_all_its_events_are(client: Client) -> None:
+def test_watch_revision_advances_only_after_all_events_of_a_revision(client: Client) -> None:
     first = client.put("whole/a", "1").revision
     client.put("whole/b", "1")
     with client.watch_prefix("whole/") as watch:
@@ -98,7 +100,7 @@ def test_a_revision_counts_as_delivered_when_all_its_events_are(client: Client) 
         assert watch.revision == gone
 
 
-def test_closing_ends_the_iteration_of_another_thread(client: Client) -> None:
+def test_closing_a_watch_stops_iteration_in_another_thread(client: Client) -> None:
     watch = client.watch("never")
     seen: list[object] = []
     waiting = threading.Thread(target=lambda: seen.extend(watch))
@@ -109,7 +111,7 @@ def test_closing_ends_the_iteration_of_another_thread(client: Client) -> None:
     assert not waiting.is_alive() and not seen
 
 
-def test_a_watch_may_have_an_end(client: Client) -> None:
+def test_watch_timeout_raises_deadline_exceeded(client: Client) -> None:
     begin = time.monotonic()
     with pytest.raises(DeadlineExceeded), client.watch("never", timeout=0.3) as watch:
         next(watch)
