@@ -132,7 +132,7 @@ def _restored(place: str, point: Point) -> Iterator[PastState]:
         yield state
 
 
-def test_any_revision_and_moment_comes_back(s3: S3Server, tmp_path: Path) -> None:
+def test_archive_restores_to_any_covered_revision_or_time(s3: S3Server, tmp_path: Path) -> None:
     place = s3.place(f"{s3.bucket('archive')}/of/mine")
     with cluster(tmp_path, 3, "disk") as members:
         writer = Writer(members.members[0].endpoint)
@@ -205,14 +205,14 @@ def _the_command_restores(place: str, revision: int, folder: Path) -> None:
     assert said[0].endswith(f"at revision {revision}\n")
 
 
-def test_times_are_read_as_people_type_them() -> None:
+def test_restore_time_accepts_common_iso_formats() -> None:
     assert parse_time("2026-12-22T10:00:00Z") == parse_time("2026-12-22 11:00+01:00") == parse_time("2026-12-22T10:00")
     assert parse_time("1970-01-02") == 86_400_000
     with pytest.raises(ValueError, match="yesterday"):
         parse_time("yesterday")
 
 
-def test_what_the_log_had_forgotten_is_a_gap_and_a_user_may_archive(tmp_path: Path) -> None:
+def test_archiver_with_a_login_records_a_gap_after_log_truncation(tmp_path: Path) -> None:
     place = str(tmp_path / "archive")
     (tmp_path / "password").write_text("secret\n")
     with cluster(tmp_path, 1, "disk", ("--log-retention-entries", "10", "--log-retention-bytes", "4Mi")) as members:

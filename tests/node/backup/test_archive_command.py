@@ -53,7 +53,7 @@ def put(client, prefix, count):
     return revision
 
 
-def test_a_backup_that_is_restored_twice_cannot_be_archived_to_one_location(tmp_path, capsys):
+def test_two_clusters_restored_from_one_backup_cannot_share_an_archive(tmp_path, capsys):
     backup, place = str(tmp_path / "backup.db"), str(tmp_path / "archive")
     with cluster(tmp_path, 1, "disk") as made:
         (member,) = made.members
@@ -94,7 +94,7 @@ def guarded(tmp_path_factory):
         yield made.members[0], folder / "token"
 
 
-def test_the_token_suffices_for_archiving_repairs_and_drills(guarded, tmp_path):
+def test_admin_token_suffices_for_archiving_repairs_and_drills(guarded, tmp_path):
     member, token = guarded
     root, place = Client(member).log_in("root"), tmp_path / "archive"
     (tmp_path / "password").write_text("outdated")

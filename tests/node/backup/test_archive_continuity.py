@@ -85,7 +85,7 @@ def archived(world, count=5):
 
 
 @pytest.mark.parametrize("written", [2, 5, 25], ids=["behind", "level", "ahead"])
-def test_a_second_history_is_refused_at_the_start(world, written):
+def test_archiver_refuses_a_divergent_history_at_startup(world, written):
     first, _ = archived(world)
     second = world.cluster()
     second.put(*keys("second", written))
@@ -96,7 +96,7 @@ def test_a_second_history_is_refused_at_the_start(world, written):
     assert world.restore() == (6, first.state)
 
 
-def test_a_cluster_that_is_replaced_under_a_running_archiver_is_refused_until_the_location_is_emptied(world):
+def test_replaced_cluster_is_refused_until_the_archive_is_emptied(world):
     endpoints = Endpoints(world.cluster())
     archiver = settle(world.archiver(endpoints))
     endpoints.cluster.put(*keys("first", 5))
@@ -111,7 +111,7 @@ def test_a_cluster_that_is_replaced_under_a_running_archiver_is_refused_until_th
     assert world.restore() == (26, second.state)
 
 
-def test_equal_last_entries_of_new_leaders_prove_nothing(world):
+def test_divergent_history_is_detected_despite_identical_last_entries(world):
     first, archiver = archived(world)
     second = world.cluster()
     second.put(*keys("second", 5))
@@ -123,7 +123,7 @@ def test_equal_last_entries_of_new_leaders_prove_nothing(world):
         world.archiver(second).step()
 
 
-def test_without_a_proof_a_new_chain_starts_that_no_release_joins_to_the_old_one(world, released):
+def test_unverifiable_history_starts_a_separate_chain(world, released):
     first, _ = archived(world)
     second = world.cluster()
     second.put(*keys("second", 6))
@@ -148,7 +148,7 @@ def test_an_idle_cluster_without_its_log_is_compared_by_hash(world):
     assert settle(world.archiver(first)).progress.restorable.revision == 6
 
 
-def test_a_snapshot_without_an_anchor_is_never_extended(world):
+def test_snapshot_without_a_known_log_entry_is_never_extended(world):
     first, second = world.cluster(), world.cluster()
     first.put(*keys("first", 5))
     first.forget_log()
@@ -187,7 +187,7 @@ def test_restore_refuses_a_segment_of_another_history_even_if_the_revisions_agre
     assert world.restore(own + 1) == (own + 1, first.state)
 
 
-def test_restore_refuses_a_blend_that_0_2_0_wrote_and_a_new_archiver_replaces_it(world, released):
+def test_mixed_histories_written_by_0_2_0_are_refused_and_replaced(world, released):
     first, second = world.cluster(), world.cluster()
     archive_with_0_2_0(released, world, first)
     first.put(*keys("first", 5))
@@ -205,7 +205,7 @@ def test_restore_refuses_a_blend_that_0_2_0_wrote_and_a_new_archiver_replaces_it
     assert world.restore() == (26, second.state)
 
 
-def test_both_releases_take_turns_on_one_archive(world, released, monkeypatch):
+def test_current_release_and_0_2_0_can_alternate_on_one_archive(world, released, monkeypatch):
     monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 3)
     monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
     cluster = world.cluster()
@@ -237,7 +237,7 @@ def test_deleted_files_are_noticed_in_the_next_step_and_replaced(world, suffix):
     assert world.restore() == (6, cluster.state)
 
 
-def test_a_hole_in_the_log_is_noticed_by_the_next_listing(world, monkeypatch):
+def test_missing_log_segment_is_detected_by_the_next_listing(world, monkeypatch):
     cluster, archiver = archived(world)
     world.storage.delete(world.storage.names(".entries")[2])
     now = archiver_module.monotonic
@@ -249,7 +249,7 @@ def test_a_hole_in_the_log_is_noticed_by_the_next_listing(world, monkeypatch):
     assert world.restore() == (6, cluster.state)
 
 
-def test_restoring_the_newest_point_warns_of_a_hole(world, tmp_path, capsys):
+def test_restoring_the_newest_point_warns_of_a_missing_segment(world, tmp_path, capsys):
     archived(world)
     place = tmp_path / "archive"
     for name, data in world.storage.files.items():
@@ -270,7 +270,7 @@ def test_deleted_files_are_reported_while_the_cluster_is_unreachable(world):
     assert archiver.progress.restorable is None
 
 
-def test_a_damaged_newest_chain_is_not_replaced_by_an_older_state(world):
+def test_damaged_newest_snapshot_fails_instead_of_restoring_an_older_state(world):
     cluster, _ = archived(world)
     cluster.put("a", "b")
     cluster.forget_log()
@@ -334,7 +334,7 @@ def _check_restorable(world, rng, archiver, cluster):
 
 
 @pytest.mark.parametrize("runs", [5, pytest.param(100, marks=pytest.mark.long)])
-def test_whatever_is_reported_as_restorable_restores_to_a_real_state(tmp_path, monkeypatch, runs):
+def test_every_revision_reported_as_restorable_restores_to_a_real_state(tmp_path, monkeypatch, runs):
     """Clusters are restored again, rolled back and archived to one location, while files are lost."""
     monkeypatch.setattr(archiver_module, "LIST_SECONDS", 0)
     monkeypatch.setattr(archiver_module, "_LIST_SHARE", float("inf"))

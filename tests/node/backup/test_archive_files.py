@@ -21,7 +21,7 @@ _ENTRIES = st.lists(
 
 @settings(max_examples=100, deadline=None)
 @given(_ENTRIES, st.integers(1, 1 << 40), st.integers(0, 1 << 40), st.data())
-def test_a_segment_is_read_as_it_was_written_or_not_at_all(
+def test_segment_round_trips_and_any_damage_is_detected(
     items: list[tuple[int, int, bytes]], first: int, before: int, data: st.DataObject
 ) -> None:
     entries = [Entry(first + number, *one) for number, one in enumerate(items)]
@@ -36,7 +36,7 @@ def test_a_segment_is_read_as_it_was_written_or_not_at_all(
         decode("x", encoded, 8)
 
 
-def test_a_later_version_names_the_newer_release(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newer_segment_format_is_reported_as_written_by_a_newer_release(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv_node.backup.archive.segments.VERSION", 2)
     encoded = encode(7, 0, [Entry(1, 1, 0, b"")])
     monkeypatch.undo()
@@ -49,7 +49,7 @@ def _segment(first: int, last: int, before: int = 1, term: int = 1) -> Segment:
     return Segment(first, last, before, term, last, last * 10)
 
 
-def test_a_chain_ends_at_a_gap_and_goes_over_cuts_of_others() -> None:
+def test_segment_chain_spans_overlaps_and_stops_at_a_gap() -> None:
     base, later = Base(1, 10, 10, 100), Base(1, 50, 50, 500)
     segments = [_segment(5, 12), _segment(11, 20), _segment(15, 25), _segment(26, 30), _segment(40, 60)]
     found = Catalogue(7, [later, base], segments, (30, 1, 777))
@@ -58,13 +58,13 @@ def test_a_chain_ends_at_a_gap_and_goes_over_cuts_of_others() -> None:
     assert [(one.base, one.index) for one in found.chains()] == [(base, 30), (later, 60)]
 
 
-def test_a_chain_follows_the_later_of_two_histories() -> None:
+def test_segment_chain_follows_the_history_with_the_higher_term() -> None:
     base = Base(1, 10, 10, 100)
     old, new = [_segment(11, 20), _segment(21, 30)], [_segment(11, 15, 1, 3), _segment(16, 18, 3, 3)]
     assert Catalogue(7, [base], [*old, *new], (0, 0, 0)).chain(base).segments == new
 
 
-def test_what_is_too_old_goes_and_the_last_snapshot_never(tmp_path: Path) -> None:
+def test_pruning_deletes_expired_files_but_keeps_the_last_snapshot(tmp_path: Path) -> None:
     storage = open_storage(str(tmp_path))
     catalogue.claim(storage, 7)
     with pytest.raises(StorageError, match="use a separate location for each cluster"):

@@ -31,7 +31,7 @@ def build(folder: Path, held: Content, step: int = 7, index: int = 1) -> bytes:
     return made.digest
 
 
-def test_a_backend_that_was_built_holds_what_the_backup_does(tmp_path: Path) -> None:
+def test_built_backend_has_the_contents_of_the_backup(tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     build(tmp_path / "built", held)
     store = Store.open(tmp_path / "built", start_thread=False)
@@ -44,7 +44,7 @@ def test_a_backend_that_was_built_holds_what_the_backup_does(tmp_path: Path) -> 
         store.close(commit=False)
 
 
-def test_release_0_1_0_refuses_what_was_built(tmp_path: Path) -> None:
+def test_built_backend_has_a_format_version_that_0_1_0_refuses(tmp_path: Path) -> None:
     """It reads version 1 only, and would start on a backend without leases and users as on its own."""
     build(tmp_path / "built", Content([], 1, -1))
     store = Store.open(tmp_path / "built", start_thread=False)
@@ -52,7 +52,7 @@ def test_release_0_1_0_refuses_what_was_built(tmp_path: Path) -> None:
     store.close(commit=False)
 
 
-def test_the_digest_is_of_the_content_however_it_comes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_digest_depends_on_contents_and_not_on_batch_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     held = example(tmp_path / "source")
     digest = build(tmp_path / "built", held)
     monkeypatch.setattr(builders, "BUFFER_BYTES", 500)
@@ -70,7 +70,7 @@ def test_records_out_of_order_are_refused(tmp_path: Path, numbers: tuple[int, ..
     made.close()
 
 
-def test_a_revision_above_the_newest_is_refused(tmp_path: Path) -> None:
+def test_record_above_the_revision_of_the_backup_is_refused(tmp_path: Path) -> None:
     made = BackendBuilder(tmp_path / "built")
     made.add([(record_id(5), record(b"k", 5, 5, 1, value=b"", lease=0))])
     with pytest.raises(StoreCorrupt, match="revision 5 is higher than the backup's current revision, 4"):

@@ -48,7 +48,7 @@ def archive(member, place, *flags):
 
 
 @pytest.mark.parametrize("kind", ["volume", "s3"])
-def test_no_stored_file_holds_a_value_and_only_the_key_restores_it(member, request, tmp_path, capsys, kind):
+def test_backup_contains_no_plaintext_and_requires_its_key_to_restore(member, request, tmp_path, capsys, kind):
     place = f"{tmp_path}/to/{{}}".format
     if kind == "s3":
         s3 = request.getfixturevalue("s3")

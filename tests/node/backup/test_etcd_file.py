@@ -53,7 +53,7 @@ def table(backend: Path, name: bytes) -> list[tuple[bytes, bytes]]:
         return list(txn.cursor(env.open_db(name, txn=txn, create=False)))
 
 
-def test_all_of_a_backend_comes_back(backend: Path, tmp_path: Path) -> None:
+def test_snapshot_file_preserves_records_leases_and_auth_state(backend: Path, tmp_path: Path) -> None:
     write_snapshot(backend, tmp_path / "snapshot")
     found = SnapshotFile(tmp_path / "snapshot")
     stored = table(backend, b"revisions")
@@ -67,7 +67,7 @@ def test_all_of_a_backend_comes_back(backend: Path, tmp_path: Path) -> None:
     assert found.term == 3 and found.index > 300
 
 
-def test_an_empty_store(tmp_path: Path) -> None:
+def test_empty_store_produces_a_valid_snapshot_file(tmp_path: Path) -> None:
     driver = Driver(tmp_path / "store")
     driver.commit()
     driver.close()
@@ -91,7 +91,7 @@ def edited(at: int) -> Callable[[bytes], bytes]:
         (lambda data: b"a text" * 1000, Kind.FOREIGN),
     ],
 )
-def test_a_bad_file_is_told_by_its_kind(
+def test_bad_file_is_classified_as_changed_truncated_or_foreign(
     backend: Path, tmp_path: Path, change: Callable[[bytes], bytes], kind: Kind
 ) -> None:
     write_snapshot(backend, tmp_path / "snapshot")
@@ -101,7 +101,7 @@ def test_a_bad_file_is_told_by_its_kind(
     assert found.value.kind is kind, found.value
 
 
-def test_without_its_digest(backend: Path, tmp_path: Path) -> None:
+def test_file_without_a_digest_is_accepted_unless_a_digest_is_required(backend: Path, tmp_path: Path) -> None:
     write_snapshot(backend, tmp_path / "snapshot")
     (tmp_path / "db").write_bytes((tmp_path / "snapshot").read_bytes()[:-32])
     assert not SnapshotFile(tmp_path / "db").has_digest
@@ -117,7 +117,7 @@ def test_without_its_digest(backend: Path, tmp_path: Path) -> None:
         ({b"key": [(b"odd", b"")], b"meta": []}, Kind.CHANGED),
     ],
 )
-def test_a_whole_bolt_file_that_is_none_of_ours(
+def test_valid_bolt_file_with_unsupported_contents_is_rejected(
     tmp_path: Path, buckets: dict[bytes, list[tuple[bytes, bytes]]], kind: Kind
 ) -> None:
     write_bolt(tmp_path / "file", buckets)
@@ -126,7 +126,7 @@ def test_a_whole_bolt_file_that_is_none_of_ours(
     assert found.value.kind is kind, found.value
 
 
-def test_a_file_whose_revision_was_raised(backend: Path, tmp_path: Path) -> None:
+def test_bumped_revision_is_read_and_written_as_by_etcdutl(backend: Path, tmp_path: Path) -> None:
     """etcdutl marks the new revision by an item without a value; so does a file of a member that stands above its
     records."""
     write_snapshot(backend, tmp_path / "snapshot")
@@ -143,7 +143,7 @@ def test_a_file_whose_revision_was_raised(backend: Path, tmp_path: Path) -> None
     assert len(items) == len(stored) + 1
 
 
-def test_a_backend_of_the_first_release(tmp_path: Path) -> None:
+def test_snapshot_is_written_from_a_backend_without_lease_and_auth_tables(tmp_path: Path) -> None:
     """It had neither leases nor users."""
     driver = Driver(tmp_path / "store")
     driver.put(b"k", b"v")

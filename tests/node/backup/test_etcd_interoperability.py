@@ -101,7 +101,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
-def test_etcd_starts_from_a_snapshot_of_a_cluster(three: Cluster, tmp_path: Path) -> None:
+def test_etcd_starts_from_a_raftkv_snapshot(three: Cluster, tmp_path: Path) -> None:
     follower = next(one for one in three.members if one is not three.leader())
     save(follower, tmp_path / "snapshot")
     assert SnapshotFile(tmp_path / "snapshot").quotas(), "the file must have the bucket that etcd does not know"
@@ -111,7 +111,7 @@ def test_etcd_starts_from_a_snapshot_of_a_cluster(three: Cluster, tmp_path: Path
         assert expected["what the reader reads"] == [b"t0", b"t1", b"t2"]
 
 
-def test_who_is_not_root_gets_none(three: Cluster) -> None:
+def test_snapshot_is_denied_to_a_non_root_user(three: Cluster) -> None:
     member = three.members[0]
     with channel(member.endpoint) as opened, pytest.raises(grpc.RpcError) as refused:
         stub = rpc_pb2_grpc.MaintenanceStub(opened)
@@ -119,7 +119,7 @@ def test_who_is_not_root_gets_none(three: Cluster) -> None:
     assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED
 
 
-def test_a_snapshot_of_etcd_is_read_to_the_record(three: Cluster, tmp_path: Path) -> None:
+def test_etcd_and_raftkv_snapshots_have_the_same_records(three: Cluster, tmp_path: Path) -> None:
     with etcd(tmp_path / "etcd") as other:
         fill(other.endpoint)
         save(other, tmp_path / "etcd's")

@@ -38,7 +38,7 @@ def world(tmp_path, monkeypatch):
         yield made
 
 
-def test_the_archiver_names_the_lock_once_and_keeps_taking_snapshots(world, monkeypatch):
+def test_archiver_logs_a_retention_lock_once_and_keeps_taking_snapshots(world, monkeypatch):
     monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 2)
     monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
     cluster, lines = world.cluster(), []
@@ -69,7 +69,7 @@ def test_revoked_credentials_are_not_mistaken_for_a_lock(world):
 @pytest.mark.parametrize(
     ("code", "status"), [("AccessDenied", 403), ("RetentionPolicyNotMet", 403), ("ObjectLockedByBucketPolicy", 409)]
 )
-def test_the_responses_of_locked_buckets_are_denials(s3, code, status):
+def test_locked_bucket_errors_are_classified_as_access_denied(s3, code, status):
     response = {"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}}
     error = open_storage(s3.place("bucket"))._rejection("file", response)
     assert isinstance(error, Denied)

@@ -35,7 +35,7 @@ def _run(pod: dict[str, Any], endpoint: str, result: Path, code: int = 0) -> Non
     assert done.returncode == code, done.stderr
 
 
-def test_a_backup_goes_to_a_bucket_and_is_deleted_there(s3: S3Server, tmp_path: Path) -> None:
+def test_backup_pods_save_to_a_bucket_and_delete_from_it(s3: S3Server, tmp_path: Path) -> None:
     place = {"bucket": s3.bucket("operated"), "path": "prod", "endpoint": s3.endpoint, "secretName": "keys"}
     to = BackupLocation.parse({"s3": place})
     meta = {"name": "one", "namespace": "default", "uid": "0123456789"}

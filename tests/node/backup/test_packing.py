@@ -72,7 +72,7 @@ def test_a_full_disk_is_reported_as_such_for_every_write(keys, size):
 
 
 @MODES
-def test_a_failed_producer_stores_nothing(tmp_path, keys, encrypt, compress):
+def test_failed_source_stream_stores_no_file(tmp_path, keys, encrypt, compress):
     class Breaking(io.BytesIO):
         def read(self, size):
             if block := super().read(size):
@@ -137,7 +137,7 @@ def test_one_archive_becomes_encrypted_and_rotates_its_key(tmp_path):
 
 
 @pytest.mark.parametrize("has_key", [False, True])
-def test_a_wrong_or_missing_key_is_no_damage_and_changes_nothing(tmp_path, keys, has_key):
+def test_wrong_or_missing_key_is_reported_and_leaves_the_archive_unchanged(tmp_path, keys, has_key):
     with World(tmp_path) as world:
         raw, cluster = world.storage, world.cluster()
         world.storage = PackedStorage(raw, keys, True)

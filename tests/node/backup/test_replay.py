@@ -72,7 +72,7 @@ def _at(storage: Storage, point: Point) -> tuple[int, dict[str, str]]:
         return state.revision, found
 
 
-def test_a_point_within_a_batch(tmp_path: Path) -> None:
+def test_restore_reaches_every_revision_within_a_batch(tmp_path: Path) -> None:
     grant = (commands.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=5, TTL=60).SerializeToString())
     batch = [_put("a", "1"), grant, _put("b", "2", 5), _delete("none"), _delete("a"), _put("c", "3")]
     storage = _archive(tmp_path, [batch, [_put("d", "4")]])
@@ -92,7 +92,7 @@ def test_a_replay_repeats_the_decisions_of_a_quota_and_restores_it(tmp_path: Pat
         assert state.quotas() == admin_pb2.StoredQuotas(quotas=[quota]).SerializeToString()
 
 
-def test_a_snapshot_that_was_made_in_the_middle_of_a_compaction(tmp_path: Path) -> None:
+def test_snapshot_taken_during_a_compaction_is_restored(tmp_path: Path) -> None:
     """It has more to delete than may wait for a commit, and no entry of the log is applied to it."""
     last = 2 * MAX_QUEUED_DELETES
     first = [*(_put("a", str(revision)) for revision in range(2, last + 1)), _compact(last)]
@@ -100,7 +100,7 @@ def test_a_snapshot_that_was_made_in_the_middle_of_a_compaction(tmp_path: Path) 
     assert _at(storage, Point(revision=last)) == (last, {"a": str(last)})
 
 
-def test_a_point_within_a_step_after_another_cluster(tmp_path: Path) -> None:
+def test_replica_archive_restores_to_a_revision_within_a_replicated_batch(tmp_path: Path) -> None:
     def step(phase: int, first: int, last: int, **more: int) -> list[tuple[int, bytes]]:
         told = admin_pb2.FollowStep(
             source_cluster_id=9,
@@ -120,7 +120,7 @@ def test_a_point_within_a_step_after_another_cluster(tmp_path: Path) -> None:
         assert _at(storage, Point(revision=revision)) == (revision, {f"{main}": "" for main in range(2, revision + 1)})
 
 
-def test_a_moment_has_nothing_that_came_later(tmp_path: Path) -> None:
+def test_restore_to_a_time_excludes_later_writes(tmp_path: Path) -> None:
     storage = _archive(
         tmp_path, [[_put("a", "1")], [_time(2000)], [_put("a", "2")], [_put("b", "3")], [_time(3000)], [_put("c", "4")]]
     )
@@ -134,7 +134,7 @@ def test_a_moment_has_nothing_that_came_later(tmp_path: Path) -> None:
         _at(storage, Point(time=10_000))
 
 
-def test_a_command_of_a_newer_release_is_told_as_such(tmp_path: Path) -> None:
+def test_unknown_command_is_reported_as_written_by_a_newer_release(tmp_path: Path) -> None:
     storage = _archive(tmp_path, [[_put("a", "1")], [(200, b"")]])
     assert _at(storage, Point(revision=2)) == (2, {"a": "1"})
     with pytest.raises(Newer, match="newer release") as caught:
@@ -142,7 +142,7 @@ def test_a_command_of_a_newer_release_is_told_as_such(tmp_path: Path) -> None:
     assert caught.value.exit_code == 73
 
 
-def test_a_snapshot_that_is_damaged_is_told(tmp_path: Path) -> None:
+def test_damaged_snapshot_is_reported(tmp_path: Path) -> None:
     storage = _archive(tmp_path, [[_put("a", "1")]])
     name = catalogue.read(storage).bases[0].name
     whole = storage.get_bytes(name)

@@ -44,7 +44,7 @@ def restored(held: Content, bump: int = 0) -> type[NodeProcess]:
 
 
 @pytest.mark.parametrize(("size", "mode"), [(1, "disk"), (3, "adr"), (5, "disk")])
-def test_a_cluster_of_any_size_goes_on_where_the_backup_ends(size: int, mode: str, tmp_path: Path) -> None:
+def test_restored_cluster_of_any_size_continues_from_the_backup(size: int, mode: str, tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     minimum = () if mode == "adr" else ("--minimum-durability", "process")
     with cluster(tmp_path, size, mode, minimum, restored(held)) as made:
@@ -74,7 +74,7 @@ def watched(client: Client, revision: int) -> rpc_pb2.WatchResponse:
     return next(one for one in answers if one.events or one.canceled)
 
 
-def test_who_joins_later_gets_the_backup_and_all_survives_a_restart(tmp_path: Path) -> None:
+def test_restored_data_reaches_a_new_member_and_survives_a_restart(tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     flags = ("--minimum-durability", "process")
     with cluster(tmp_path, 1, "disk", flags, restored(held, bump=1000)) as made:

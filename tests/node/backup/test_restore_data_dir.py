@@ -35,7 +35,7 @@ def held(tmp_path_factory: pytest.TempPathFactory) -> Content:
     return example(tmp_path_factory.mktemp("held"), keys=5)
 
 
-def test_m6_members_of_one_backup_are_of_one_new_cluster_and_others_of_another(held: Content, tmp_path: Path) -> None:
+def test_m6_cluster_id_depends_on_backup_token_and_revision_bump(held: Content, tmp_path: Path) -> None:
     first, second = (restore(held, member(tmp_path, name)) for name in ("a", "b"))
     assert (first.cluster_id, first.founding) == (second.cluster_id, second.founding)
     assert first.member_id != second.member_id
@@ -54,9 +54,7 @@ def test_m6_members_of_one_backup_are_of_one_new_cluster_and_others_of_another(h
         assert len(others) == number
 
 
-def test_revisions_go_on_above_what_clients_have_seen_and_older_ones_are_compacted(
-    held: Content, tmp_path: Path
-) -> None:
+def test_revision_bump_raises_the_revision_and_compacts_older_ones(held: Content, tmp_path: Path) -> None:
     restore(held, member(tmp_path, bump=1000))
     store = Store.open(tmp_path / "a" / install.BACKEND, start_thread=False)
     try:
@@ -67,7 +65,7 @@ def test_revisions_go_on_above_what_clients_have_seen_and_older_ones_are_compact
 
 
 @pytest.mark.parametrize("name", ["identity", "notes.txt", "wal"])
-def test_a_folder_that_is_not_empty_is_refused_and_left_alone(name: str, held: Content, tmp_path: Path) -> None:
+def test_non_empty_data_directory_is_refused_and_unchanged(name: str, held: Content, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / name).write_text("precious")
     with pytest.raises(NotEmpty, match=rf"is not empty \(it contains {name}\); nothing was changed"):
@@ -75,18 +73,18 @@ def test_a_folder_that_is_not_empty_is_refused_and_left_alone(name: str, held: C
     assert [one.read_text() for one in (tmp_path / "a").iterdir()] == ["precious"]
 
 
-def test_a_member_that_the_cluster_does_not_name_is_refused(held: Content, tmp_path: Path) -> None:
+def test_member_missing_from_initial_cluster_is_refused(held: Content, tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="does not list this member"):
         restore(held, replace(member(tmp_path), name="z"))
     assert not (tmp_path / "a").exists()
 
 
-def test_a_restored_directory_has_the_file_that_stops_etcd(held: Content, tmp_path: Path) -> None:
+def test_restored_directory_has_the_guard_file_that_keeps_etcd_from_starting(held: Content, tmp_path: Path) -> None:
     restore(held, member(tmp_path))
     assert (tmp_path / "a" / "member").is_file()
 
 
-def test_only_one_restore_works_in_a_folder(held: Content, tmp_path: Path) -> None:
+def test_concurrent_restore_into_the_same_directory_is_refused(held: Content, tmp_path: Path) -> None:
     (tmp_path / "a" / RESTORING).mkdir(parents=True)
     other = lock(tmp_path / "a" / RESTORING, "test")
     try:
@@ -96,7 +94,7 @@ def test_only_one_restore_works_in_a_folder(held: Content, tmp_path: Path) -> No
         os.close(other)
 
 
-def test_a_member_does_not_start_where_a_restore_has_failed(held: Content, tmp_path: Path) -> None:
+def test_member_does_not_start_after_a_failed_restore(held: Content, tmp_path: Path) -> None:
     damaged = replace(held, stored=[*held.stored, held.stored[0]])
     with pytest.raises(StoreCorrupt, match="out of order"):
         restore(damaged, member(tmp_path))
@@ -105,7 +103,7 @@ def test_a_member_does_not_start_where_a_restore_has_failed(held: Content, tmp_p
     restore(held, member(tmp_path))
 
 
-def test_a_restore_that_is_killed_anywhere_leaves_nothing_that_starts_wrongly(held: Content, tmp_path: Path) -> None:
+def test_restore_killed_at_any_step_leaves_no_startable_partial_state(held: Content, tmp_path: Path) -> None:
     came_to_an_end = 0
     for step in range(100):
         wanted = member(tmp_path / str(step))
@@ -141,7 +139,7 @@ def starts_as_restored(folder: Path, held: Content) -> None:
         store.close(commit=False)
 
 
-def test_a_restored_folder_that_has_lost_its_log_does_not_start(held: Content, tmp_path: Path) -> None:
+def test_restored_directory_without_its_log_manifest_is_refused(held: Content, tmp_path: Path) -> None:
     identity = restore(held, member(tmp_path))
     for name in ("manifest.json", "feature-level"):
         (tmp_path / "a" / name).unlink()

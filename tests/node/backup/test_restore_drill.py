@@ -42,7 +42,7 @@ def metrics(progress):
     return {one.name: one.value for family in progress.collect() for one in family.samples if not one.labels}
 
 
-def test_a_success_is_published_and_survives_a_restart(world):
+def test_successful_drill_is_reported_and_remembered_after_a_restart(world):
     drill, progress = new_drill(world)
     assert drill.is_due() and metrics(progress)["raftkv_archive_drill_last_success_timestamp_seconds"] == 0
     result = run(drill, progress)
@@ -53,14 +53,14 @@ def test_a_success_is_published_and_survives_a_restart(world):
     assert not list(world.folder.glob("raftkv-drill-*"))
 
 
-def test_writes_and_compactions_that_are_not_archived_yet_do_not_fail_it(world):
+def test_unarchived_writes_and_compactions_do_not_fail_the_drill(world):
     world.live.compact(5)
     world.live.put("a", "d")
     result = run(*new_drill(world))
     assert result["last_failure"] is None and result["last_success"]["revision"] == 6
 
 
-def test_a_cluster_with_other_values_fails_it_until_the_next_success(world):
+def test_hash_mismatch_is_reported_until_the_next_successful_drill(world):
     other = world.cluster()
     other.put("a", "b", "a", "c", "a", value="other")
     drill, progress = new_drill(world, other)
@@ -72,7 +72,7 @@ def test_a_cluster_with_other_values_fails_it_until_the_next_success(world):
 
 
 @pytest.mark.parametrize("suffix", [".snapshot", ".entries"])
-def test_a_damaged_file_fails_it_and_makes_the_archiver_take_a_snapshot(world, suffix):
+def test_damaged_file_fails_the_drill_and_triggers_a_new_snapshot(world, suffix):
     name = world.storage.names(suffix)[0]
     world.storage.files[name] = world.storage.files[name][:-1]
     assert name in run(*new_drill(world))["last_failure"]["message"]
@@ -83,7 +83,7 @@ def test_a_damaged_file_fails_it_and_makes_the_archiver_take_a_snapshot(world, s
     assert run(*new_drill(world))["last_failure"] is None
 
 
-def test_a_drill_that_kills_the_process_is_a_failure_and_is_not_repeated_at_once(world, monkeypatch):
+def test_killed_drill_counts_as_failed_and_is_not_repeated_immediately(world, monkeypatch):
     def kill(*_arguments):
         raise SystemExit
 

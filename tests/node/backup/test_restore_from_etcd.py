@@ -96,7 +96,7 @@ def saved(was: tuple[Path, dict[str, Any]]) -> Path:
 
 
 @pytest.mark.parametrize("name", ["", "member", "member/snap/db"])
-def test_a_data_folder_of_etcd_is_refused_for_the_log_beside_it(
+def test_etcd_data_directory_is_refused_as_a_restore_source(
     name: str, was: tuple[Path, dict[str, Any]], tmp_path: Path
 ) -> None:
     done = snapshot("restore", was[0] / "data" / name, "--data-dir", tmp_path / "new")
@@ -104,7 +104,7 @@ def test_a_data_folder_of_etcd_is_refused_for_the_log_beside_it(
     assert not (tmp_path / "new").exists()
 
 
-def test_an_older_etcd_is_taken_by_snapshot_and_not_followed(tmp_path: Path) -> None:
+def test_etcd_3_4_can_be_restored_from_a_snapshot_but_not_followed(tmp_path: Path) -> None:
     programs = installed("etcd")  # conda-forge has 3.4
     file, password = tmp_path / "snapshot.db", tmp_path / "password"
     password.write_text("pw")
@@ -121,7 +121,7 @@ def test_an_older_etcd_is_taken_by_snapshot_and_not_followed(tmp_path: Path) -> 
     assert followed.returncode == 1 and "older than etcd 3.5" in followed.stderr, followed.stderr
 
 
-def test_a_cluster_of_three_goes_on_where_etcd_was(was: tuple[Path, dict[str, Any]], tmp_path: Path) -> None:
+def test_three_members_restored_from_etcd_serve_the_same_data(was: tuple[Path, dict[str, Any]], tmp_path: Path) -> None:
     folder, expected = was
     with cluster(tmp_path, 3, "disk", ("--minimum-durability", "process"), restored(folder / "snapshot.db")) as made:
         for one in made.members:
@@ -139,7 +139,7 @@ def test_a_cluster_of_three_goes_on_where_etcd_was(was: tuple[Path, dict[str, An
         (lambda data: b"a text" * 1000, 76, "is not an etcd or RaftKV snapshot"),
     ],
 )
-def test_a_bad_file_is_told_by_its_code_and_touches_nothing(
+def test_bad_snapshot_has_a_specific_exit_code_and_creates_no_files(
     change: Callable[[bytes], bytes], code: int, text: str, tmp_path: Path, saved: Path
 ) -> None:
     bad = tmp_path / "bad.db"
@@ -150,7 +150,7 @@ def test_a_bad_file_is_told_by_its_code_and_touches_nothing(
     assert [one.name for one in tmp_path.iterdir()] == ["bad.db"]
 
 
-def test_verify_says_what_a_member_would_have(saved: Path) -> None:
+def test_verify_reports_the_revision_and_contents_of_a_snapshot(saved: Path) -> None:
     told = json.loads(snapshot("verify", saved, "--json").stdout)
     hashed = told.pop("hash")
     assert hashed
@@ -165,7 +165,7 @@ def test_verify_says_what_a_member_would_have(saved: Path) -> None:
     }
 
 
-def test_a_cluster_goes_on_where_another_one_of_raftkv_was(tmp_path: Path) -> None:
+def test_cluster_restored_from_a_raftkv_snapshot_has_the_same_data_and_hash(tmp_path: Path) -> None:
     flags = ("--minimum-durability", "process")
     with cluster(tmp_path / "old", 1, "disk", flags) as made:
         root = fill(made.members[0])
@@ -180,7 +180,7 @@ def test_a_cluster_goes_on_where_another_one_of_raftkv_was(tmp_path: Path) -> No
         assert root.maintenance.HashKV(rpc_pb2.HashKVRequest()).hash == hashed
 
 
-def test_the_command_takes_what_an_operator_has_issued(saved: Path, tmp_path: Path) -> None:
+def test_restore_accepts_an_identity_issued_by_the_operator(saved: Path, tmp_path: Path) -> None:
     identity = admin_pb2.Identity(cluster_id=0xC0FFEE, member_id=0xA1, number=1, disk_uuid=bytes(range(16)))
     request = json_format.MessageToJson(admin_pb2.BootstrapRequest(identity=identity))
     flags = ("--data-dir", tmp_path / "data", "--namespace", "default", "--cluster-name", "demo")

@@ -45,7 +45,7 @@ def issued(node: Operated, disk_uuid: bytes, size: int = 1) -> admin_pb2.Bootstr
     return admin_pb2.BootstrapRequest(identity=identity, settings=settings(size))
 
 
-def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_path: Path) -> None:
+def test_m1_restore_writes_only_to_the_disk_for_which_ids_were_issued(tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     (node,) = Cluster(tmp_path, 1).nodes
     try:
@@ -76,7 +76,7 @@ def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_
         node.kill()
 
 
-def test_m1_a_restore_that_is_killed_anywhere_leaves_the_disk_that_it_was(tmp_path: Path) -> None:
+def test_m1_restore_killed_at_any_step_keeps_the_disk_uuid(tmp_path: Path) -> None:
     """Or the member. Whoever starts a node there without another try has it wait under the uuid that it has shown."""
     held = example(tmp_path / "source", keys=5)
     (node,) = Cluster(tmp_path, 1).nodes
@@ -100,7 +100,7 @@ def test_m1_a_restore_that_is_killed_anywhere_leaves_the_disk_that_it_was(tmp_pa
     assert step > 10
 
 
-def test_m1_one_member_begins_with_the_backup_and_another_joins(tmp_path: Path) -> None:
+def test_m1_first_member_starts_from_the_backup_and_a_second_joins(tmp_path: Path) -> None:
     held = example(tmp_path / "source")
     made = Cluster(tmp_path, 2)
     first, second = made.nodes
@@ -128,7 +128,7 @@ def test_m1_one_member_begins_with_the_backup_and_another_joins(tmp_path: Path) 
             node.kill()
 
 
-def test_the_operators_own_words_make_the_member(tmp_path: Path) -> None:
+def test_init_container_arguments_restore_the_member(tmp_path: Path) -> None:
     """What its init container is started with, on the disk on which a node waits; only the paths are those of here."""
     backups = tmp_path / "backups"
     backups.mkdir()

@@ -39,7 +39,7 @@ def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_from_the_first_endpoint_that_answers(one: Cluster, tmp_path: Path) -> None:
+def test_save_uses_the_first_reachable_endpoint(one: Cluster, tmp_path: Path) -> None:
     path, secret = tmp_path / "backup.db", tmp_path / "password"
     secret.write_text("pw\n")
     endpoints = f"http://127.0.0.1:1,{one.members[0].endpoint}"
@@ -54,7 +54,7 @@ def test_from_the_first_endpoint_that_answers(one: Cluster, tmp_path: Path) -> N
     assert broken.returncode == Kind.TRUNCATED.value and f"{path} is truncated" in broken.stderr
 
 
-def test_what_is_refused_leaves_the_last_backup(one: Cluster, tmp_path: Path) -> None:
+def test_failed_save_keeps_the_previous_backup(one: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "backup.db"
     path.write_bytes(b"the last one")
     for more, code, told in (
@@ -67,7 +67,7 @@ def test_what_is_refused_leaves_the_last_backup(one: Cluster, tmp_path: Path) ->
         assert path.read_bytes() == b"the last one" and len(list(tmp_path.iterdir())) == 1
 
 
-def test_a_last_snapshot_that_is_not_the_last_is_refused(
+def test_stop_writes_refuses_a_stale_snapshot(
     one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A member that has lost the others gives what it has."""
@@ -82,7 +82,7 @@ def test_a_last_snapshot_that_is_not_the_last_is_refused(
     client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
 
 
-def test_writes_stop_with_a_snapshot_that_succeeds(one: Cluster, tmp_path: Path) -> None:
+def test_stop_writes_blocks_writes_only_after_a_successful_save(one: Cluster, tmp_path: Path) -> None:
     """And one that fails later lets none pass."""
     client = Client(one.members[0]).log_in("root")
     save = ("--stop-writes", "--user=root:pw", "--endpoints", one.members[0].endpoint)
@@ -109,7 +109,7 @@ def test_credentials_that_allow_only_uploads_suffice(one: Cluster, monkeypatch: 
     assert uploaded == ["backup.db"]
 
 
-def test_a_member_that_has_lost_the_others_is_told(tmp_path: Path) -> None:
+def test_save_from_a_member_without_quorum_prints_a_warning(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, "adr") as two:
         one, other = two.members
         other.kill()
@@ -120,9 +120,7 @@ def test_a_member_that_has_lost_the_others_is_told(tmp_path: Path) -> None:
     assert json.loads(result.read_text())["quorum"] is False
 
 
-def test_one_that_has_lost_the_others_is_asked_last(
-    one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_save_prefers_a_member_with_quorum(one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     def fetch(_remote: object, part: Path, alone: bool) -> save.Origin:
@@ -139,7 +137,7 @@ def test_one_that_has_lost_the_others_is_asked_last(
     assert asked == [False, False]
 
 
-def test_a_verified_one_tells_a_program_what_is_in_it(one: Cluster, tmp_path: Path) -> None:
+def test_save_with_verify_writes_a_summary_to_the_result_file(one: Cluster, tmp_path: Path) -> None:
     path, result = tmp_path / "new" / "folder" / "backup.db", tmp_path / "result"
     flags = ["--endpoints", one.members[0].endpoint, "--user=root:pw"]
     done = run("save", path, "--verify", "--result-file", result, *flags)
@@ -150,7 +148,7 @@ def test_a_verified_one_tells_a_program_what_is_in_it(one: Cluster, tmp_path: Pa
     assert list(path.parent.iterdir()) == [path]
 
 
-def test_what_no_member_could_start_on_gets_no_name(
+def test_snapshot_that_fails_verification_is_not_stored(
     one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refuse(_source: object) -> None:
@@ -163,7 +161,7 @@ def test_what_no_member_could_start_on_gets_no_name(
     assert not list(tmp_path.iterdir())
 
 
-def test_deleting_takes_what_a_killed_save_has_left_and_no_other_file(tmp_path: Path) -> None:
+def test_delete_removes_a_partial_save_but_no_unrelated_file(tmp_path: Path) -> None:
     path, key = tmp_path / "backup.db", tmp_path / "key"
     for one in (path, path.with_name("backup.db.part"), key):
         one.write_text("x")

@@ -40,7 +40,7 @@ def saved(tmp_path_factory):
         return folder, whole, run(root / "result", "save", folder / "survivor.db", *flags)
 
 
-def test_a_survivor_is_saved_with_the_token_and_marked(saved, capsys):
+def test_snapshot_without_quorum_is_saved_and_marked_incomplete(saved, capsys):
     folder, whole, survivor = saved
     assert (whole[0], whole[1]["quorum"]) == (0, True)
     assert (survivor[0], survivor[1]["quorum"], survivor[1]["keys"]) == (0, False, 1)
@@ -52,7 +52,7 @@ def test_a_survivor_is_saved_with_the_token_and_marked(saved, capsys):
             assert ("newer writes may be missing" in capsys.readouterr().err) == warns
 
 
-def test_verify_reports_the_facts_of_the_original_save(saved, tmp_path):
+def test_verify_reports_the_same_result_as_the_original_save(saved, tmp_path):
     folder, whole, survivor = saved
     for name, (_, original) in (("whole.db", whole), ("survivor.db", survivor)):
         os.utime(folder / name, (86400, 86400))
@@ -60,9 +60,7 @@ def test_verify_reports_the_facts_of_the_original_save(saved, tmp_path):
     assert run(tmp_path / "result", "verify", folder / "other.db") == (70, {"missing": True})
 
 
-def test_the_survivor_that_has_applied_the_most_is_saved_and_a_later_whole_save_clears_the_mark(
-    saved, tmp_path, monkeypatch
-):
+def test_most_current_survivor_is_saved_and_a_quorum_save_clears_the_mark(saved, tmp_path, monkeypatch):
     applied, asked, path = {"a:1": 5, "b:1": 9, "c:1": 7}, [], tmp_path / "backup.db"
 
     def fetch(remote, part, alone):

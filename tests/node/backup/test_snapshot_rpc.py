@@ -67,7 +67,7 @@ def save(member: NodeProcess, path: Path) -> SnapshotFile:
     return SnapshotFile(path)
 
 
-def test_every_member_has_what_was_acknowledged_anywhere(three: Cluster, tmp_path: Path) -> None:
+def test_snapshot_from_any_member_includes_all_acknowledged_writes(three: Cluster, tmp_path: Path) -> None:
     writer = Client(three.leader())
     for number, member in enumerate(three.members):
         revision = writer.kv.Put(rpc_pb2.PutRequest(key=b"n", value=b"%d" % number)).header.revision
@@ -77,7 +77,7 @@ def test_every_member_has_what_was_acknowledged_anywhere(three: Cluster, tmp_pat
         wait_until("no subprocess", lambda member=member: not builders(member))
 
 
-def test_a_client_that_goes_leaves_nothing_and_one_too_many_is_refused(three: Cluster) -> None:
+def test_concurrent_snapshots_are_limited_and_cancellation_frees_a_slot(three: Cluster) -> None:
     member = three.members[0]
     client = Client(member)
     slow = [client.maintenance.Snapshot(rpc_pb2.SnapshotRequest()) for _ in range(MAX_SNAPSHOTS)]
@@ -156,14 +156,14 @@ def test_a_download_is_cancelled_before_the_backend_runs_out_of_space(tmp_path: 
     assert ended == {7: snapshot_save.OUT_OF_SPACE}
 
 
-def test_over_the_json_gateway(three: Cluster) -> None:
+def test_snapshot_streams_over_the_json_gateway(three: Cluster) -> None:
     request = urllib.request.Request(f"http://{three.members[1].endpoint}/v3/maintenance/snapshot", data=b"{}")
     with urllib.request.urlopen(request, timeout=60) as answer:
         blobs = [base64.b64decode(json.loads(line)["result"]["blob"]) for line in answer]
     assert hashlib.sha256(b"".join(blobs[:-1])).digest() == blobs[-1]
 
 
-def test_a_learner_and_a_member_without_a_quorum_save_what_they_have(tmp_path: Path) -> None:
+def test_learner_serves_a_snapshot_with_and_without_quorum(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as made:
         first = made.members[0]
         Client(first).kv.Put(rpc_pb2.PutRequest(key=b"k", value=b"v"))

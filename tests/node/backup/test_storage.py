@@ -38,7 +38,7 @@ def _names(storage: Storage, prefix: str = "") -> list[str]:
     return [one.name for one in storage.list(prefix)]
 
 
-def test_what_is_put_is_found_listed_and_deleted(place: str) -> None:
+def test_stored_files_can_be_read_listed_and_deleted(place: str) -> None:
     storage = open_storage(place)
     assert _names(storage) == []
     storage.delete("nothing")
@@ -60,7 +60,7 @@ def test_what_is_put_is_found_listed_and_deleted(place: str) -> None:
         storage.get_bytes("b/2")
 
 
-def test_a_large_file_goes_there_and_back_in_parts(place: str, tmp_path: Path) -> None:
+def test_large_file_round_trips_through_upload_and_download(place: str, tmp_path: Path) -> None:
     path = tmp_path / "large.db"
     path.write_bytes(random.Random(3).randbytes(20 << 20))
     target = place.replace("prefix", "prefix/large.db") if "://" in place else f"{place}/large.db"
@@ -112,26 +112,26 @@ def test_a_killed_upload_leaves_nothing(place: str) -> None:
         ("endpoint=localhost", "endpoint must be a URL"),
     ],
 )
-def test_a_wrong_option_is_named(options: str, said: str) -> None:
+def test_invalid_s3_option_is_named_in_the_error(options: str, said: str) -> None:
     with pytest.raises(StorageError, match=said) as caught:
         open_storage(f"s3://bucket/prefix?{options}")
     assert caught.value.exit_code == 64
 
 
-def test_credentials_in_a_place_are_refused_and_not_shown() -> None:
+def test_credentials_in_a_location_url_are_refused_and_not_printed() -> None:
     with pytest.raises(StorageError, match="AWS_ACCESS_KEY_ID") as caught:
         open_storage("s3://name:hidden@bucket/prefix")
     assert "hidden" not in str(caught.value)
 
 
 @pytest.mark.parametrize("place", ["", "ftp://host/x", "s3:///prefix"])
-def test_what_is_no_place_is_refused(place: str) -> None:
+def test_invalid_location_is_a_usage_error(place: str) -> None:
     with pytest.raises(StorageError) as caught:
         open_storage(place)
     assert caught.value.exit_code == 64
 
 
-def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bucket_and_credential_errors_include_a_remedy(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
     place = s3.place(f"{s3.bucket('refusals')}/x")
     with pytest.raises(StorageError, match="bucket missing does not exist: create it") as caught:
         open_storage(s3.place("missing/x")).put_bytes("a", b"")
@@ -150,14 +150,14 @@ def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatc
         open_storage(place).put_bytes("a", b"")
 
 
-def test_a_server_that_is_not_there_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_s3_endpoint_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv_node.backup.storage.s3._ATTEMPTS", 1)
     (port,) = free_ports(1)
     with pytest.raises(StorageError, match="unreachable: check the endpoint"):
         open_storage(f"s3://bucket/x?endpoint=http://127.0.0.1:{port}").put_bytes("a", b"")
 
 
-def test_the_server_is_asked_to_encrypt(s3: S3Server) -> None:
+def test_server_side_encryption_option_is_sent_to_the_server(s3: S3Server) -> None:
     """MinIO has no keys here and says so: the wish has reached it."""
     place = s3.place(f"{s3.bucket('encrypted')}/x", encryption="AES256", style="path")
     with pytest.raises(StorageError, match=r"(?i)encryption|KMS"):
@@ -167,7 +167,7 @@ def test_the_server_is_asked_to_encrypt(s3: S3Server) -> None:
     )
 
 
-def test_a_folder_that_cannot_be_used_is_named(tmp_path: Path) -> None:
+def test_unusable_directory_or_file_name_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match="file"):
         open_storage(str(tmp_path / "file" / "x")).put_bytes("a", b"")

@@ -56,7 +56,7 @@ def test_help_is_not_an_error(capsys: pytest.CaptureFixture[str]) -> None:
         assert flag in text
 
 
-def test_endpoints_are_taken_in_every_usual_form() -> None:
+def test_endpoints_are_parsed_in_all_common_forms() -> None:
     assert parse_endpoints("a:1,http://b:2,[::1]:3,c")[0] == (
         Endpoint("a", 1),
         Endpoint("b", 2),

@@ -44,7 +44,9 @@ def _stored(member: NodeProcess, prefix: bytes) -> dict[bytes, tuple[int, int]]:
     return {kv.key: (kv.version, len(kv.value)) for kv in answer.kvs}
 
 
-def test_each_node_renews_its_lease_and_tells_its_status(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_node_renews_its_lease_and_updates_its_status(
+    member: NodeProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(nodes, "RENEW_SECONDS", 0.5)
     monkeypatch.setattr(nodes, "RENEW_JITTER_SECONDS", 0.02)
     monkeypatch.setattr(nodes, "STATUS_SECONDS", 1.0)
@@ -65,13 +67,13 @@ def test_each_node_renews_its_lease_and_tells_its_status(member: NodeProcess, mo
     assert heard.within(5.0) and not heard.within(1e-9)
 
 
-def test_more_nodes_join_those_that_are_there_and_fewer_leave_no_others(member: NodeProcess) -> None:
+def test_rerun_leaves_exactly_the_requested_number_of_node_leases(member: NodeProcess) -> None:
     for count in (10, 25, 12):
         assert _live(member, Heartbeats(count, prefix=b"/more/")).missed == 0
         assert len(_stored(member, b"/more/registry/leases/")) == count
 
 
-def test_a_node_that_is_not_heard_is_lost(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_without_a_timely_renewal_is_counted_as_lost(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "LOST_SECONDS", 0.001)
     heard = _live(member, Heartbeats(40, prefix=b"/lost/"))
     assert heard.lost >= 40
@@ -99,14 +101,14 @@ def test_history_is_compacted_one_round_later(
     assert compactor.compactions == 3
 
 
-def test_latencies_of_seconds_stay_separate_in_the_report() -> None:
+def test_multi_second_latencies_keep_report_columns_aligned() -> None:
     slow = SimpleNamespace(count=1, max_ns=31_000_000_000, percentile=lambda _: 2_100_000_000)
     line = nodes._line("event", slow, 1.0)
     assert line.split()[2:] == ["2100.00", "ms"] * 3 + ["31000.00", "ms"]
     assert len(line) == len(nodes._HEAD)
 
 
-def test_the_search_ends_within_a_tenth_of_the_limit() -> None:
+def test_search_finds_the_node_limit_within_ten_percent() -> None:
     for limit in (120, 999, 20_000, 47_000, 5_000_000, 9_999_999):
         asked: list[int] = []
 
@@ -120,7 +122,7 @@ def test_the_search_ends_within_a_tenth_of_the_limit() -> None:
     assert max_nodes.search_maximum(lambda count: False, 20_000, 5_000_000) == 0
 
 
-def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_treats_a_full_store_as_too_many_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     def heard(target: object, beats: Heartbeats, *_: object, **__: object) -> Any:
         if beats.nodes > 30_000:
             raise RemoteError("no space")
@@ -186,7 +188,7 @@ def test_a_long_trial_fails_if_its_compaction_fails(monkeypatch: pytest.MonkeyPa
     ("slow", "missed", "errors", "expected"),
     [(10, 0, [], False), (11, 0, [], True), (0, 1, [], True), (0, 0, [(None, 14, "unavailable", 1)], True)],
 )
-def test_a_trial_cannot_pass_after_an_error_or_more_slow_renewals_than_its_whole_length_allows(
+def test_trial_cannot_pass_after_an_error_or_too_many_slow_renewals(
     slow: int, missed: int, errors: list[object], expected: bool
 ) -> None:
     latency, plan = Histogram(), Heartbeats(1).plan()
@@ -211,7 +213,7 @@ def test_a_long_trial_stops_as_soon_as_it_cannot_pass(member: NodeProcess, monke
     assert result.compactions == compactor.compactions - 1 > 0
 
 
-def test_the_command_reports_the_nodes(member: NodeProcess, tmp_path: Path) -> None:
+def test_command_reports_node_count_missed_renewals_and_lost_nodes(member: NodeProcess, tmp_path: Path) -> None:
     command = [str(RAFTKV), "bench", "kubernetes", "--endpoints", member.endpoint, "--nodes", "30", "--duration", "1s"]
     done = subprocess.run([*command, "--json"], capture_output=True, text=True, timeout=60, check=True)
     document = json.loads(done.stdout)

@@ -27,7 +27,7 @@ def _filled(made: Template, fillings: dict[str, bytes]) -> bytes:
     return bytes(body)
 
 
-def test_a_filled_template_of_a_compare_and_swap_is_that_message() -> None:
+def test_filled_compare_and_swap_template_decodes_to_the_expected_txn() -> None:
     made = template(_SHAPE, workloads.cas_operation(stamped=True).make)
     stamp = b"MARKMARK\0\0\0\0\0\0\0\x07"
     body = _filled(made, {"key0": b"00000abcd", "stamp": stamp, "key_number": _varint(1234567)})
@@ -41,7 +41,7 @@ def test_a_filled_template_of_a_compare_and_swap_is_that_message() -> None:
 
 @settings(max_examples=50, deadline=None)
 @given(number=st.integers(0, (1 << 63) - 1), key=st.binary(min_size=12, max_size=12))
-def test_a_list_goes_on_after_the_last_key_at_the_same_revision(number: int, key: bytes) -> None:
+def test_list_continues_after_the_last_key_at_the_same_revision(number: int, key: bytes) -> None:
     plan = workloads.kubernetes((1, 1, 1), 500, workloads.Watchers())
     made = template(_SHAPE, plan.operations[1].make)
     body = _filled(made, {"client_bytes": key, "client_number": _varint(number)})
@@ -68,7 +68,7 @@ def test_keys_and_values_have_the_size_asked_for(key_bytes: int, value_bytes: in
     assert message.key.startswith(b"/p/")
 
 
-def test_a_filling_that_changes_the_length_is_refused() -> None:
+def test_placeholder_that_changes_the_message_length_is_refused() -> None:
     def make(fill: Placeholders) -> Message:
         return rpc_pb2.PutRequest(key=fill.key(), lease=0 if b"\1" in fill.key() else 1)
 
@@ -94,7 +94,7 @@ def test_a_filling_that_changes_the_length_is_refused() -> None:
         (rpc_pb2.WatchResponse, workloads.WATCH_VALUE, "events.kv.value"),
     ],
 )
-def test_answers_are_read_at_the_numbers_of_the_protocol(answer: Any, path: Sequence[int], names: str) -> None:
+def test_response_field_numbers_match_the_proto_files(answer: Any, path: Sequence[int], names: str) -> None:
     descriptor, found = answer.DESCRIPTOR, []
     for number in path:
         field = descriptor.fields_by_number[number]
@@ -103,7 +103,7 @@ def test_answers_are_read_at_the_numbers_of_the_protocol(answer: Any, path: Sequ
     assert ".".join(found) == names
 
 
-def test_methods_are_those_of_the_protocol() -> None:
+def test_method_paths_match_the_proto_files() -> None:
     package = rpc_pb2.DESCRIPTOR.package
     known = {
         f"/{package}.{service.name}/{method.name}"

@@ -58,27 +58,27 @@ def _all(secured: Secured) -> tuple[str, ...]:
     return ("--cacert", secured.authority.file, "--cert", secured.client.cert, "--key", secured.client.key)
 
 
-def test_a_client_certificate_opens_the_door(secured: Secured) -> None:
+def test_bench_connects_with_a_client_certificate(secured: Secured) -> None:
     done = secured.bench(*_all(secured), "--target-leader")
     assert done.returncode == 0, done.stderr
     assert "Requests/sec:" in done.stdout
 
 
-def test_without_a_client_certificate_it_stays_shut(secured: Secured) -> None:
+def test_bench_fails_without_a_required_client_certificate(secured: Secured) -> None:
     done = secured.bench("--cacert", secured.authority.file)
     assert done.returncode == 1
     assert "connection" in done.stdout
     assert "was aborted" in done.stdout
 
 
-def test_a_server_of_another_authority_is_not_trusted(secured: Secured, tmp_path: Path) -> None:
+def test_server_certificate_from_another_ca_is_rejected(secured: Secured, tmp_path: Path) -> None:
     other = Authority(tmp_path, "stranger")
     done = secured.bench("--cacert", other.file, "--cert", secured.client.cert, "--key", secured.client.key)
     assert done.returncode == 1
     assert "certificate" in done.stdout
 
 
-def test_a_missing_file_is_named(secured: Secured) -> None:
+def test_missing_ca_file_is_named_in_the_error(secured: Secured) -> None:
     done = secured.bench("--cacert", "/nowhere/ca.crt")
     assert done.returncode == 1
     assert "/nowhere/ca.crt" in done.stderr

@@ -59,7 +59,7 @@ def _stored(member: NodeProcess, prefix: bytes) -> list[Any]:
         return list(rpc_pb2_grpc.KVStub(made).Range(request, timeout=_TIMEOUT).kvs)
 
 
-def test_puts_in_turn_leave_that_many_keys(member: NodeProcess) -> None:
+def test_sequential_puts_create_one_key_each(member: NodeProcess) -> None:
     outcome = _run(member, workloads.put(), replace(_SIZE, key_space=500, sequential=True), b"/turn/")
     kvs = _stored(member, b"/turn/")
     assert len(kvs) == outcome.all_latencies().count == 500
@@ -79,7 +79,7 @@ def test_a_share_of_new_keys_grows_the_key_space(member: NodeProcess) -> None:
     assert 150 < len(_stored(member, b"/new/")) < 350
 
 
-def test_a_compare_and_swap_holds_only_where_nobody_was_faster(member: NodeProcess) -> None:
+def test_contended_compare_and_swap_counts_its_conflicts(member: NodeProcess) -> None:
     outcome = _run(member, workloads.cas(), replace(_SIZE, key_space=3), b"/cas/")
     (measured,) = outcome.snapshot.operations
     kvs = _stored(member, b"/cas/")
@@ -89,7 +89,7 @@ def test_a_compare_and_swap_holds_only_where_nobody_was_faster(member: NodeProce
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-def test_a_compare_and_swap_alone_never_conflicts(member: NodeProcess, ordered: bool) -> None:
+def test_uncontended_compare_and_swap_never_conflicts(member: NodeProcess, ordered: bool) -> None:
     prefix = b"/alone/%d/" % ordered
     one = replace(_SIZE, clients=1, connections=1, key_space=9, total=50, ordered=ordered)
     for _ in range(2):  # the second run learns the keys' revisions first
@@ -101,7 +101,7 @@ def test_a_compare_and_swap_alone_never_conflicts(member: NodeProcess, ordered: 
     assert 0 < conflicts <= 9
 
 
-def test_ordered_keys_sort_as_they_were_put(member: NodeProcess) -> None:
+def test_ordered_keys_sort_in_write_order(member: NodeProcess) -> None:
     size = replace(_SIZE, clients=1, connections=1, key_space=40, total=40, sequential=True, ordered=True)
     _run(member, workloads.put(), size, b"/sorted/")
     revisions = [kv.mod_revision for kv in _stored(member, b"/sorted/")]
@@ -119,7 +119,7 @@ def test_transactions_put_each_of_their_keys(member: NodeProcess) -> None:
     assert len({kv.mod_revision for kv in kvs}) <= 10
 
 
-def test_reads_find_what_was_put_first_and_say_what_is_missing(member: NodeProcess) -> None:
+def test_reads_find_prefilled_keys_and_count_missing_keys(member: NodeProcess) -> None:
     target, shape = _target(member), Shape(b"/read/", 24, 64)
     plan = workloads.read(serializable=False, limit=1)
     before = _run(member, plan, _SIZE, b"/read/")
@@ -137,7 +137,7 @@ def test_reads_find_what_was_put_first_and_say_what_is_missing(member: NodeProce
     assert outcome.snapshot.operations[0].answer_bytes > 500 * 50 * 64
 
 
-def test_a_mix_keeps_its_ratio(member: NodeProcess) -> None:
+def test_mixed_workload_keeps_its_read_write_ratio(member: NodeProcess) -> None:
     fill(_target(member), _SIZE, Shape(b"/mixed/", 24, 64))
     outcome = _run(member, workloads.mixed(1, 9, serializable=False), replace(_SIZE, total=5000), b"/mixed/")
     puts, reads = (one.latency.count for one in outcome.snapshot.operations)
@@ -154,7 +154,7 @@ def test_every_watcher_sees_every_put(member: NodeProcess, streams: int) -> None
     assert outcome.snapshot.events.min_ns > 0
 
 
-def test_streams_of_one_connection_are_held_back_and_not_cut_off_when_events_are_large(member: NodeProcess) -> None:
+def test_large_events_throttle_watch_streams_without_resetting_them(member: NodeProcess) -> None:
     """Found by the bench: more than 64 MiB of events in one turn reset streams that were read as fast as could be."""
     size = replace(_SIZE, connections=1, total=60)
     outcome = _run(member, workloads.put(Watchers(800, 40)), size, b"/many/", value_bytes=8192)
@@ -162,7 +162,7 @@ def test_streams_of_one_connection_are_held_back_and_not_cut_off_when_events_are
     assert outcome.snapshot.events.count == outcome.snapshot.events_expected == 800 * 60
 
 
-def test_lists_go_through_all_pages_and_updates_are_watched(member: NodeProcess) -> None:
+def test_kubernetes_workload_lists_all_pages_and_watches_updates(member: NodeProcess) -> None:
     size = replace(_SIZE, key_space=45)
     fill(_target(member), size, Shape(b"/kube/", 24, 64))
     outcome = _run(member, workloads.kubernetes((1, 3, 1), 10, Watchers(3, 2)), size, b"/kube/")
@@ -175,13 +175,13 @@ def test_lists_go_through_all_pages_and_updates_are_watched(member: NodeProcess)
     assert sum(kv.version - 1 for kv in _stored(member, b"/kube/")) == done
 
 
-def test_a_rate_is_kept(member: NodeProcess) -> None:
+def test_requested_rate_is_maintained(member: NodeProcess) -> None:
     size = replace(_SIZE, total=None, duration_seconds=2.0, rate=300.0)
     outcome = _run(member, workloads.put(), size, b"/rate/")
     assert 0.8 < outcome.all_latencies().count / 600 < 1.05
 
 
-def test_a_stall_is_charged_for_every_call_that_it_kept_waiting(member: NodeProcess) -> None:
+def test_server_stall_counts_in_the_latency_of_every_delayed_call(member: NodeProcess) -> None:
     """Coordinated omission: a closed loop of two clients would see the stall twice."""
 
     def stall() -> None:
@@ -200,7 +200,7 @@ def test_a_stall_is_charged_for_every_call_that_it_kept_waiting(member: NodeProc
     assert outcome.all_latencies().count > 500, "and all of them were made"
 
 
-def test_calls_that_are_due_while_the_server_is_away_at_the_end_are_sent_or_told_of(member: NodeProcess) -> None:
+def test_calls_due_during_a_final_stall_are_sent_or_reported_as_unsent(member: NodeProcess) -> None:
     """A stall at the end is a stall, too."""
 
     def stall() -> None:
@@ -223,7 +223,7 @@ def test_calls_that_are_due_while_the_server_is_away_at_the_end_are_sent_or_told
         assert ("never sent" in report.as_text(outcome, precise=False)) != all_sent
 
 
-def test_what_the_server_refuses_is_counted_by_code(member: NodeProcess) -> None:
+def test_rejected_requests_are_counted_by_status_code(member: NodeProcess) -> None:
     outcome = _run(member, workloads.put(), replace(_SIZE, total=20), b"/large/", value_bytes=3 << 20)
     figures = report.as_json(outcome)
     assert figures["errors"] == 20
@@ -233,7 +233,7 @@ def test_what_the_server_refuses_is_counted_by_code(member: NodeProcess) -> None
     assert not _stored(member, b"/large/")
 
 
-def test_large_values_arrive_whole(member: NodeProcess) -> None:
+def test_large_values_are_stored_completely(member: NodeProcess) -> None:
     _run(member, workloads.put(), replace(_SIZE, total=3, clients=3, sequential=True), b"/big/", value_bytes=1 << 20)
     kvs = _stored(member, b"/big/")
     assert [len(kv.value) for kv in kvs] == [1 << 20] * 3
@@ -271,7 +271,7 @@ def test_leases_are_granted_kept_alive_and_revoked(member: NodeProcess) -> None:
     assert [operations[name]["count"] for name in ("grant", "keepalive", "revoke")] == [30, 30, 30]
 
 
-def test_ctrl_c_prints_what_was_measured(member: NodeProcess) -> None:
+def test_ctrl_c_prints_partial_results(member: NodeProcess) -> None:
     command = [RAFTKV, "bench", "put", "--endpoints", member.endpoint, "--duration", "300s", "--rate", "200", "--json"]
     # what a shell starts in the background ignores Ctrl-C, and with it all that is started there
     command = ["env", "--default-signal=INT", *command, "--progress"]
@@ -287,12 +287,12 @@ def test_ctrl_c_prints_what_was_measured(member: NodeProcess) -> None:
     assert run_.returncode == 130
 
 
-def test_nobody_at_the_endpoint_is_said_so() -> None:
+def test_unreachable_endpoint_is_reported() -> None:
     with pytest.raises(RemoteError, match=r"cannot connect to localhost:1\b"):
         run(Target(parse_endpoints("localhost:1")[0]), workloads.put(), _SIZE, Shape(b"/x/", 24, 8))
 
 
-def test_a_load_goes_on_after_its_member_was_killed_and_started_again(tmp_path: Path) -> None:
+def test_workload_continues_after_its_member_restarts(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as made:
         (member,) = made.members
 
@@ -313,7 +313,7 @@ def test_a_load_goes_on_after_its_member_was_killed_and_started_again(tmp_path: 
         assert later > 0, "calls succeed again after the last failure"
 
 
-def test_a_load_whose_server_is_gone_for_good_ends_and_says_why(tmp_path: Path) -> None:
+def test_workload_fails_with_a_reason_when_its_server_stays_down(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "adr") as made:
         (member,) = made.members
         target = replace(_target(member), timeout_seconds=1.0)
@@ -326,7 +326,7 @@ def test_a_load_whose_server_is_gone_for_good_ends_and_says_why(tmp_path: Path) 
         assert outcome.all_latencies().count > 0
 
 
-def test_leases_are_kept_alive_on_streams_without_an_entry_of_the_log(member: NodeProcess) -> None:
+def test_lease_keepalives_do_not_write_to_the_raft_log(member: NodeProcess) -> None:
     plan, shape = workloads.keep_alives(), Shape(b"/alive/", 24, 0)
     size = replace(_SIZE, total=5000, key_space=50)
     grant(_target(member), plan, size, shape)

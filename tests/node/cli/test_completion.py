@@ -60,7 +60,7 @@ def shell(request: pytest.FixtureRequest) -> tuple[str, ...]:
         ("raftkv no-such-command --", ""),
     ],
 )
-def test_a_shell_completes(shell: tuple[str, ...], typed: str, offered: str) -> None:
+def test_shell_completes_commands_flags_and_values(shell: tuple[str, ...], typed: str, offered: str) -> None:
     done = subprocess.run([*shell, shell[0], typed], capture_output=True, text=True, timeout=60, check=False)
     assert (done.stdout.strip(), done.stderr) == (offered, "")
 
@@ -86,7 +86,7 @@ def test_kubectl_completes_its_plugin(
     assert capsys.readouterr().out.split() == offered.split()
 
 
-def test_kubectl_itself_asks_for_it(tmp_path: Path) -> None:
+def test_real_kubectl_invokes_the_plugin_completion(tmp_path: Path) -> None:
     if (kubectl := shutil.which("kubectl")) is None:
         pytest.skip("kubectl is not installed")
     for name, call in (("kubectl-raftkv", "cli:main"), ("kubectl_complete-raftkv", "completion:for_kubectl")):
@@ -100,7 +100,7 @@ def test_kubectl_itself_asks_for_it(tmp_path: Path) -> None:
     assert done.stdout.split() == ["text", "json", ":4"], done.stderr
 
 
-def test_every_command_is_completed() -> None:
+def test_every_command_has_completion() -> None:
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert completion.PARSERS.keys() >= project["entry-points"]["raftkv.commands"].keys()
     assert project["scripts"]["kubectl_complete-raftkv"] == "raftkv_node.completion:for_kubectl"
@@ -108,7 +108,7 @@ def test_every_command_is_completed() -> None:
     assert completion.PARSERS.keys() >= {f"snapshot {name}" for name in COMMANDS}
 
 
-def test_no_operator_is_loaded_for_it() -> None:
+def test_completion_does_not_import_operator_dependencies() -> None:
     """A shell that starts waits for it."""
     code = "import sys; from raftkv_node.cli.completion import script; script('bash')\n"
     code += "sys.exit(str({'kopf', 'kubernetes', 'aiohttp'} & sys.modules.keys() or ''))"

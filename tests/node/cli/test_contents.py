@@ -33,12 +33,12 @@ from tests.support.server.processes import RAFTKV, NodeProcess, cluster, wait_un
         (b"", 1, b""),
     ],
 )
-def test_a_prefix_ends_behind_a_slash(key: bytes, depth: int, prefix: bytes) -> None:
+def test_prefix_ends_after_the_slash_at_the_given_depth(key: bytes, depth: int, prefix: bytes) -> None:
     assert prefix_of(key, depth) == prefix
 
 
 @given(st.binary(max_size=12).map(lambda raw: raw.replace(b"a", b"/")), st.integers(1, 4))
-def test_a_prefix_is_one(key: bytes, depth: int) -> None:
+def test_prefix_is_a_prefix_of_the_key_and_of_deeper_prefixes(key: bytes, depth: int) -> None:
     prefix = prefix_of(key, depth)
     assert key.startswith(prefix)
     assert not prefix or prefix.endswith(b"/")
@@ -82,7 +82,7 @@ def _ask(node: NodeProcess, *arguments: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
 
 
-def test_it_tells_what_is_there_and_what_came_lately(filled: NodeProcess) -> None:
+def test_report_counts_keys_history_writes_and_watches(filled: NodeProcess) -> None:
     (answer,) = json.loads(_ask(filled, "-o", "json")).values()
     found = {base64.b64decode(one.get("prefix", "")): one for one in answer["prefixes"]}
     assert found.keys() == {b"/images/large/", b"/leases/busy/", b""}
@@ -96,7 +96,7 @@ def test_it_tells_what_is_there_and_what_came_lately(filled: NodeProcess) -> Non
     assert [one["watches"] for one in answer["watching"]] == ["2"]
 
 
-def test_the_metrics_have_the_same_figures_for_prefixes_that_are_listed(filled: NodeProcess) -> None:
+def test_prefix_metrics_match_the_report(filled: NodeProcess) -> None:
     (answer,) = json.loads(_ask(filled, "--depth", "1", "-o", "json")).values()
     leases = next(one for one in answer["prefixes"] if base64.b64decode(one.get("prefix", "")) == b"/leases/")
     size = int(leases["bytes"]) + int(leases["oldBytes"])
@@ -111,7 +111,7 @@ def test_the_metrics_have_the_same_figures_for_prefixes_that_are_listed(filled: 
     assert "plain" not in text
 
 
-def test_people_get_tables_with_the_largest_first(filled: NodeProcess) -> None:
+def test_text_report_lists_the_largest_prefix_first(filled: NodeProcess) -> None:
     text = _ask(filled)
     assert text.index("/images/large/") < text.index("/leases/busy/")
     assert "n1" in text
@@ -121,7 +121,7 @@ def test_people_get_tables_with_the_largest_first(filled: NodeProcess) -> None:
     assert "2 more prefixes" in by_writes
 
 
-def test_a_member_that_does_not_answer_is_told_soon() -> None:
+def test_unreachable_member_is_reported() -> None:
     done = subprocess.run(
         [RAFTKV, "contents", "--endpoints", "127.0.0.1:1"], capture_output=True, text=True, check=False, timeout=90
     )

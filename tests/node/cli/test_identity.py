@@ -23,7 +23,7 @@ CASES = {
 
 
 @pytest.mark.parametrize(("files", "expected"), CASES.values(), ids=CASES)
-def test_a_directory_is_empty_or_a_members_or_an_error(files, expected, tmp_path, capsys):
+def test_directory_is_reported_as_empty_as_a_member_or_as_an_error(files, expected, tmp_path, capsys):
     for name, content in files.items():
         (tmp_path / name).write_bytes(content)
     assert main(["identity", str(tmp_path), "--json"]) == (1 if expected is None else 0)
@@ -31,6 +31,6 @@ def test_a_directory_is_empty_or_a_members_or_an_error(files, expected, tmp_path
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == files
 
 
-def test_a_missing_directory_is_not_empty(tmp_path):
+def test_missing_directory_is_an_error(tmp_path):
     assert main(["identity", str(tmp_path / "missing"), f"--result-file={tmp_path}/result"]) == 1
     assert not list(tmp_path.iterdir())

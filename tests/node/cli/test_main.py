@@ -19,7 +19,7 @@ from tests.support.server.processes import RAFTKV
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("words", [("node", "--help"), ("--help",), ("adr", "probe", "/"), ("operator", "--help")])
-def test_a_reader_that_has_seen_enough_is_no_error(words: tuple[str, ...], unbuffered: str) -> None:
+def test_closed_stdout_pipe_exits_silently_with_the_sigpipe_code(words: tuple[str, ...], unbuffered: str) -> None:
     """`raftkv node --help | head -1`: it ends as every program does whose pipe is closed, and says nothing."""
     reader, writer = os.pipe()
     os.close(reader)
@@ -39,7 +39,7 @@ def test_a_reader_that_has_seen_enough_is_no_error(words: tuple[str, ...], unbuf
 
 
 @pytest.mark.parametrize("words", ["node --no-such-flag", "snapshot save", "bench", "no-such-command"])
-def test_a_refusal_keeps_its_code_when_nobody_reads_it(words: str) -> None:
+def test_usage_error_keeps_its_exit_code_when_stderr_is_closed(words: str) -> None:
     reader, writer = os.pipe()
     os.close(reader)
     try:
@@ -65,14 +65,12 @@ def test_a_refusal_keeps_its_code_when_nobody_reads_it(words: str) -> None:
         ("bench put --total 0x", "raftkv bench put: --total: '0x' is not a whole number"),
     ],
 )
-def test_what_is_wrong_with_a_command_line_is_one_sentence(
-    words: str, sentence: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_usage_error_is_one_line(words: str, sentence: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(words.split()) == EXIT_USAGE
     assert capsys.readouterr() == ("", f"{sentence}\n")
 
 
-def test_as_a_plugin_it_lists_what_is_for_clusters_on_kubernetes(
+def test_kubectl_plugin_help_lists_only_kubernetes_commands(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("sys.argv", ["/usr/bin/kubectl-raftkv"])
@@ -84,7 +82,7 @@ def test_as_a_plugin_it_lists_what_is_for_clusters_on_kubernetes(
     assert capsys.readouterr().err == "kubectl raftkv: 'xyz' is not a command; see kubectl raftkv --help\n"
 
 
-def test_commands_of_other_packages_tell_it_the_same_way_with_their_own_code(
+def test_external_command_reports_usage_errors_with_its_own_exit_code(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with pytest.raises(SystemExit) as end:
@@ -94,12 +92,12 @@ def test_commands_of_other_packages_tell_it_the_same_way_with_their_own_code(
     assert capsys.readouterr().err == said
 
 
-def test_a_command_without_its_subcommand_shows_them(capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_subcommand_prints_the_available_subcommands(capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["adr"]) == EXIT_USAGE
     assert "report the durability level" in capsys.readouterr().err
 
 
-def test_a_command_of_another_package_needs_no_summary_and_gets_all_its_words(
+def test_external_command_is_listed_and_receives_all_its_arguments(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(cli, "_installed", lambda: {"count": EntryPoint("count", "builtins:len", cli.GROUP)})
@@ -110,18 +108,18 @@ def test_a_command_of_another_package_needs_no_summary_and_gets_all_its_words(
     assert cli.main(["count", "--version"]) == 1
 
 
-def test_the_overview_says_what_each_command_is_for(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_has_a_summary_for_every_bundled_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["help"]) == 0
     assert "From other packages" not in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("words", ["--version", "node --version", "snapshot save --version", "operator --version"])
-def test_every_command_says_its_version(words: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_command_prints_its_version(words: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(words.split()) == 0
     assert capsys.readouterr().out.startswith("raftkv ")
 
 
-def test_an_interrupted_command_says_nothing(
+def test_interrupted_command_exits_silently(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def interrupted(_: Sequence[str]) -> int:
@@ -132,7 +130,7 @@ def test_an_interrupted_command_says_nothing(
     assert capsys.readouterr() == ("", "")
 
 
-def test_json_may_be_asked_for_as_kubectl_has_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_kubectl_style_output_flag_selects_json(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     answers = []
     for words in (["--json"], ["-o", "json"], ["-ojson"]):
         assert cli.main(["adr", "probe", str(tmp_path), *words]) == 0
@@ -140,6 +138,6 @@ def test_json_may_be_asked_for_as_kubectl_has_it(tmp_path: Path, capsys: pytest.
     assert answers[0] == answers[1] == answers[2]
 
 
-def test_the_nodes_flags_are_as_wide_as_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_flag_help_wraps_to_the_terminal_width(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "60")
     assert all(len(line) < 60 for line in flags_help().splitlines() if line.startswith(" " * 8))

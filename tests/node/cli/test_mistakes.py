@@ -302,7 +302,7 @@ def test_an_unsupported_location_is_rejected(name, place, start):
 @pytest.mark.parametrize(
     ("place", "code", "message"), [("{gzipped}", 76, "gunzip"), ("absent", 70, "absent"), ("{ca}", 76, "is not an")]
 )
-def test_a_file_that_is_no_snapshot_is_rejected(name, place, code, message, start):
+def test_file_that_is_not_a_snapshot_is_rejected(name, place, code, message, start):
     command = start(name, place=place)
     assert command.finish() == code and message in command.output
 
@@ -355,7 +355,7 @@ def test_save_and_delete_report_what_they_did(start, world, tmp_path):
         assert deleting.finish() == 0 and deleting.output == f"file://{path}: {outcome}\n"
 
 
-def test_follow_names_the_limit_that_a_value_exceeds_and_continues_once_it_is_raised(tmp_path):
+def test_follow_reports_an_oversized_value_and_resumes_with_a_higher_limit(tmp_path):
     limit = "--max-request-bytes=4000000"
     with cluster(tmp_path / "a", 1, "disk", (limit,)) as source, cluster(tmp_path / "b", 1, "disk") as replica:
         for value in (b"small", bytes(3_000_000)):

@@ -196,7 +196,7 @@ def test_discovery_is_refused_before_the_data_directory_is_created(variable, val
     assert not Path("data").exists()
 
 
-def test_discovery_in_the_file_is_refused_beside_a_cluster_of_one():
+def test_discovery_in_the_config_file_is_refused_for_a_single_member():
     file = in_file("{initial-cluster: 'default=http://localhost:2380', discovery-config: {client: {endpoints: [d]}}}")
     with pytest.raises(ConfigError, match=r"etcd\.yml: discovery-config\.client\.endpoints is refused"):
         check_founding(parse(file))
@@ -212,7 +212,7 @@ def check_config(capfd, *arguments):
     return code, [" ".join(line.split()) for line in out.splitlines()], err
 
 
-def test_check_config_prints_each_treatment_and_writes_nothing(monkeypatch, capfd):
+def test_check_config_prints_the_effect_of_each_setting_and_writes_nothing(monkeypatch, capfd):
     for name, value in {"ETCD_NAME": "b", "ETCD_ROOT_PASSWORD": "secret"}.items():
         monkeypatch.setenv(name, value)
     arguments = ["--name=a", "--auto-tls", "--logger=zap", "--wal-dir=wal", "--log-outputs=log"]

@@ -55,7 +55,7 @@ def sample(tmp_path: Path) -> Path:
     return path
 
 
-def test_etcds_sample_is_understood(sample: Path) -> None:
+def test_etcd_sample_config_is_parsed(sample: Path) -> None:
     config = parse_arguments([f"--config-file={sample}"], {})
     assert (config.name, config.data_dir) == ("n1", Path("/var/lib/raftkv"))
     assert [one.url for one in config.listen_client_urls] == ["http://10.0.0.1:2379", "http://127.0.0.1:2379"]
@@ -67,7 +67,7 @@ def test_etcds_sample_is_understood(sample: Path) -> None:
     assert config.compaction_seconds == 3600
 
 
-def test_what_means_nothing_here_is_said(sample: Path) -> None:
+def test_settings_without_effect_are_reported(sample: Path) -> None:
     said = {one.names: one.reason for one in unheeded([f"--config-file={sample}"], {})}
     assert sorted(said) == [
         (f"{sample}: enable-pprof",),
@@ -78,7 +78,7 @@ def test_what_means_nothing_here_is_said(sample: Path) -> None:
     ]
 
 
-def test_it_counts_alone_and_says_so(sample: Path) -> None:
+def test_config_file_overrides_flags_and_variables_with_a_warning(sample: Path) -> None:
     arguments = ["--name", "another"]
     environment = {"ETCD_CONFIG_FILE": str(sample), "ETCD_DATA_DIR": "/elsewhere", "RAFTKV_ZONE": ""}
     config = parse_arguments(arguments, environment)
@@ -95,7 +95,7 @@ def test_it_counts_alone_and_says_so(sample: Path) -> None:
         ("peer-transport-security: yes", "--config-file: FILE: peer-transport-security must be a mapping of settings"),
     ],
 )
-def test_what_cannot_be_used_is_said_with_its_place(tmp_path: Path, text: str, sentence: str) -> None:
+def test_invalid_config_error_names_the_file_and_the_problem(tmp_path: Path, text: str, sentence: str) -> None:
     path = tmp_path / "it"
     path.write_text(text)
     with pytest.raises(ConfigError) as refused:
@@ -103,7 +103,7 @@ def test_what_cannot_be_used_is_said_with_its_place(tmp_path: Path, text: str, s
     assert str(refused.value).startswith(sentence.replace("FILE", str(path)))
 
 
-def test_a_file_that_is_not_there_is_said(tmp_path: Path) -> None:
+def test_missing_config_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="No such file"):
         parse_arguments(["--config-file", str(tmp_path / "it")], {})
 

@@ -99,7 +99,7 @@ def put(connection, timeout):
 
 
 @pytest.mark.parametrize("installer", INSTALLERS)
-def test_a_member_serves_with_the_configuration_of(installer, tmp_path):
+def test_member_serves_with_the_etcd_configuration_of_each_installer(installer, tmp_path):
     authority = Authority(tmp_path)
     pair = authority.pair("member")
     files = {"ca": Path(authority.file), "cert": Path(pair.cert), "key": Path(pair.key)}

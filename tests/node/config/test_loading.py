@@ -19,7 +19,7 @@ def test_every_flag_has_a_field_and_every_field_a_flag() -> None:
     assert [field.name for field in fields(NodeConfig)] == [*(flag.field for flag in FLAGS), "bootstrap_refusal"]
 
 
-def test_without_flags_it_is_one_member_alone_as_with_etcd() -> None:
+def test_defaults_configure_a_single_member_as_in_etcd() -> None:
     config = parse()
     assert config.initial_cluster == (("default", ("http://localhost:2380",)),)
     assert config.data_dir == Path("default.raftkv")
@@ -27,20 +27,20 @@ def test_without_flags_it_is_one_member_alone_as_with_etcd() -> None:
     assert config.request_timeout_seconds == 7.0
 
 
-def test_flags_are_read_as_go_reads_them() -> None:
+def test_flags_are_parsed_with_go_syntax() -> None:
     config = parse("-name=n1", "--data-dir", "d", "--pre-vote=false", "--strict-reconfig-check", "--adr-size", "8Mi")
     assert (config.name, config.data_dir, config.pre_vote, config.adr_size) == ("n1", Path("d"), False, 8 << 20)
     assert config.strict_reconfig_check
 
 
-def test_the_command_line_counts_before_the_environment_and_ours_before_etcds() -> None:
+def test_precedence_is_flag_then_raftkv_variable_then_etcd_variable() -> None:
     environment = {"ETCD_NAME": "etcd", "RAFTKV_NAME": "ours", "ETCD_MAX_TXN_OPS": "7", "RAFTKV_MAX_TXN_OPS": ""}
     config = parse(**environment)
     assert (config.name, config.max_txn_ops) == ("ours", 7)
     assert parse("--name", "line", **environment).name == "line"
 
 
-def test_a_size_a_duration_and_a_cluster_are_taken_apart() -> None:
+def test_duration_and_initial_cluster_are_parsed() -> None:
     config = parse(
         "--name", "b", "--initial-advertise-peer-urls", "http://b:2", "--initial-cluster", "a=http://a:1,b=http://b:2",
         "--adr-drain-interval", "1s500ms",
@@ -99,7 +99,7 @@ def test_an_ipv6_address_needs_no_brackets_before_its_port(written: str) -> None
         ([f"--max-request-bytes={(48 << 20) + 1}"], "must be at most 50331648"),
     ],
 )
-def test_what_cannot_be_used_is_said_in_one_sentence(arguments: list[str], sentence: str) -> None:
+def test_invalid_flags_are_reported_in_one_line(arguments: list[str], sentence: str) -> None:
     with pytest.raises(ConfigError) as raised:
         parse(*arguments)
     assert sentence in str(raised.value)
@@ -114,14 +114,14 @@ def test_what_cannot_be_used_is_said_in_one_sentence(arguments: list[str], sente
         ("default=http://localhost:2380,b=http://localhost:2380", "lists a URL twice"),
     ],
 )
-def test_a_list_of_founders_must_make_sense_for_who_follows_it(listed: str, sentence: str) -> None:
+def test_inconsistent_initial_cluster_is_refused_at_bootstrap(listed: str, sentence: str) -> None:
     config = parse("--initial-cluster", listed)
     with pytest.raises(ConfigError) as raised:
         check_founding(config)
     assert sentence in str(raised.value)
 
 
-def test_a_bad_variable_is_named() -> None:
+def test_invalid_environment_variable_is_named_in_the_error() -> None:
     with pytest.raises(ConfigError, match="ETCD_MAX_TXN_OPS: 'many' is not a whole number"):
         parse(ETCD_MAX_TXN_OPS="many")
 
@@ -138,7 +138,7 @@ KUBEADM = """
 """
 
 
-def test_a_node_takes_all_that_kubeadm_gives_etcd_and_says_what_has_no_effect(tmp_path: Path) -> None:
+def test_kubeadm_flags_are_accepted_and_ignored_ones_are_reported(tmp_path: Path) -> None:
     pem = tmp_path / "pem"
     pem.touch()
     arguments = KUBEADM.format(pem=pem).split()
@@ -149,7 +149,7 @@ def test_a_node_takes_all_that_kubeadm_gives_etcd_and_says_what_has_no_effect(tm
     assert parse(*arguments).checks_at_start
 
 
-def test_features_are_switched_by_their_gates() -> None:
+def test_feature_gates_enable_corruption_checks() -> None:
     assert not parse().checks_at_start and not parse().checks_compactions
     assert parse("--feature-gates=CompactHashCheck=true,InitialCorruptCheck=false").checks_compactions
     assert parse("--experimental-compact-hash-check-enabled").checks_compactions
@@ -160,20 +160,20 @@ def test_features_are_switched_by_their_gates() -> None:
         parse("--feature-gates=CompactHashCheck")
 
 
-def test_a_flag_is_known_by_the_name_that_etcd_had_for_it_before() -> None:
+def test_experimental_flag_name_is_accepted_as_an_alias() -> None:
     assert parse("--experimental-watch-progress-notify-interval", "7s").watch_progress_notify_interval == 7
     assert parse(ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL="8s").watch_progress_notify_interval == 8
     assert unheeded([], {"ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL": "8s"}) == []
 
 
-def test_progress_is_told_as_seldom_and_as_often_as_with_etcd() -> None:
+def test_progress_notify_interval_has_the_default_and_minimum_of_etcd() -> None:
     assert parse().watch_progress_notify_interval == 600
     assert parse("--watch-progress-notify-interval=0").watch_progress_notify_interval == 600
     assert parse("--watch-progress-notify-interval=0s").watch_progress_notify_interval == 600
     assert parse("--watch-progress-notify-interval=1ms").watch_progress_notify_interval == 0.1
 
 
-def test_a_variable_without_effect_is_said_and_ends_nothing() -> None:
+def test_ignored_environment_variables_only_cause_warnings() -> None:
     environment = {
         "ETCD_NAME": "n1",
         "ETCD_SNAPSHOT_COUNT": "10000",
@@ -199,7 +199,7 @@ def test_a_variable_without_effect_is_said_and_ends_nothing() -> None:
     assert "secret" not in str(said)
 
 
-def test_what_kubernetes_sets_beside_a_service_named_etcd_is_said_in_one_line() -> None:
+def test_kubernetes_service_link_variables_cause_a_single_warning() -> None:
     links = {
         "ETCD_PORT": "tcp://10.0.0.1:2379",
         "ETCD_PORT_2379_TCP": "tcp://10.0.0.1:2379",
@@ -217,5 +217,5 @@ def test_what_kubernetes_sets_beside_a_service_named_etcd_is_said_in_one_line() 
     assert "Service" in said.reason
 
 
-def test_the_reference_in_the_docs_is_this_table() -> None:
+def test_flag_reference_in_the_docs_is_up_to_date() -> None:
     assert flags_markdown() in DOCS.read_text()

@@ -36,7 +36,7 @@ def send_in_turns(raw: Raw, bodies: dict[int, bytes]) -> None:
             assert not raw.of(h2.events.StreamReset)
 
 
-def test_large_requests_that_come_together_wait_for_each_other(server: Harness) -> None:
+def test_concurrent_large_requests_above_the_buffer_limit_all_complete(server: Harness) -> None:
     """A hundred puts of 1.5 MB, each half way: more than the connection may hold, and none could be completed."""
     raw = Raw(server.port)
     streams = [raw.request(ECHO, end=False) for _ in range(100)]
@@ -96,7 +96,7 @@ def test_a_call_waits_while_unread_responses_exceed_the_limit(launch: Callable[.
     raw.sock.close()
 
 
-def test_one_message_may_be_larger_than_what_a_connection_holds(launch: Callable[..., Harness]) -> None:
+def test_one_message_may_exceed_the_connection_buffer_limit(launch: Callable[..., Harness]) -> None:
     server = launch(max_message_bytes=3_000_000, max_queued_bytes_per_connection=1_000_000).start()
     with grpc.insecure_channel(server.target, options=[("grpc.max_receive_message_length", -1)]) as channel:
         echo = channel.unary_unary(ECHO)
@@ -104,7 +104,7 @@ def test_one_message_may_be_larger_than_what_a_connection_holds(launch: Callable
         assert [len(call.result()) for call in calls] == [2_500_000] * 5
 
 
-def test_requests_that_come_before_their_answers_wait(server: Harness) -> None:
+def test_pipelined_http1_requests_above_the_buffer_limit_all_complete(server: Harness) -> None:
     """By HTTP/1.1, more of them than the engine keeps: it reads on when it has answered."""
     one = b"GET /next HTTP/1.1\r\nX: " + b"x" * 60_000 + b"\r\n\r\n"
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
@@ -121,7 +121,7 @@ def test_requests_that_come_before_their_answers_wait(server: Harness) -> None:
         sender.join()
 
 
-def test_room_that_a_client_gives_up_is_the_next_one_s(launch: Callable[..., Harness]) -> None:
+def test_reset_stream_releases_its_buffer_space_to_the_next_stream(launch: Callable[..., Harness]) -> None:
     """Of three messages the first is let in; the second waits for its end, and the third for that of the second."""
     server = launch(max_queued_bytes_per_connection=1_000_000).start()
     raw = Raw(server.port)

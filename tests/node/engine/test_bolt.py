@@ -38,7 +38,7 @@ def shapes(rng: random.Random) -> dict[bytes, Items]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_what_was_written_is_read(tmp_path: Path, seed: int) -> None:
+def test_buckets_round_trip(tmp_path: Path, seed: int) -> None:
     buckets = shapes(random.Random(seed))
     size = write_bolt(tmp_path / "file", buckets)
     assert size == (tmp_path / "file").stat().st_size
@@ -82,7 +82,7 @@ def test_a_value_whose_page_the_reader_would_reject_is_not_written() -> None:
         writer.add([(b"a", bytes(1 << 30))])  # never read, so the zeros take no memory
 
 
-def test_a_damaged_file_is_an_error_and_no_more(tmp_path: Path) -> None:
+def test_damaged_file_raises_bolt_error_and_never_crashes(tmp_path: Path) -> None:
     path, rng = tmp_path / "file", random.Random(1)
     size = write_bolt(path, {b"a": [(b"%04d" % n, bytes(50)) for n in range(2000)], b"b": [(b"k", bytes(9000))]})
     whole = path.read_bytes()
@@ -114,7 +114,9 @@ def test_a_damaged_file_is_an_error_and_no_more(tmp_path: Path) -> None:
         (lambda data: data.replace(b"\0\x10\0\0\0\0\0\0", b"\0\x20\0\0\0\0\0\0"), "damaged"),
     ],
 )
-def test_what_is_wrong_is_told(tmp_path: Path, change: object, kind: str) -> None:
+def test_bad_file_is_classified_as_truncated_foreign_newer_or_damaged(
+    tmp_path: Path, change: object, kind: str
+) -> None:
     write_bolt(tmp_path / "whole", {b"a": [(b"k", b"v")]})
     assert callable(change)
     (tmp_path / "file").write_bytes(change((tmp_path / "whole").read_bytes()))

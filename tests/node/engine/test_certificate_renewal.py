@@ -40,7 +40,7 @@ def get(connection: ssl.SSLSocket) -> bytes:
     return connection.recv(1000)
 
 
-def test_a_listener_shows_the_renewed_certificate_and_connections_go_on(
+def test_listener_presents_a_renewed_certificate_and_keeps_connections(
     launch: Callable[..., Harness], authority: Authority, successor: Authority
 ) -> None:
     pair = authority.pair("server")
@@ -60,7 +60,7 @@ def test_a_listener_shows_the_renewed_certificate_and_connections_go_on(
         assert get(before).endswith(b"GET /x "), "the connection keeps what it began with"
 
 
-def test_a_link_comes_back_with_the_renewed_certificate(
+def test_peer_link_reconnects_with_the_renewed_certificate(
     launch: Callable[..., Harness], authority: Authority, successor: Authority
 ) -> None:
     """Both members renew, by another authority; neither is told to connect anew."""
@@ -84,7 +84,7 @@ def test_a_link_comes_back_with_the_renewed_certificate(
         old.recv(100)
 
 
-def test_what_is_renewed_must_be_of_the_same_kind(authority: Authority) -> None:
+def test_renewal_cannot_drop_the_certificate_or_the_ca(authority: Authority) -> None:
     pair = authority.pair("server")
     both, only_own, only_others = (
         native.TlsConfig(pair.cert, pair.key, authority.file),
@@ -96,7 +96,7 @@ def test_what_is_renewed_must_be_of_the_same_kind(authority: Authority) -> None:
             both.renew(other)
 
 
-def test_validity_is_what_the_certificate_says(authority: Authority, tmp_path: Path) -> None:
+def test_validity_period_matches_the_certificate(authority: Authority, tmp_path: Path) -> None:
     for days in [(-3, 40), (-1, 36_500)]:  # the second is written with four digits of the year
         pair = authority.pair("server", days)
         certificate = x509.load_pem_x509_certificate(Path(pair.cert).read_bytes())
@@ -110,7 +110,7 @@ def test_validity_is_what_the_certificate_says(authority: Authority, tmp_path: P
     assert native.TlsConfig(ca_file=authority.file).validity is None
 
 
-def test_connection_failures_are_told_with_address_and_reason(
+def test_connection_failures_are_reported_with_address_and_reason(
     launch: Callable[..., Harness], authority: Authority, successor: Authority
 ) -> None:
     pair = authority.pair("server")
@@ -146,7 +146,7 @@ def test_connection_failures_are_told_with_address_and_reason(
     }
 
 
-def test_both_members_tell_why_a_link_fails(
+def test_both_members_report_why_a_peer_handshake_failed(
     launch: Callable[..., Harness], authority: Authority, successor: Authority
 ) -> None:
     own, other = authority.pair("own"), successor.pair("other")

@@ -54,7 +54,7 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
     pair.close()
 
 
-def test_frames_that_may_wait_wait_for_each_other(pair: Pair) -> None:
+def test_deferrable_frames_are_batched_until_a_count_is_exceeded(pair: Pair) -> None:
     pair.send(MAY_WAIT)
     assert pair.frames(0.2, 1, LONG_SECONDS) == [MAY_WAIT], "the timeout ends the wait, and brings what is there"
     pair.send(MAY_WAIT)
@@ -68,7 +68,7 @@ def test_frames_that_may_wait_wait_for_each_other(pair: Pair) -> None:
     assert time.monotonic() - began < LONG_SECONDS / 3, "two are"
 
 
-def test_anything_else_brings_them_along(pair: Pair) -> None:
+def test_urgent_frame_or_wake_ends_the_deferral(pair: Pair) -> None:
     pair.send(MAY_WAIT, URGENT)
     began = time.monotonic()
     got: list[bytes] = []
@@ -82,14 +82,14 @@ def test_anything_else_brings_them_along(pair: Pair) -> None:
     assert time.monotonic() - began < LONG_SECONDS / 2
 
 
-def test_they_do_not_wait_for_ever(pair: Pair) -> None:
+def test_deferred_frames_are_delivered_after_the_maximum_delay(pair: Pair) -> None:
     pair.send(MAY_WAIT)
     began = time.monotonic()
     assert pair.frames(LONG_SECONDS, 1000, 0.1) == [MAY_WAIT]
     assert 0.05 < time.monotonic() - began < LONG_SECONDS / 2
 
 
-def test_without_a_word_about_them_nothing_waits(pair: Pair) -> None:
+def test_poll_defers_no_frames_by_default(pair: Pair) -> None:
     pair.send(MAY_WAIT)
     began = time.monotonic()
     batch = pair.receiver.poll(LONG_SECONDS)
@@ -97,7 +97,7 @@ def test_without_a_word_about_them_nothing_waits(pair: Pair) -> None:
     assert time.monotonic() - began < LONG_SECONDS / 2
 
 
-def test_a_full_inbox_lets_nothing_wait() -> None:
+def test_full_inbox_disables_deferral() -> None:
     pair = Pair("auto", max_inbox_events=10)
     try:
         pair.send(*[MAY_WAIT] * 100)

@@ -29,7 +29,7 @@ def test_unary_echo(channel: grpc.Channel) -> None:
         assert echo(message, timeout=10) == message
 
 
-def test_many_in_flight_are_answered_each_by_its_own(server: Harness, channel: grpc.Channel) -> None:
+def test_concurrent_calls_each_receive_their_own_response(server: Harness, channel: grpc.Channel) -> None:
     echo = channel.unary_unary(ECHO)
     calls = [echo.future(str(i).encode(), timeout=30) for i in range(2000)]
     assert [int(call.result()) for call in calls] == list(range(2000))
@@ -45,7 +45,7 @@ def test_errors_carry_code_and_text(channel: grpc.Channel) -> None:
         assert error.value.details() == text
 
 
-def test_unknown_methods_and_services(channel: grpc.Channel) -> None:
+def test_unknown_method_or_service_returns_unimplemented(channel: grpc.Channel) -> None:
     for path, text in [
         ("/test.Service/Nope", "unknown method Nope for service test.Service"),
         ("/other.Service/Echo", "unknown service other.Service"),
@@ -65,7 +65,7 @@ def test_large_messages_both_ways(launch: Callable[..., Harness]) -> None:
         assert channel.unary_unary(SIZE)(str(40 * MIB).encode(), timeout=60) == bytes(40 * MIB)
 
 
-def test_too_large_a_message(server: Harness, channel: grpc.Channel) -> None:
+def test_oversized_message_returns_resource_exhausted(server: Harness, channel: grpc.Channel) -> None:
     for path in [ECHO, CHAT]:
         with pytest.raises(grpc.RpcError) as error:
             list(channel.stream_stream(path)(iter([bytes(3 * MIB)]), timeout=10))
@@ -81,7 +81,7 @@ def test_compressed_messages_are_read(channel: grpc.Channel) -> None:
     assert list(stream) == list(channel.stream_stream(CHAT)(iter([message, b"", b"y"]), timeout=10))
 
 
-def test_what_grows_too_large_when_it_is_decompressed_is_refused(channel: grpc.Channel) -> None:
+def test_message_that_is_too_large_after_decompression_is_refused(channel: grpc.Channel) -> None:
     for path in [ECHO, CHAT]:
         with pytest.raises(grpc.RpcError) as error:
             call = channel.stream_stream(path)(iter([bytes(3 * MIB)]), compression=grpc.Compression.Gzip, timeout=10)
@@ -90,7 +90,7 @@ def test_what_grows_too_large_when_it_is_decompressed_is_refused(channel: grpc.C
         assert error.value.details() == f"grpc: message after decompression larger than max ({2 * MIB})"
 
 
-def test_other_compressions_are_not_spoken(channel: grpc.Channel) -> None:
+def test_deflate_compression_returns_unimplemented(channel: grpc.Channel) -> None:
     with pytest.raises(grpc.RpcError) as error:
         channel.unary_unary(ECHO)(b"x" * 1000, compression=grpc.Compression.Deflate, timeout=10)
     assert error.value.code() is grpc.StatusCode.UNIMPLEMENTED
@@ -118,7 +118,7 @@ def test_a_late_reply_is_ignored(server: Harness, channel: grpc.Channel) -> None
     assert channel.unary_unary(ECHO)(b"fine", timeout=10) == b"fine"
 
 
-def test_cancellation(server: Harness, channel: grpc.Channel) -> None:
+def test_client_cancellation_is_reported_to_the_handler(server: Harness, channel: grpc.Channel) -> None:
     calls = [channel.unary_unary(HANG).future(b"x", timeout=60) for _ in range(20)]
     wait_for(lambda: len(server.unary) == 20, "all calls")
     for call in calls:
@@ -216,7 +216,7 @@ def test_only_calls_to_the_named_method_report_their_remaining_time(launch: Call
     assert server.event(native.EV_STREAM_OPEN)[3] is None
 
 
-def test_slow_reader_is_held_back_and_reported(launch: Callable[..., Harness]) -> None:
+def test_slow_reader_gets_backpressure_and_a_drained_event(launch: Callable[..., Harness]) -> None:
     server = launch(stream_queue_high_bytes=MIB).start()
     with grpc.insecure_channel(server.target) as channel:
         call = channel.stream_stream(MUTE)(iter(()), timeout=60)
@@ -232,7 +232,7 @@ def test_slow_reader_is_held_back_and_reported(launch: Callable[..., Harness]) -
     assert server.event(native.EV_STREAM_DRAINED) == (native.EV_STREAM_DRAINED, call_id)
 
 
-def test_streams_that_are_too_much_together_are_held_back_and_none_is_cut_off(launch: Callable[..., Harness]) -> None:
+def test_streams_above_the_connection_limit_are_throttled_and_not_reset(launch: Callable[..., Harness]) -> None:
     """Each holds less than its own limit, all of them more than their connection's: watches of one busy client."""
     server = launch(stream_queue_high_bytes=MIB, max_queued_bytes_per_connection=8 * MIB).start()
     with grpc.insecure_channel(server.target) as channel:
@@ -252,7 +252,7 @@ def test_streams_that_are_too_much_together_are_held_back_and_none_is_cut_off(la
     assert drained == set(told)
 
 
-def test_readers_that_stand_still_hold_up_nobody_and_get_everything(launch: Callable[..., Harness]) -> None:
+def test_stalled_readers_block_no_other_call_and_lose_no_data(launch: Callable[..., Harness]) -> None:
     """Neither calls nor streams on their connection, nor those on others."""
     server = launch(max_queued_bytes_per_connection=8 * MIB, max_queued_bytes_of_streams=12 * MIB).start()
     options = [("grpc.use_local_subchannel_pool", 1)]
@@ -308,7 +308,7 @@ def test_half_sent_messages_are_bounded(launch: Callable[..., Harness]) -> None:
         assert channel.unary_unary(ECHO)(b"still here", timeout=10) == b"still here"
 
 
-def test_what_arrives_while_the_inbox_is_full_is_read_afterwards(launch: Callable[..., Harness]) -> None:
+def test_requests_that_arrive_while_the_inbox_is_full_are_read_later(launch: Callable[..., Harness]) -> None:
     """A connection whose bytes came while nothing was read was forgotten: calls and window updates hung for ever."""
     server = launch(max_inbox_bytes=4 * MIB).start()
     options = [("grpc.use_local_subchannel_pool", 1)]
@@ -331,7 +331,7 @@ def test_what_arrives_while_the_inbox_is_full_is_read_afterwards(launch: Callabl
         assert all(len(call.result()) == 10_000 for call in calls)
 
 
-def test_a_paused_handler_stops_the_clients_not_the_memory(launch: Callable[..., Harness]) -> None:
+def test_paused_handler_throttles_clients_and_bounds_memory(launch: Callable[..., Harness]) -> None:
     server = launch(max_inbox_bytes=4 * MIB).start()
     message = bytes(10_000)  # fits a frame, so that few messages are half received
     with grpc.insecure_channel(server.target) as channel:
@@ -348,7 +348,7 @@ def test_a_paused_handler_stops_the_clients_not_the_memory(launch: Callable[...,
         assert all(call.result() == message for call in calls)
 
 
-def test_graceful_shutdown_finishes_what_is_in_flight(server: Harness) -> None:
+def test_graceful_shutdown_completes_calls_in_flight(server: Harness) -> None:
     with grpc.insecure_channel(server.target) as channel:
         call = channel.unary_unary(HANG).future(b"x", timeout=60)
         wait_for(lambda: server.unary, "the call")
@@ -365,7 +365,7 @@ def test_graceful_shutdown_finishes_what_is_in_flight(server: Harness) -> None:
         assert error.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-def test_shutdown_does_not_wait_longer_than_its_grace(server: Harness) -> None:
+def test_shutdown_cancels_calls_after_the_grace_period(server: Harness) -> None:
     with grpc.insecure_channel(server.target) as channel:
         call = channel.unary_unary(HANG).future(b"x", timeout=60)
         wait_for(lambda: server.unary, "the call")
@@ -376,7 +376,7 @@ def test_shutdown_does_not_wait_longer_than_its_grace(server: Harness) -> None:
         server.event(native.EV_CANCELLED)
 
 
-def test_keepalive_pings_on_a_quiet_stream(launch: Callable[..., Harness]) -> None:
+def test_keepalive_pings_on_an_idle_stream_are_allowed(launch: Callable[..., Harness]) -> None:
     """A client that pings at the permitted pace, with a stream and nothing else, is never sent away."""
     server = launch(keepalive_min_interval_seconds=0.2).start()
     options: list[tuple[str, Any]] = [

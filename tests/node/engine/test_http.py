@@ -45,7 +45,7 @@ def test_http_only_port(launch: Callable[..., Harness]) -> None:
     assert exchange(port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").startswith(b"HTTP/1.1 400 ")
 
 
-def test_bodies(server: Harness) -> None:
+def test_post_chunked_put_and_head_share_a_connection(server: Harness) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
     connection.request("POST", "/v3/kv/put", body=b'{"key": "Zm9v"}')
     assert connection.getresponse().read() == b'POST /v3/kv/put {"key": "Zm9v"}'
@@ -73,7 +73,7 @@ def test_expect_100_continue(server: Harness) -> None:
         assert sock.recv(1000).endswith(b"POST / ab")
 
 
-def test_captured_headers(launch: Callable[..., Harness]) -> None:
+def test_configured_headers_are_passed_to_the_handler(launch: Callable[..., Harness]) -> None:
     server = launch(capture_metadata=["authorization"]).start()
     exchange(server.port, b"GET /a HTTP/1.0\r\nAuthorization: Bearer t\r\n\r\n")
     exchange(server.port, b"GET /b HTTP/1.0\r\n\r\n")
@@ -99,7 +99,7 @@ def test_bad_requests_are_refused_and_closed(server: Harness, request_bytes: byt
     assert server.of(native.EV_HTTP) == []
 
 
-def test_slow_requests_are_cut_off(launch: Callable[..., Harness]) -> None:
+def test_slow_or_idle_connections_time_out(launch: Callable[..., Harness]) -> None:
     server = launch(handshake_timeout_seconds=0.2, idle_http1_timeout_seconds=0.2).start()
     began = time.monotonic()
     assert exchange(server.port, b"") == b""  # says nothing
@@ -111,7 +111,7 @@ def test_slow_requests_are_cut_off(launch: Callable[..., Harness]) -> None:
     wait_for(lambda: server.stat("connections") == 0, "all are closed")
 
 
-def test_too_many_connections(launch: Callable[..., Harness]) -> None:
+def test_connections_above_the_limit_are_rejected(launch: Callable[..., Harness]) -> None:
     server = launch(max_connections=5).start()
     socks = [socket.create_connection(("127.0.0.1", server.port), timeout=20) for _ in range(5)]
     wait_for(lambda: server.stat("connections") == 5, "five connections")
@@ -123,7 +123,7 @@ def test_too_many_connections(launch: Callable[..., Harness]) -> None:
     assert exchange(server.port, b"GET / HTTP/1.0\r\n\r\n").endswith(b"GET / ")
 
 
-def test_client_that_leaves_before_the_answer(launch: Callable[..., Harness]) -> None:
+def test_client_disconnect_cancels_its_request(launch: Callable[..., Harness]) -> None:
     server = launch().start()
     server.pause()
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
@@ -135,7 +135,7 @@ def test_client_that_leaves_before_the_answer(launch: Callable[..., Harness]) ->
     assert server.event(native.EV_CANCELLED) == (native.EV_CANCELLED, call_id)
 
 
-def test_port_in_use_and_bad_hosts(server: Harness) -> None:
+def test_listen_fails_for_a_port_in_use_or_an_invalid_host(server: Harness) -> None:
     with pytest.raises(OSError, match=f"cannot listen on 127.0.0.1:{server.port}: Address already in use"):
         server.engine.listen_grpc("127.0.0.1", server.port)
     with pytest.raises(OSError, match=r"cannot listen on no-such-host\.invalid:1: "):
@@ -144,7 +144,7 @@ def test_port_in_use_and_bad_hosts(server: Harness) -> None:
         server.engine.listen_peer("192.0.2.1", 0)
 
 
-def test_names_and_ipv6(launch: Callable[..., Harness]) -> None:
+def test_listener_accepts_hostnames_and_ipv6_addresses(launch: Callable[..., Harness]) -> None:
     server = launch()
     ports = [server.engine.listen_http(host, 0) for host in ("localhost", "")]
     server.start(grpc=False)
@@ -159,7 +159,7 @@ def test_names_and_ipv6(launch: Callable[..., Harness]) -> None:
         assert sock.recv(1000).endswith(b"GET /six ")
 
 
-def test_replies_that_http_cannot_carry(server: Harness) -> None:
+def test_invalid_response_headers_and_status_codes_are_rejected(server: Harness) -> None:
     reply = server.engine.http_reply
     with pytest.raises(ValueError, match="characters"):
         reply(1, 200, "text/plain\r\nX: y", b"")
@@ -170,7 +170,7 @@ def test_replies_that_http_cannot_carry(server: Harness) -> None:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian curl)")
-def test_curl_with_either_version(server: Harness) -> None:
+def test_curl_works_over_http1_and_http2(server: Harness) -> None:
     for option in ("--http1.1", "--http2-prior-knowledge"):
         url = f"http://127.0.0.1:{server.port}/version"
         command = ["curl", "-sS", "--max-time", "20", option]

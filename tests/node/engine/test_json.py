@@ -80,7 +80,7 @@ def connection(gateway: Harness) -> Iterator[http.client.HTTPConnection]:
     made.close()
 
 
-def test_a_call_and_its_answer(gateway: Harness) -> None:
+def test_unary_call_is_converted_between_json_and_protobuf(gateway: Harness) -> None:
     sent = '{"text":"a","blob":"/w==","whole":9007199254740993,"notes":[{},{"whole":"-1"}],"more":1}'
     said = '{"text":"a", "blob":"/w==", "whole":"9007199254740993", "notes":[{}, {"whole":"-1"}]}'
     assert post(gateway, "/v9/echo", sent) == (200, "application/json", said)
@@ -105,7 +105,9 @@ def test_errors_have_code_text_and_status(gateway: Harness) -> None:
     assert gateway.events == []
 
 
-def test_other_verbs_and_other_paths(gateway: Harness, connection: http.client.HTTPConnection) -> None:
+def test_gateway_rejects_non_post_methods_and_ignores_other_paths(
+    gateway: Harness, connection: http.client.HTTPConnection
+) -> None:
     connection.request("GET", "/v9/echo")
     answer = connection.getresponse()
     assert (answer.status, answer.read()) == (501, b'{"code":12, "message":"Method Not Allowed"}')
@@ -117,14 +119,14 @@ def test_other_verbs_and_other_paths(gateway: Harness, connection: http.client.H
     assert gateway.stat("connections_accepted") == 1
 
 
-def test_a_stream_is_a_line_for_each_message(gateway: Harness) -> None:
+def test_stream_returns_one_line_per_message(gateway: Harness) -> None:
     body = '{"text":"a"}\n{"notes":[{},{}]}'
     lines = '{"result":{"text":"a"}}\n{"result":{"notes":[{},{}]}}\n'
     assert post(gateway, "/v9/chat", body) == (200, "application/json", lines)
     assert post(gateway, "/v9/chat", "")[::2] == (200, "")
 
 
-def test_lines_come_as_they_are_sent_and_the_end_is_told(
+def test_stream_lines_are_sent_immediately_and_errors_end_the_stream(
     gateway: Harness, connection: http.client.HTTPConnection
 ) -> None:
     connection.request("POST", "/v9/mute", "{}")
@@ -144,7 +146,7 @@ def test_lines_come_as_they_are_sent_and_the_end_is_told(
     assert (answer.status, answer.read()) == (503, b'{"error":{"code":14,"message":"no leader"}}\n')
 
 
-def test_a_client_that_leaves_is_reported(gateway: Harness) -> None:
+def test_client_disconnect_cancels_its_stream(gateway: Harness) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as sock:
         sock.sendall(b"POST /v9/mute HTTP/1.1\r\n\r\n")
         _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN)
@@ -152,7 +154,7 @@ def test_a_client_that_leaves_is_reported(gateway: Harness) -> None:
     wait_for(lambda: gateway.stat("calls") == 0, "it is forgotten")
 
 
-def test_a_client_that_leaves_is_noticed_behind_all_that_it_sent(launch: Callable[..., Harness]) -> None:
+def test_client_disconnect_is_detected_despite_unread_input(launch: Callable[..., Harness]) -> None:
     """No more is read from it than one request while its stream is open."""
     server = start(launch, max_header_bytes=1000, max_http_body_bytes=1000)
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
@@ -162,7 +164,7 @@ def test_a_client_that_leaves_is_noticed_behind_all_that_it_sent(launch: Callabl
     server.event(native.EV_CANCELLED)
 
 
-def test_metadata_and_deadlines(launch: Callable[..., Harness]) -> None:
+def test_http_headers_set_grpc_metadata_and_deadlines(launch: Callable[..., Harness]) -> None:
     server = start(launch, capture_metadata=["authorization", "hasleader"])
     post(server, "/v9/echo", "{}", Authorization="token")
     post(server, "/v9/echo", "{}", Grpc_Metadata_HasLeader="true")
@@ -171,7 +173,7 @@ def test_metadata_and_deadlines(launch: Callable[..., Harness]) -> None:
     assert post(server, "/v9/hang", "{}", Grpc_Timeout="100m") == refused
 
 
-def test_answers_of_any_size_wait_for_their_client(launch: Callable[..., Harness]) -> None:
+def test_large_response_is_queued_until_the_client_reads_it(launch: Callable[..., Harness]) -> None:
     """Large ones are printed as they are taken: what waits is counted as for gRPC."""
     server = start(launch, max_message_bytes=20_000_000, max_http_body_bytes=40_000_000)
     blob = "QUJD" * 3_000_000
@@ -187,7 +189,7 @@ def test_answers_of_any_size_wait_for_their_client(launch: Callable[..., Harness
     assert server.engine.answers_queued_bytes() == 0
 
 
-def test_an_answer_in_parts(gateway: Harness, connection: http.client.HTTPConnection) -> None:
+def test_response_sent_in_parts_is_one_json_document(gateway: Harness, connection: http.client.HTTPConnection) -> None:
     connection.request("POST", "/v9/hang", "{}")
     wait_for(lambda: gateway.unary, "the call")
     call_id = gateway.unary[0][1]
@@ -221,7 +223,7 @@ def test_a_message_in_parts_is_one_chunk_if_memory_allows(launch, max_bytes: int
     assert engine.streams_queued_bytes() == 0
 
 
-def test_an_incomplete_line_counts_as_queued_until_its_client_leaves(gateway: Harness) -> None:
+def test_incomplete_line_counts_as_queued_until_the_client_disconnects(gateway: Harness) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port), 20) as sock:
         chunks(sock, "/v9/mute", "{}")
         _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN)
@@ -230,7 +232,7 @@ def test_an_incomplete_line_counts_as_queued_until_its_client_leaves(gateway: Ha
     wait_for(lambda: gateway.engine.streams_queued_bytes() == 0, "the release of the line")
 
 
-def test_a_stream_that_nobody_reads_fills_up_and_drains(gateway: Harness) -> None:
+def test_unread_stream_is_queued_and_drains_when_the_client_reads(gateway: Harness) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as sock:
         sock.sendall(b"POST /v9/mute HTTP/1.1\r\n\r\n")
         _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN)
@@ -249,7 +251,7 @@ def test_a_stream_that_nobody_reads_fills_up_and_drains(gateway: Harness) -> Non
     assert gateway.engine.streams_queued_bytes() == 0
 
 
-def test_bounds_are_told_in_the_gateways_own_form(launch: Callable[..., Harness]) -> None:
+def test_size_limit_errors_are_returned_as_json(launch: Callable[..., Harness]) -> None:
     server = start(launch, max_message_bytes=1000, max_http_body_bytes=2000)
     status, _, text = post(server, "/v9/echo", json.dumps({"text": "x" * 1100}))
     refusal = "grpc: received message larger than max (1103 vs. 1000)"
@@ -260,7 +262,7 @@ def test_bounds_are_told_in_the_gateways_own_form(launch: Callable[..., Harness]
     assert (status, json.loads(text)["code"]) == (429, 8)
 
 
-def test_requests_that_follow_each_other_without_waiting(gateway: Harness) -> None:
+def test_pipelined_requests_are_answered_in_order(gateway: Harness) -> None:
     """None of them needs Python, or all do: answered in order, however many are there at a time."""
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as sock:
         for path, count in ((b"nonsense", 300), (b"echo", 50)):
@@ -279,7 +281,7 @@ def test_requests_that_follow_each_other_without_waiting(gateway: Harness) -> No
                 assert answer == (wanted if path == b"echo" else {"code": 5, "message": "Not Found"})
 
 
-def test_a_hundred_thousand_requests_at_once_cost_what_they_are_long(gateway: Harness) -> None:
+def test_many_pipelined_requests_take_bounded_cpu_time(gateway: Harness) -> None:
     """If what waits were moved for each of them, these few megabytes would take seconds."""
     count = 150_000
     request = b"GET /v9/ HTTP/1.1\r\n\r\n"
@@ -293,7 +295,7 @@ def test_a_hundred_thousand_requests_at_once_cost_what_they_are_long(gateway: Ha
         assert time.process_time() - began < 3
 
 
-def test_a_stream_begins_with_so_many_messages_at_most(gateway: Harness) -> None:
+def test_stream_request_is_limited_to_1024_messages(gateway: Harness) -> None:
     """A body has room for a million: they would keep Python from all others for seconds."""
     assert post(gateway, "/v9/chat", "{}" * 1024)[0] == 200
     seen = len(gateway.events)
@@ -302,7 +304,7 @@ def test_a_stream_begins_with_so_many_messages_at_most(gateway: Harness) -> None
     assert len(gateway.events) == seen
 
 
-def test_old_clients_get_no_chunks(gateway: Harness) -> None:
+def test_http_1_0_responses_are_not_chunked(gateway: Harness) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as sock:
         sock.sendall(b'POST /v9/chat HTTP/1.0\r\nContent-Length: 12\r\n\r\n{"text":"a"}')
         said = b"".join(iter(lambda: sock.recv(1000), b""))
@@ -310,7 +312,7 @@ def test_old_clients_get_no_chunks(gateway: Harness) -> None:
     assert said.endswith(b'Connection: close\r\n\r\n{"result":{"text":"a"}}\n')
 
 
-def test_by_http2(gateway: Harness) -> None:
+def test_gateway_works_over_http2(gateway: Harness) -> None:
     """As any client with the HTTP/2 library does it; gRPC's content type is what tells the two apart."""
     h2_connection = pytest.importorskip("h2.connection")
     h2_events = pytest.importorskip("h2.events")
@@ -354,7 +356,7 @@ def _raw(headers: list[tuple[Any, Any]]) -> Iterator[tuple[bytes, bytes]]:
         )
 
 
-def test_over_tls(launch: Callable[..., Harness], tmp_path: Path) -> None:
+def test_gateway_works_over_tls(launch: Callable[..., Harness], tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     pair = authority.pair("server")
     server = launch()
@@ -367,7 +369,7 @@ def test_over_tls(launch: Callable[..., Harness], tmp_path: Path) -> None:
     connection.close()
 
 
-def test_only_where_clients_come_in(launch: Callable[..., Harness]) -> None:
+def test_gateway_is_not_served_on_the_metrics_port(launch: Callable[..., Harness]) -> None:
     """The port for probes and metrics is open to more people than the one for clients."""
     server = launch()
     server.engine.register_gateway(ROUTES, descriptors())
@@ -380,7 +382,7 @@ def test_only_where_clients_come_in(launch: Callable[..., Harness]) -> None:
     assert server.unary == []
 
 
-def test_registration_errors() -> None:
+def test_invalid_or_late_gateway_registration_is_rejected() -> None:
     engine = native.Engine()
     with pytest.raises(ValueError, match="bad descriptors"):
         engine.register_gateway([], b"\x01")
@@ -392,7 +394,7 @@ def test_registration_errors() -> None:
     engine.shutdown(0)
 
 
-def test_bad_input_costs_little(gateway: Harness) -> None:
+def test_oversized_or_deeply_nested_json_is_rejected_quickly(gateway: Harness) -> None:
     """Bodies that would be much more in memory than on the wire, or are nested very deeply."""
     many = '{"notes":[' + "{}," * 1_200_000 + "{}]}"
     began = time.monotonic()

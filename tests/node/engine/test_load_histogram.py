@@ -22,7 +22,7 @@ def _filled(values: list[int]) -> Histogram:
 
 @settings(max_examples=300, deadline=None)
 @given(values=_VALUES, per_cent=st.floats(0, 100))
-def test_percentiles_are_within_one_hundredth_of_the_exact_ones(values: list[int], per_cent: float) -> None:
+def test_percentiles_are_accurate_to_one_percent(values: list[int], per_cent: float) -> None:
     exact = sorted(values)[max(1, math.ceil(per_cent / 100 * len(values))) - 1]
     assert abs(_filled(values).percentile(per_cent) - exact) <= exact / 100
 
@@ -41,7 +41,7 @@ def test_every_value_is_counted_in_a_bucket_that_holds_it(values: list[int]) -> 
 
 @settings(max_examples=200, deadline=None)
 @given(values=_VALUES, cut=st.integers(0, 200))
-def test_merged_halves_are_the_whole(values: list[int], cut: int) -> None:
+def test_merged_histograms_equal_a_histogram_of_all_values(values: list[int], cut: int) -> None:
     whole, merged = _filled(values), _filled(values[:cut])
     merged.merge(_filled(values[cut:]))
     assert merged.buckets() == whole.buckets()
@@ -50,7 +50,7 @@ def test_merged_halves_are_the_whole(values: list[int], cut: int) -> None:
     assert math.isclose(merged.sum_squares, sum(value * value for value in values), rel_tol=1e-9)
 
 
-def test_an_empty_histogram_has_no_figures() -> None:
+def test_empty_histogram_reports_zeros() -> None:
     histogram = Histogram()
     assert (histogram.count, histogram.min_ns, histogram.max_ns, histogram.percentile(99)) == (0, 0, 0, 0)
     assert histogram.buckets() == []

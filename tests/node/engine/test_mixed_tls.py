@@ -65,7 +65,7 @@ def test_http_with_and_without_tls_on_one_port(
             assert connection.recv(1000).endswith(b"GET /metrics ")
 
 
-def test_who_says_nothing_is_told_nothing_and_cut_off(launch: Callable[..., Harness], pair: Pair) -> None:
+def test_silent_client_is_disconnected_without_a_response(launch: Callable[..., Harness], pair: Pair) -> None:
     server = launch(handshake_timeout_seconds=0.2).start(tls=native.TlsConfig(pair.cert, pair.key).or_plain())
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         assert sock.recv(100) == b""
@@ -75,7 +75,7 @@ def test_who_says_nothing_is_told_nothing_and_cut_off(launch: Callable[..., Harn
     wait_for(lambda: server.stat("connections") == 0, "both are closed")
 
 
-def test_members_find_each_other_at_every_step(
+def test_peers_connect_at_every_step_of_a_tls_migration(
     launch: Callable[..., Harness], authority: Authority, pair: Pair
 ) -> None:
     """Any two members that are one step apart have a link, whoever connects."""
@@ -95,7 +95,9 @@ def test_members_find_each_other_at_every_step(
         b.close()
 
 
-def test_a_link_by_tls_never_goes_without_it(launch: Callable[..., Harness], authority: Authority, pair: Pair) -> None:
+def test_tls_peer_link_never_falls_back_to_plaintext(
+    launch: Callable[..., Harness], authority: Authority, pair: Pair
+) -> None:
     a, b = (launch(peer_backoff_min_seconds=0.01, peer_backoff_max_seconds=0.05) for _ in range(2))
     port = b.engine.listen_peer("127.0.0.1", 0)
     a.start(grpc=False)

@@ -93,7 +93,7 @@ def test_many_links_at_once(node: Callable[..., Harness]) -> None:
     )
 
 
-def test_reconnects_when_the_other_side_comes_back(node: Callable[..., Harness]) -> None:
+def test_link_reconnects_after_the_peer_restarts(node: Callable[..., Harness]) -> None:
     a, b = node(), node()
     link(a, b)
     port = b.port
@@ -108,7 +108,7 @@ def test_reconnects_when_the_other_side_comes_back(node: Callable[..., Harness])
     wait_for(lambda: c.frames.get(inbound) == [b"again"], "only what was sent on the new connection")
 
 
-def test_connects_to_one_that_starts_later(node: Callable[..., Harness]) -> None:
+def test_link_connects_to_a_peer_that_starts_later(node: Callable[..., Harness]) -> None:
     a = node()
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -121,7 +121,7 @@ def test_connects_to_one_that_starts_later(node: Callable[..., Harness]) -> None
     assert a.event(native.EV_PEER_UP) == (native.EV_PEER_UP, 7, b"welcome early")
 
 
-def test_a_name_without_address_is_tried_again(node: Callable[..., Harness]) -> None:
+def test_link_to_an_unresolvable_name_can_be_replaced(node: Callable[..., Harness]) -> None:
     a = node()
     a.engine.peer_connect(1, "no-such-host.invalid", 1, b"")
     time.sleep(0.1)
@@ -130,7 +130,7 @@ def test_a_name_without_address_is_tried_again(node: Callable[..., Harness]) -> 
     assert a.event(native.EV_PEER_UP)[1] == 1
 
 
-def test_rejection(node: Callable[..., Harness]) -> None:
+def test_rejected_link_retries_until_it_is_accepted(node: Callable[..., Harness]) -> None:
     a, b = node(), node()
     b.accept_hello = lambda hello: False
     a.engine.peer_connect(1, "127.0.0.1", b.port, b"stranger")
@@ -173,7 +173,7 @@ def raw_inbound(b: Harness, hello: bytes = PREFACE + frame(b"raw")) -> tuple[soc
     return sock, inbound
 
 
-def test_the_format_to_the_byte(node: Callable[..., Harness]) -> None:
+def test_frames_have_the_exact_wire_format(node: Callable[..., Harness]) -> None:
     b = node()
     sock, inbound = raw_inbound(b)
     for byte in frame(b"in single bytes") + frame(b"!"):
@@ -185,7 +185,7 @@ def test_the_format_to_the_byte(node: Callable[..., Harness]) -> None:
     b.event(native.EV_PEER_INBOUND_CLOSED)
 
 
-def test_frames_right_behind_the_hello(node: Callable[..., Harness]) -> None:
+def test_frames_sent_together_with_the_hello_are_delivered(node: Callable[..., Harness]) -> None:
     b = node()
     _, inbound = raw_inbound(b, PREFACE + frame(b"raw") + frame(b"eager") + frame(b"more"))
     wait_for(lambda: b.frames.get(inbound) == [b"eager", b"more"], "both frames")
@@ -211,7 +211,7 @@ def test_a_corrupted_frame_closes_the_link(node: Callable[..., Harness], bit: in
         PREFACE + frame(bytes(70_000)),
     ],
 )
-def test_strange_greetings_are_not_answered(node: Callable[..., Harness], greeting: bytes) -> None:
+def test_invalid_handshake_is_closed_without_a_response(node: Callable[..., Harness], greeting: bytes) -> None:
     b = node()
     with socket.create_connection(("127.0.0.1", b.port), timeout=20) as sock:
         sock.sendall(greeting)
@@ -221,7 +221,7 @@ def test_strange_greetings_are_not_answered(node: Callable[..., Harness], greeti
     assert b.of(native.EV_PEER_INBOUND) == []
 
 
-def test_a_silent_peer_is_given_up(node: Callable[..., Harness]) -> None:
+def test_handshake_with_a_silent_peer_times_out(node: Callable[..., Harness]) -> None:
     b = node(handshake_timeout_seconds=0.2)
     with socket.create_connection(("127.0.0.1", b.port), timeout=20) as sock:
         sock.sendall(PREFACE)
@@ -234,7 +234,7 @@ def test_a_silent_peer_is_given_up(node: Callable[..., Harness]) -> None:
     assert b.of(native.EV_PEER_UP) == []
 
 
-def test_queue_bound(node: Callable[..., Harness]) -> None:
+def test_frames_above_the_queue_limit_are_dropped(node: Callable[..., Harness]) -> None:
     b = node(max_queued_bytes_per_peer=16 << 20)
     sock, inbound = raw_inbound(b)
     big = bytes(1 << 20)
@@ -250,7 +250,7 @@ def test_queue_bound(node: Callable[..., Harness]) -> None:
     assert b.stat("peer_frames_dropped") == results.count(-1)
 
 
-def test_frame_bound(node: Callable[..., Harness]) -> None:
+def test_oversized_frame_is_rejected_by_sender_and_receiver(node: Callable[..., Harness]) -> None:
     a, b = node(), node(max_peer_frame_bytes=1000)
     inbound = link(a, b)
     with pytest.raises(ValueError, match="a frame of 1001 bytes for link"):
@@ -260,7 +260,7 @@ def test_frame_bound(node: Callable[..., Harness]) -> None:
     a.event(native.EV_PEER_DOWN)
 
 
-def test_misuse(node: Callable[..., Harness]) -> None:
+def test_invalid_link_ids_are_rejected_or_ignored(node: Callable[..., Harness]) -> None:
     a = node()
     a.engine.peer_connect(1, "127.0.0.1", a.port, b"")
     with pytest.raises(ValueError, match="link 1 exists"):
@@ -289,7 +289,7 @@ def test_links_over_tls(node: Callable[..., Harness], tmp_path: Path) -> None:
     wait_for(lambda: a.stat("link.1.queued_bytes") == 0, "all is written")
 
 
-def test_links_that_do_not_fit_over_tls(node: Callable[..., Harness], tmp_path: Path) -> None:
+def test_link_with_mismatched_tls_settings_never_connects(node: Callable[..., Harness], tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     pair = authority.pair("member")
     b = node(tls=native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True))

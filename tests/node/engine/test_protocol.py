@@ -38,13 +38,13 @@ def raw(connect: Callable[[], Raw]) -> Raw:
     return connect()
 
 
-def test_a_unary_answer_to_the_byte(raw: Raw) -> None:
+def test_unary_response_has_the_exact_body_and_headers(raw: Raw) -> None:
     body, fields = raw.answer(raw.request(ECHO, message(b"hi")))
     assert body == message(b"hi")
     assert fields == {":status": "200", "content-type": "application/grpc", "grpc-status": "0"}
 
 
-def test_a_message_in_single_bytes(raw: Raw) -> None:
+def test_message_split_into_single_bytes_is_reassembled(raw: Raw) -> None:
     assert raw.answer(raw.request(ECHO, *(bytes([b]) for b in message(b"slowly"))))[0] == message(b"slowly")
     chat = b"".join(message(bytes([65 + i]) * i) for i in range(20))
     assert raw.answer(raw.request(CHAT, *(bytes([b]) for b in chat)))[0] == chat
@@ -81,7 +81,7 @@ def test_early_refusal_stops_the_upload(raw: Raw) -> None:
     assert raw.of(h2.events.StreamReset, stream)[0].error_code == 0  # type: ignore[attr-defined]
 
 
-def test_requests_that_are_not_grpc(raw: Raw) -> None:
+def test_non_grpc_requests_get_plain_http_responses(raw: Raw) -> None:
     stream = raw.h2.get_next_available_stream_id()
     raw.h2.send_headers(
         stream, [(":method", "GET"), (":scheme", "http"), (":path", "/health"), (":authority", "x")], end_stream=True
@@ -97,7 +97,7 @@ def test_requests_that_are_not_grpc(raw: Raw) -> None:
     assert raw.answer(stream)[1][":status"] == "415"
 
 
-def test_reset_is_a_cancellation(server: Harness, raw: Raw) -> None:
+def test_stream_reset_cancels_the_call(server: Harness, raw: Raw) -> None:
     streams = [raw.request(HANG, message(b"x")), raw.request(MUTE, end=False)]
     wait_for(lambda: server.unary and server.of(native.EV_STREAM_OPEN), "both calls")
     for stream in streams:
@@ -108,7 +108,7 @@ def test_reset_is_a_cancellation(server: Harness, raw: Raw) -> None:
     assert raw.answer(raw.request(ECHO, message(b"next")))[0] == message(b"next")
 
 
-def test_an_engine_deadline_answers_a_client_that_has_no_clock(server: Harness, raw: Raw) -> None:
+def test_server_enforces_the_grpc_timeout_header(server: Harness, raw: Raw) -> None:
     for path in (HANG, MUTE):
         _, fields = raw.answer(raw.request(path, message(b"x"), headers=(("grpc-timeout", "50m"),)))
         assert (fields["grpc-status"], fields["grpc-message"]) == ("4", "context deadline exceeded")
@@ -126,7 +126,7 @@ def test_deadline_with_messages_stuck_resets_the_stream(server: Harness, raw: Ra
     wait_for(lambda: server.stat("calls") == 0, "the call is forgotten")
 
 
-def test_flow_control_is_obeyed_to_the_byte(raw: Raw) -> None:
+def test_response_respects_the_flow_control_window(raw: Raw) -> None:
     raw.auto_window = False
     stream = raw.request(SIZE, message(b"200000"))
     raw.pump(lambda: sum(len(e.data) for e in raw.of(h2.events.DataReceived)) >= 65535)  # type: ignore[attr-defined]
@@ -141,7 +141,7 @@ def test_flow_control_is_obeyed_to_the_byte(raw: Raw) -> None:
     assert raw.answer(stream)[0] == message(bytes(200_000))
 
 
-def test_header_bound(server: Harness, raw: Raw) -> None:
+def test_oversized_headers_fail_only_their_request(server: Harness, raw: Raw) -> None:
     many = tuple((f"x-{i}", "v" * 1000) for i in range(80))
     _, fields = raw.answer(raw.request(ECHO, message(b"x"), headers=many))
     assert (fields["grpc-status"], fields["grpc-message"]) == ("8", "request headers are larger than 65536 bytes")
@@ -150,7 +150,7 @@ def test_header_bound(server: Harness, raw: Raw) -> None:
     assert server.stat("calls_rejected") == 1
 
 
-def test_stream_bound(launch: Callable[..., Harness]) -> None:
+def test_exceeding_max_concurrent_streams_closes_the_connection(launch: Callable[..., Harness]) -> None:
     server = launch(max_concurrent_streams=10).start()
     raw = Raw(server.port)
     raw.pump(lambda: raw.of(h2.events.RemoteSettingsChanged) and raw.of(h2.events.SettingsAcknowledged))
@@ -166,7 +166,7 @@ def test_stream_bound(launch: Callable[..., Harness]) -> None:
     raw.sock.close()
 
 
-def test_ping_flood_is_sent_away(server: Harness, raw: Raw) -> None:
+def test_ping_flood_gets_a_goaway(server: Harness, raw: Raw) -> None:
     raw.answer(raw.request(ECHO, message(b"x")))
     for i in range(5):
         raw.h2.ping(struct.pack(">Q", i))
@@ -178,7 +178,7 @@ def test_ping_flood_is_sent_away(server: Harness, raw: Raw) -> None:
     assert server.stat("too_many_pings") == 1
 
 
-def test_pings_between_answers_are_welcome(server: Harness, raw: Raw) -> None:
+def test_pings_between_responses_are_allowed(server: Harness, raw: Raw) -> None:
     for i in range(30):
         raw.h2.ping(struct.pack(">Q", i))
         assert raw.answer(raw.request(ECHO, message(b"x")))[0] == message(b"x")
@@ -186,7 +186,7 @@ def test_pings_between_answers_are_welcome(server: Harness, raw: Raw) -> None:
     assert server.stat("too_many_pings") == 0
 
 
-def test_goaway_and_farewell_on_shutdown(server: Harness, raw: Raw) -> None:
+def test_shutdown_sends_goaway_and_completes_pending_calls(server: Harness, raw: Raw) -> None:
     assert raw.answer(raw.request(ECHO, message(b"x")))[0] == message(b"x")
     hang = raw.request(HANG, message(b"x"))
     wait_for(lambda: len(server.unary) == 2, "the call")
@@ -220,7 +220,7 @@ def test_goaway_and_farewell_on_shutdown(server: Harness, raw: Raw) -> None:
         PREFACE + b"\0\0\x06\x04\0\0\0\0\0\0\x04\xff\xff\xff\xff",  # a window that is too large
     ],
 )
-def test_broken_frames_end_the_connection_only(server: Harness, garbage: bytes) -> None:
+def test_malformed_frames_close_only_their_connection(server: Harness, garbage: bytes) -> None:
     good = Raw(server.port)
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         sock.sendall(garbage)

@@ -29,7 +29,7 @@ def test_poll_waits_for_its_timeout_and_is_empty() -> None:
         engine.poll(float("nan"))
 
 
-def test_wake_ends_a_poll_and_is_remembered() -> None:
+def test_wake_interrupts_the_current_or_the_next_poll() -> None:
     engine = native.Engine()
     engine.wake()
     assert not engine.poll(60)
@@ -49,7 +49,7 @@ def test_other_threads_run_while_a_poll_waits() -> None:
     assert not poller.is_alive()
 
 
-def test_a_full_batch_is_true_and_grouped_by_method(server: Harness) -> None:
+def test_non_empty_batch_is_truthy_and_grouped_by_method(server: Harness) -> None:
     server.pause()
     with grpc.insecure_channel(server.target) as channel:
         calls = [channel.unary_unary(ECHO).future(b"%d" % i, timeout=60) for i in range(50)]
@@ -81,7 +81,7 @@ def test_calls_are_attributed_to_their_connections(server: Harness) -> None:
     assert runs == [(first, 2), (second, 1), (first, 1), (0, 1)] and len({first, second, 0}) == 3
 
 
-def test_lifecycle_errors() -> None:
+def test_second_start_late_registration_and_invalid_options_raise() -> None:
     engine = native.Engine()
     engine.start()
     with pytest.raises(RuntimeError, match="already been started"):
@@ -119,7 +119,7 @@ def test_an_engine_that_never_starts_frees_its_port() -> None:
     assert other.listen_grpc("127.0.0.1", port) == port
 
 
-def test_a_dropped_engine_ends_its_thread() -> None:
+def test_garbage_collected_engine_closes_its_listener() -> None:
     engine = native.Engine()
     port = engine.listen_grpc("127.0.0.1", 0)
     engine.start()
@@ -134,7 +134,7 @@ def test_a_dropped_engine_ends_its_thread() -> None:
     wait_for(refused, "the listener is closed")
 
 
-def test_arguments_of_wrong_kinds(server: Harness) -> None:
+def test_arguments_with_a_wrong_type_or_size_raise(server: Harness) -> None:
     engine: Any = server.engine
     with pytest.raises(ValueError, match="1 call ids, but 2 messages"):
         engine.reply([1], [b"", b""])

@@ -41,7 +41,7 @@ def headers(path: str) -> bytes:
     return b"".join(b"\0" + bytes([len(n)]) + n.encode() + bytes([len(v)]) + v.encode() for n, v in fields.items())
 
 
-def test_refused_uploads_do_not_end_what_else_is_on_the_connection(server: Harness, raw: Raw) -> None:
+def test_refused_uploads_do_not_affect_other_streams(server: Harness, raw: Raw) -> None:
     """What was on its way when a message was refused for its size counted as misbehaviour, frame by frame."""
     chat = raw.request(CHAT, message(b"before"), end=False)
     raw.pump(lambda: raw.of(h2.events.DataReceived, chat))
@@ -54,7 +54,7 @@ def test_refused_uploads_do_not_end_what_else_is_on_the_connection(server: Harne
     assert raw.answer(chat)[0] == message(b"before") + message(b"after")
 
 
-def test_clients_may_give_up_as_many_calls_as_they_like(server: Harness, raw: Raw) -> None:
+def test_mass_cancellation_does_not_close_the_connection(server: Harness, raw: Raw) -> None:
     """A process that ends its 20,000 watches took the connection from all others that share it."""
     chat = raw.request(CHAT, end=False)
     block, last = headers(MUTE), 10_001 + 2 * 20_000
@@ -68,14 +68,14 @@ def test_clients_may_give_up_as_many_calls_as_they_like(server: Harness, raw: Ra
     assert raw.answer(chat)[0] == message(b"still here")
 
 
-def test_one_connection_carries_any_number_of_streams(server: Harness, raw: Raw) -> None:
+def test_one_connection_carries_thousands_of_streams(server: Harness, raw: Raw) -> None:
     """Clients with a stream per watch hung at the 4,097th, and each call after it."""
     streams = [raw.request(MUTE, end=False) for _ in range(5_000)]
     assert raw.answer(raw.request(ECHO, message(b"beside them")))[0] == message(b"beside them")
     assert server.stat("calls") == len(streams)
 
 
-def test_a_client_that_reads_nothing_is_not_read_either(server: Harness) -> None:
+def test_server_stops_reading_from_a_client_that_reads_no_responses(server: Harness) -> None:
     """Its refusals would pile up without end; it gets them all when it reads."""
     block = headers("/no/such")
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
@@ -93,7 +93,7 @@ def test_a_client_that_reads_nothing_is_not_read_either(server: Harness) -> None
     wait_for(lambda: server.stat("connections") == 0, "the connection is closed")
 
 
-def test_one_call_too_many_is_refused_alone(launch: Callable[..., Harness]) -> None:
+def test_call_above_the_limit_is_refused_without_affecting_others(launch: Callable[..., Harness]) -> None:
     """The clients of all connections share the room for calls; who finds none may try again."""
     server = launch(max_calls=5).start()
     raw, other = Raw(server.port), Raw(server.port)

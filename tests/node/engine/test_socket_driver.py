@@ -43,7 +43,7 @@ def _during(harness: Harness, act: Callable[[], None]) -> tuple[int, int]:
     return after[0] - before[0], after[1] - before[1]
 
 
-def test_a_call_alone_is_served_by_poll(choosing: Harness) -> None:
+def test_sequential_calls_are_served_inline_by_poll(choosing: Harness) -> None:
     with grpc.insecure_channel(choosing.target) as channel:
         echo = channel.unary_unary(ECHO)
         echo(b"first", timeout=60)
@@ -56,7 +56,7 @@ def test_a_call_alone_is_served_by_poll(choosing: Harness) -> None:
     assert by_poll > 2 * threaded
 
 
-def test_many_calls_at_a_time_are_served_by_the_thread(choosing: Harness) -> None:
+def test_bursts_of_calls_are_served_by_the_io_thread(choosing: Harness) -> None:
     with grpc.insecure_channel(choosing.target) as channel:
         echo = channel.unary_unary(ECHO)
 
@@ -74,7 +74,7 @@ def test_many_calls_at_a_time_are_served_by_the_thread(choosing: Harness) -> Non
     assert threaded > by_poll
 
 
-def test_a_caller_that_stays_away_is_not_waited_for(inline: Harness) -> None:
+def test_io_thread_takes_over_when_the_caller_stops_polling(inline: Harness) -> None:
     """A long turn: what it has sent leaves, and what comes is read, without a poll."""
     with grpc.insecure_channel(inline.target) as channel:
         echo = channel.unary_unary(ECHO)
@@ -133,7 +133,7 @@ def test_a_wake_up_ends_an_inline_poll(inline: Harness) -> None:
         engine.shutdown(0)
 
 
-def test_a_caller_that_comes_back_just_when_the_thread_takes_over_is_not_locked_out() -> None:
+def test_poll_that_races_with_an_io_thread_takeover_does_not_hang() -> None:
     """It must never be that the I/O thread has the sockets for good, and the caller waits until it lets go of them."""
     engine = native.Engine(rounds="inline", poll_patience_seconds=0.0002)
     engine.start()
@@ -158,7 +158,7 @@ def test_a_caller_that_comes_back_just_when_the_thread_takes_over_is_not_locked_
 
 
 @pytest.mark.parametrize("rounds", ["inline", "auto", "thread"])
-def test_a_shutdown_ends_while_another_thread_goes_on_polling(rounds: str) -> None:
+def test_shutdown_completes_while_another_thread_polls(rounds: str) -> None:
     for _ in range(10):
         harness = Harness(rounds=rounds).start()
         with grpc.insecure_channel(harness.target) as channel:
@@ -170,7 +170,7 @@ def test_a_shutdown_ends_while_another_thread_goes_on_polling(rounds: str) -> No
         harness.close()
 
 
-def test_changing_sides_loses_nothing(choosing: Harness) -> None:
+def test_switching_between_inline_and_threaded_io_loses_no_call(choosing: Harness) -> None:
     """Calls alone and in bursts in turn, from several connections, with answers from another thread's wake-ups."""
     stop = threading.Event()
 
@@ -195,6 +195,6 @@ def test_changing_sides_loses_nothing(choosing: Harness) -> None:
         waker.join()
 
 
-def test_an_unknown_way_is_refused() -> None:
+def test_unknown_io_mode_is_rejected() -> None:
     with pytest.raises(ValueError, match="rounds must be 'auto', 'thread' or 'inline', not 'never'"):
         native.Engine(rounds="never")  # type: ignore[arg-type]

@@ -65,7 +65,7 @@ def test_plain_and_tls_listeners_side_by_side(
     ("offered", "chosen"),
     [(["h2"], "h2"), (["http/1.1"], "http/1.1"), (["http/1.1", "h2"], "h2"), ([], None)],
 )
-def test_alpn(
+def test_alpn_selects_http2_or_http1(
     launch: Callable[..., Harness], authority: Authority, server_pair: Pair, offered: list[str], chosen: str | None
 ) -> None:
     server = launch().start(tls=native.TlsConfig(server_pair.cert, server_pair.key))
@@ -83,7 +83,7 @@ def test_alpn(
             assert tls.recv(1000).endswith(b"GET /health ")
 
 
-def test_required_client_certificates(
+def test_missing_or_untrusted_client_certificate_is_rejected_when_required(
     launch: Callable[..., Harness], authority: Authority, server_pair: Pair, tmp_path: Path
 ) -> None:
     tls = native.TlsConfig(server_pair.cert, server_pair.key, authority.file, require_client_cert=True)
@@ -106,7 +106,7 @@ def test_required_client_certificates(
         assert sock.recv(1000).endswith(b"GET /metrics ")
 
 
-def test_offered_client_certificates_are_checked(
+def test_client_certificate_is_optional_unless_required(
     launch: Callable[..., Harness], authority: Authority, server_pair: Pair
 ) -> None:
     server = launch().start(tls=native.TlsConfig(server_pair.cert, server_pair.key, authority.file))
@@ -115,7 +115,7 @@ def test_offered_client_certificates_are_checked(
             assert channel.unary_unary(ECHO)(b"x", timeout=10) == b"x"
 
 
-def test_a_handshake_that_stalls_is_cut_off(launch: Callable[..., Harness], server_pair: Pair) -> None:
+def test_stalled_handshake_times_out(launch: Callable[..., Harness], server_pair: Pair) -> None:
     server = launch(handshake_timeout_seconds=0.2).start(tls=native.TlsConfig(server_pair.cert, server_pair.key))
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         sock.sendall(b"\x16\x03\x01\x00\xff")
@@ -123,7 +123,9 @@ def test_a_handshake_that_stalls_is_cut_off(launch: Callable[..., Harness], serv
     wait_for(lambda: server.stat("connections") == 0, "it is closed")
 
 
-def test_files_that_cannot_be_used(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:
+def test_invalid_certificate_files_and_settings_are_rejected(
+    authority: Authority, server_pair: Pair, tmp_path: Path
+) -> None:
     empty = tmp_path / "empty"
     empty.write_text("")
     other = authority.pair("other")
@@ -145,7 +147,9 @@ def test_files_that_cannot_be_used(authority: Authority, server_pair: Pair, tmp_
         engine.peer_connect(1, "127.0.0.1", 1, b"", native.TlsConfig(server_pair.cert, server_pair.key))
 
 
-def test_a_burst_of_handshakes_is_spread_over_rounds(launch: Callable[..., Harness], server_pair: Pair) -> None:
+def test_burst_of_handshakes_is_spread_over_event_loop_iterations(
+    launch: Callable[..., Harness], server_pair: Pair
+) -> None:
     server = launch(handshake_timeout_seconds=120)
     port = server.engine.listen_grpc("127.0.0.1", 0, native.TlsConfig(server_pair.cert, server_pair.key))
     context = client_context()

@@ -57,7 +57,7 @@ def test_a_revoked_client_is_refused(member, ca, mutual, encoding):
     assert refusals(member, "client") == ['tls: failed to verify certificate: certificate of "revoked" is revoked']
 
 
-def test_every_list_in_a_pem_file_applies(member, ca, mutual, tmp_path):
+def test_every_crl_in_a_pem_file_applies(member, ca, mutual, tmp_path):
     clients = [ca.pair("first"), ca.pair("second")]
     (tmp_path / "all.crl").write_bytes(b"".join(Path(ca.revoke(one)).read_bytes() for one in clients))
     member.start(tls=mutual(crl_file=str(tmp_path / "all.crl")))
@@ -102,7 +102,7 @@ def test_an_allowed_hostname_may_be_an_address(member, ca, mutual, address, expe
 
 
 @pytest.mark.parametrize("rule", ["crl_file", "allowed_common_names", "allowed_hostnames"])
-def test_a_link_applies_the_rules_to_the_server(member, ca, mutual, rule):
+def test_peer_link_checks_the_server_against_crl_and_allowed_names(member, ca, mutual, rule):
     other = ca.pair("other")
     value = ca.revoke(other) if rule == "crl_file" else ["server"]
     connect_to_self(member, native.TlsConfig(other.cert, other.key), mutual(**{rule: value}))
@@ -178,7 +178,7 @@ def test_only_configured_versions_are_served(member, ca, mutual, rules, accepted
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_tls_11_is_refused(member, ca, mutual):
+def test_tls_1_1_is_refused(member, ca, mutual):
     member.start(tls=mutual())
     assert status(member.port, client_context(ca.pair("client"), ssl.TLSVersion.TLSv1_1, "ALL:@SECLEVEL=0")) == 0
     assert refusals(member, "client") == ["tls: unsupported protocol"]

@@ -33,7 +33,7 @@ def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatc
     assert told.lag_seconds == 0
 
 
-def test_a_lease_that_another_command_has_just_brought_stays() -> None:
+def test_lease_copied_concurrently_by_another_command_is_not_revoked() -> None:
     granted, steps = [1], list[dict[str, Any]]()
 
     def list_replica() -> list[int]:

@@ -278,7 +278,7 @@ def test_each_dangerous_revert_requires_its_own_flag(shop, tmp_path, capsys):
 
 @only_raftkv
 @pytest.mark.slow
-def test_an_encrypted_archive_shows_who_deleted_a_compacted_prefix_and_returns_it(shop, root, tmp_path):
+def test_encrypted_archive_shows_who_deleted_a_prefix_and_can_revert_it(shop, root, tmp_path):
     (tmp_path / "key").write_text(str(x25519.Identity.generate()))
     place, key = tmp_path / "archive", f"{FLAG}={tmp_path}/key"
     source = (f"--from={place}", key)

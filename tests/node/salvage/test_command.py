@@ -35,7 +35,7 @@ def test_d33_loss_of_current_data_requires_the_flag(tmp_path: Path, capsys: pyte
     assert _state(files.member.data, files.member.pmem) == before
 
 
-def test_refusals(tmp_path: Path) -> None:
+def test_unusable_input_or_output_has_a_specific_exit_code(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"a", b"1"))
     data, output = str(files.member.data), str(files.output)

@@ -47,7 +47,9 @@ INTACT = {b"key-a": b"second", b"key-b": b"only"}
     ],
     ids=["history", "key in history", "deleted value", "tombstone", "update", "only value", "other key", "new key"],
 )
-def test_damaged_record_costs_only_itself(tmp_path: Path, old: bytes, new: bytes, keys: dict, losses: set) -> None:
+def test_damaged_record_does_not_affect_other_records(
+    tmp_path: Path, old: bytes, new: bytes, keys: dict, losses: set
+) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"key-a", b"first"), put(b"key-b", b"only"), put(b"key-a", b"second"))
     files.store(put(b"key-c", b"deleted"), rpc_pb2.DeleteRangeRequest(key=b"key-c"))
@@ -86,7 +88,7 @@ def test_database_without_checksums_is_reported_as_unverified(tmp_path: Path) ->
     assert (files.salvage(), files.losses) == ({b"a": b"1", b"b": b"2"}, {(Kind.UNVERIFIED, b"")})
 
 
-def test_unreadable_page_costs_only_its_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_page_loses_only_its_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def failing(fd: int, size_bytes: int, offset: int) -> bytes:
         if b"bad sector" in (data := pread(fd, size_bytes, offset)):
             raise OSError(errno.EIO, "Input/output error")

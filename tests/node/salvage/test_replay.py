@@ -87,7 +87,9 @@ def test_replay_never_crosses_a_gap(tmp_path: Path, ring: bool, damaged: bytes, 
     ],
     ids=["compares with the older value", "compares with the lost value", "copies", "deletes", "independent"],
 )
-def test_replay_ends_where_it_needs_a_lost_value(tmp_path: Path, request_: Request, is_replayed: bool) -> None:
+def test_replay_stops_at_an_entry_that_depends_on_a_lost_value(
+    tmp_path: Path, request_: Request, is_replayed: bool
+) -> None:
     files = MemberFiles(tmp_path)
     files.store(put(b"a", b"older"), put(b"a", b"newer"), put(b"b", b"intact"))
     for request in (put(b"before", b"1"), request_, put(b"after", b"1")):
@@ -144,7 +146,7 @@ def test_entry_stays_replaced_if_its_replacement_is_damaged(tmp_path: Path) -> N
     assert files.salvage() == {b"a": b"1"}
 
 
-def test_lost_entry_that_enabled_authentication_leaves_the_cluster_closed(tmp_path: Path) -> None:
+def test_auth_stays_enabled_if_the_entry_that_enabled_it_is_lost(tmp_path: Path) -> None:
     files = MemberFiles(tmp_path)
     files.store(auth.add_user("root"), auth.grant_role("root", "root"))
     files.append(put(b"a", b"same entry"), rpc_pb2.AuthEnableRequest())
@@ -156,7 +158,7 @@ def test_lost_entry_that_enabled_authentication_leaves_the_cluster_closed(tmp_pa
 
 
 @pytest.mark.parametrize("is_last", [False, True])
-def test_lost_entry_closes_a_cluster_that_has_a_root_user(tmp_path: Path, is_last: bool) -> None:
+def test_lost_entry_enables_auth_if_the_cluster_has_a_root_user(tmp_path: Path, is_last: bool) -> None:
     files = MemberFiles(tmp_path)
     files.store(auth.add_user("root"), auth.grant_role("root", "root"), auth.add_user("alice"))
     files.append(put(b"a", b"same entry"), rpc_pb2.AuthEnableRequest(), is_committed=False)
@@ -170,7 +172,7 @@ def test_lost_entry_closes_a_cluster_that_has_a_root_user(tmp_path: Path, is_las
 
 
 @pytest.mark.parametrize("voters", [1, 3])
-def test_open_snapshot_is_reported_if_later_entries_may_exist(tmp_path: Path, voters: int) -> None:
+def test_disabled_auth_is_reported_if_later_entries_may_exist(tmp_path: Path, voters: int) -> None:
     files = MemberFiles(tmp_path, voters=voters)
     files.store(put(b"a", b"1"))
     files.append(put(b"b", b"final"))

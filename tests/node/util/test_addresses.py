@@ -11,7 +11,7 @@ from raftkv_node.util.addresses import grpc_target
 from tests.support.server.processes import cluster
 
 
-def test_a_backup_of_members_whose_names_are_in_a_hosts_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_save_resolves_endpoints_from_a_hosts_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts = tmp_path / "hosts"
     hosts.write_text("127.0.0.1 demo.default.svc demo # the Service\n")
     monkeypatch.setenv("RAFTKV_RESOLVER", f"hosts-file:{hosts}")

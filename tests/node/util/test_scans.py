@@ -9,6 +9,6 @@ def test_an_empty_database_gets_the_base_timeout() -> None:
     assert scan_timeout_seconds(600.0, 0) == 600.0
 
 
-def test_a_scan_of_30_gb_may_pause_and_share_a_slow_disk() -> None:
+def test_timeout_allows_for_a_30_gb_scan_on_a_slow_shared_disk() -> None:
     reading_seconds = 30e9 / 100e6
     assert scan_timeout_seconds(0.0, 30 * 10**9) > 4 * 4 * reading_seconds
