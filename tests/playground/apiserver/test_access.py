@@ -45,7 +45,7 @@ def rule(resources: str, verbs: str, **more: Any) -> dict[str, Any]:
 OPER = {"kind": "User", "name": "oper"}
 
 
-def test_a_role_gives_what_it_says_and_no_more(run: Run) -> None:
+def test_role_grants_only_its_listed_permissions(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(CONFIG_MAPS, {"metadata": {"name": "a"}}, "default")
         async with c.client("oper") as oper:
@@ -83,7 +83,7 @@ def test_subresources_are_granted_by_name(run: Run) -> None:
     run(scenario)
 
 
-def test_cluster_roles_reach_all_namespaces_and_service_accounts_are_users(run: Run) -> None:
+def test_cluster_role_binding_authorizes_service_accounts_in_all_namespaces(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         async with c.client("robot") as robot:
             assert not await may(robot.list(CONFIG_MAPS))
@@ -96,7 +96,7 @@ def test_cluster_roles_reach_all_namespaces_and_service_accounts_are_users(run: 
     run(scenario)
 
 
-def test_a_cluster_role_bound_in_a_namespace_stays_there(run: Run) -> None:
+def test_role_binding_limits_a_cluster_role_to_its_namespace(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(CLUSTER_ROLES, {"metadata": {"name": "maps"}, "rules": [rule("configmaps", "list")]})
         binding = {
@@ -117,7 +117,7 @@ def test_a_cluster_role_bound_in_a_namespace_stays_there(run: Run) -> None:
     run(scenario)
 
 
-def test_everyone_may_look_around_and_ask(run: Run) -> None:
+def test_any_authenticated_user_may_use_discovery_and_self_reviews(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         async with c.client("oper") as oper:
             assert (await oper.request("GET", "/version"))["gitVersion"] == "v1.36.2"
@@ -138,7 +138,7 @@ def test_everyone_may_look_around_and_ask(run: Run) -> None:
     run(scenario)
 
 
-def test_issued_tokens_are_the_accounts_and_die_with_it(run: Run) -> None:
+def test_service_account_token_is_valid_until_the_account_is_deleted(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(SERVICE_ACCOUNTS, {"metadata": {"name": "app"}}, "default")
         request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 900}}

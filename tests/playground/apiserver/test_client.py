@@ -25,7 +25,7 @@ async def _until(condition: Callable[[], bool]) -> None:
     raise AssertionError("the condition did not come true")
 
 
-def test_objects_go_through_their_life(run: Callable[..., None]) -> None:
+def test_client_creates_patches_replaces_lists_and_deletes_objects(run: Callable[..., None]) -> None:
     async def scenario(c: Cluster) -> None:
         made = await c.admin.create(CONFIG_MAPS, _map("a", k="1"), "default")
         assert made["metadata"]["uid"]
@@ -55,7 +55,7 @@ def test_objects_go_through_their_life(run: Callable[..., None]) -> None:
     run(scenario)
 
 
-def test_an_informer_follows_and_survives_compaction(run: Callable[..., None]) -> None:
+def test_informer_tracks_changes_and_survives_compaction(run: Callable[..., None]) -> None:
     async def scenario(c: Cluster) -> None:
         seen: list[tuple[str, str]] = []
         informer = Informer(
@@ -83,7 +83,7 @@ def test_an_informer_follows_and_survives_compaction(run: Callable[..., None]) -
     run(scenario, log_limit_events=8)
 
 
-def test_a_watch_from_compacted_history_is_gone(run: Callable[..., None]) -> None:
+def test_watch_from_a_compacted_version_returns_410_gone(run: Callable[..., None]) -> None:
     async def scenario(c: Cluster) -> None:
         _, version = await c.admin.list(CONFIG_MAPS, "default")
         for n in range(20):
@@ -96,7 +96,7 @@ def test_a_watch_from_compacted_history_is_gone(run: Callable[..., None]) -> Non
     run(scenario, log_limit_events=8)
 
 
-def test_a_watch_gives_changes_in_order_and_ends_in_time(run: Callable[..., None]) -> None:
+def test_watch_returns_changes_in_order_until_its_timeout(run: Callable[..., None]) -> None:
     async def scenario(c: Cluster) -> None:
         _, version = await c.admin.list(CONFIG_MAPS, "default")
         for n in range(50):
@@ -110,7 +110,7 @@ def test_a_watch_gives_changes_in_order_and_ends_in_time(run: Callable[..., None
     run(scenario)
 
 
-def test_credentials_are_private_and_work(run: Callable[..., None]) -> None:
+def test_kubeconfig_is_private_and_valid_credentials_are_required(run: Callable[..., None]) -> None:
     async def scenario(c: Cluster) -> None:
         path = c.server.kubeconfig
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -129,7 +129,7 @@ def test_credentials_are_private_and_work(run: Callable[..., None]) -> None:
     run(scenario)
 
 
-def test_a_server_that_is_not_there_is_unreachable() -> None:
+def test_connection_failure_is_reported_as_unreachable() -> None:
     async def main() -> None:
         async with ApiClient("http://127.0.0.1:1") as client:
             with pytest.raises(ApiError) as error:

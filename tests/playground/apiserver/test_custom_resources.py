@@ -88,7 +88,7 @@ def thing(**spec: Any) -> dict[str, Any]:
     return {"metadata": {"name": "t"}, "spec": spec}
 
 
-def test_schema_and_rules_hold(run: Run) -> None:
+def test_schema_and_cel_rules_are_enforced(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await establish(c, definition())
         made = await c.admin.create(THINGS, thing(size=5, parts=[{"id": "x"}]), "default")
@@ -119,7 +119,7 @@ def test_transition_rules_compare_with_the_old_value(run: Run) -> None:
     run(scenario)
 
 
-def test_generation_counts_the_spec_only(run: Run) -> None:
+def test_generation_increases_only_on_spec_changes(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await establish(c, definition())
         await c.admin.create(THINGS, {**thing(size=5), "status": {"x": 1}}, "default")
@@ -139,7 +139,7 @@ def test_generation_counts_the_spec_only(run: Run) -> None:
     run(scenario)
 
 
-def test_a_stricter_schema_does_not_lock_what_is_there(run: Run) -> None:
+def test_stricter_schema_allows_unchanged_invalid_fields(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await establish(c, definition())
         await c.admin.create(THINGS, thing(size=9), "default")
@@ -155,7 +155,7 @@ def test_a_stricter_schema_does_not_lock_what_is_there(run: Run) -> None:
     run(scenario)
 
 
-def test_a_definition_takes_its_objects_along(run: Run) -> None:
+def test_deleting_a_crd_deletes_its_objects(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await establish(c, definition())
         held = {"metadata": {"name": "t", "finalizers": ["x.dev/f"]}, "spec": {"size": 5}}
@@ -242,7 +242,7 @@ def test_bad_schemas_are_refused(schema: dict[str, Any], text: str) -> None:
         ({"type": "integer", "minimum": 3, "exclusiveMinimum": True}, 3, "greater than 3"),
     ],
 )
-def test_values_against_schemas(schema: dict[str, Any], value: Any, text: str | None) -> None:
+def test_values_are_validated_against_openapi_schemas(schema: dict[str, Any], value: Any, text: str | None) -> None:
     errors = [str(e) for e in openapi.validate(value, schema, "spec.x", "spec.x")]
     if text is None:
         assert errors == []
@@ -250,7 +250,7 @@ def test_values_against_schemas(schema: dict[str, Any], value: Any, text: str | 
         assert any(text in e for e in errors), errors
 
 
-def test_rules_see_times_as_times() -> None:
+def test_cel_rules_treat_date_time_strings_as_timestamps() -> None:
     schema = {
         "type": "object",
         "properties": {"at": {"type": "string", "format": "date-time"}},
@@ -261,7 +261,7 @@ def test_rules_see_times_as_times() -> None:
     assert len(rules.check({"at": "2027-01-01T00:00:00Z"}, None, node, "", exists_old=False)) == 1
 
 
-def test_defaults_are_filled_in_from_outside_in() -> None:
+def test_defaults_are_applied_to_parents_before_nested_fields() -> None:
     schema = {
         "type": "object",
         "properties": {
@@ -329,12 +329,12 @@ def _rule(rule: str) -> list[dict[str, str]]:
         ),
     ],
 )
-def test_rules_without_bounds_are_refused(schema: dict[str, Any], fits: bool) -> None:
+def test_cel_rules_above_the_cost_budget_are_refused(schema: dict[str, Any], fits: bool) -> None:
     complaints = [c for c in _complaints(schema) if "estimated rule cost exceeds budget" in c]
     assert bool(complaints) != fits, _complaints(schema)
 
 
-def test_the_products_own_definition_is_affordable() -> None:
+def test_raftkv_crd_is_valid_and_within_the_cel_cost_budget() -> None:
     body = yaml.safe_load((Path(__file__).parents[3] / "deploy" / "crd.yaml").read_text())
     for version in body["spec"]["versions"]:
         assert validate_schema(version["schema"]["openAPIV3Schema"], "s") == []

@@ -59,7 +59,7 @@ def test_a_conflict_names_the_manager_and_the_field() -> None:
     assert owners == {"two"}
 
 
-def test_equal_values_are_shared_and_outlive_one_owner() -> None:
+def test_shared_field_remains_until_its_last_manager_removes_it() -> None:
     managers: Managers = {}
     live = _apply({}, {"spec": {"replicas": 3, "minReadySeconds": 1}}, managers, "one")
     live = _apply(live, {"spec": {"replicas": 3}}, managers, "two")
@@ -77,7 +77,7 @@ def test_atomic_values_are_owned_as_a_whole() -> None:
     assert ("f:spec", "f:template", "f:metadata", "f:labels", "f:a") in owned
 
 
-def test_an_update_takes_what_it_changes_and_only_that() -> None:
+def test_update_takes_ownership_of_only_the_changed_fields() -> None:
     managers: Managers = {}
     old = _apply({"metadata": {}}, {"metadata": {}, "spec": {"replicas": 3, "serviceName": "s"}}, managers, "one")
     new = copy.deepcopy(old)
@@ -117,7 +117,7 @@ def test_sets_are_owned_by_value() -> None:
     assert live["tags"] == ["b"]
 
 
-def test_many_update_managers_become_one_entry() -> None:
+def test_excess_update_managers_are_merged_into_one_entry() -> None:
     managers: Managers = {}
     item: dict[str, Any] = {"metadata": {}, "spec": {}}
     for n in range(15):
@@ -142,13 +142,13 @@ _objects = st.dictionaries(_names, _values, max_size=4)
 
 
 @given(_objects)
-def test_paths_survive_their_nested_form(item: dict[str, Any]) -> None:
+def test_field_paths_round_trip_through_fields_v1(item: dict[str, Any]) -> None:
     paths = fields.field_set(item, ANY)
     assert fields.from_fields_v1(fields.to_fields_v1(paths)) == paths
 
 
 @given(_objects, _objects)
-def test_a_difference_leads_from_old_to_new(old: dict[str, Any], new: dict[str, Any]) -> None:
+def test_difference_is_empty_only_for_equal_objects(old: dict[str, Any], new: dict[str, Any]) -> None:
     difference = fields.compare(old, new, ANY)
     assert (old == new and not _type_change(old, new)) == (
         not (difference.added or difference.removed or difference.modified)
@@ -166,7 +166,7 @@ def _type_change(a: Any, b: Any) -> bool:
 
 
 @given(_objects, _objects)
-def test_applying_nothing_more_removes_only_what_was_applied(live: dict[str, Any], config: dict[str, Any]) -> None:
+def test_applying_the_same_configuration_twice_changes_nothing(live: dict[str, Any], config: dict[str, Any]) -> None:
     managers: Managers = {}
     first = Manager("m", "Apply", "v1", "", "t")
     merged = fields.apply(live, config, ANY, managers, first, set(), True) or live

@@ -49,7 +49,7 @@ def stateful_set(name: str, **spec: Any) -> dict[str, Any]:
     return {"metadata": {"name": name}, "spec": body}
 
 
-def test_finalizers_hold_an_object_until_they_are_gone(run: Run) -> None:
+def test_finalizers_block_deletion_until_they_are_removed(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         body = {"metadata": {"name": "a", "finalizers": ["x.dev/f"]}}
         await c.admin.create(CONFIG_MAPS, body, "default")
@@ -65,7 +65,7 @@ def test_finalizers_hold_an_object_until_they_are_gone(run: Run) -> None:
     run(scenario)
 
 
-def test_propagation_policies_leave_their_finalizer(run: Run) -> None:
+def test_propagation_policy_adds_its_finalizer(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         for policy, finalizer in (("Foreground", "foregroundDeletion"), ("Orphan", "orphan")):
             await c.admin.create(CONFIG_MAPS, {"metadata": {"name": "a"}}, "default")
@@ -77,7 +77,7 @@ def test_propagation_policies_leave_their_finalizer(run: Run) -> None:
     run(scenario)
 
 
-def test_a_bound_pod_has_its_grace_period(run: Run) -> None:
+def test_only_a_scheduled_pod_is_deleted_with_a_grace_period(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(PODS, pod("p", nodeName="n1", terminationGracePeriodSeconds=7), "default")
         marked = await c.admin.delete(PODS, "p", "default")
@@ -95,7 +95,7 @@ def test_a_bound_pod_has_its_grace_period(run: Run) -> None:
     run(scenario)
 
 
-def test_pods_get_their_defaults_and_keep_their_spec(run: Run) -> None:
+def test_pods_are_defaulted_and_spec_updates_are_restricted(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         made = await c.admin.create(PODS, pod("p"), "default")
         assert made["status"] == {"phase": "Pending", "qosClass": "BestEffort"}
@@ -133,7 +133,7 @@ def test_binding_puts_a_pod_on_a_node_once(run: Run) -> None:
     run(scenario)
 
 
-def test_stateful_sets_change_only_what_may_change(run: Run) -> None:
+def test_statefulset_rejects_invalid_specs_and_immutable_field_changes(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(STATEFUL_SETS, stateful_set("s"), "default")
         for patch in (
@@ -156,7 +156,7 @@ def test_stateful_sets_change_only_what_may_change(run: Run) -> None:
     run(scenario)
 
 
-def test_claims_grow_where_their_class_lets_them(run: Run) -> None:
+def test_pvc_expands_only_if_its_storage_class_allows_it(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         for name, grows in (("elastic", True), ("rigid", False)):
             body = {"metadata": {"name": name}, "provisioner": "x.dev/x", "allowVolumeExpansion": grows}
@@ -173,7 +173,7 @@ def test_claims_grow_where_their_class_lets_them(run: Run) -> None:
     run(scenario)
 
 
-def test_services_get_an_address_and_keep_it(run: Run) -> None:
+def test_service_cluster_ip_is_allocated_and_immutable(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         def body(name: str, **spec: Any) -> dict[str, Any]:
             return {"metadata": {"name": name}, "spec": {"ports": [{"port": 80}], **spec}}
@@ -226,7 +226,7 @@ def test_evictions_respect_the_budget(run: Run) -> None:
     run(scenario)
 
 
-def test_a_namespace_ends_with_its_content(run: Run) -> None:
+def test_namespace_deletion_waits_for_its_objects(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(NAMESPACES, {"metadata": {"name": "n"}})
         accounts, _ = await c.admin.list(SERVICE_ACCOUNTS, "n")
@@ -255,7 +255,7 @@ def test_a_namespace_ends_with_its_content(run: Run) -> None:
     run(scenario)
 
 
-def test_writes_that_change_nothing_keep_the_version(run: Run) -> None:
+def test_no_op_and_dry_run_writes_store_nothing(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         made = await c.admin.create(CONFIG_MAPS, {"metadata": {"name": "a"}, "data": {"k": "v"}}, "default")
         version = made["metadata"]["resourceVersion"]
@@ -271,7 +271,7 @@ def test_writes_that_change_nothing_keep_the_version(run: Run) -> None:
     run(scenario)
 
 
-def test_ownership_can_be_handed_over_by_a_patch(run: Run) -> None:
+def test_patch_of_managed_fields_transfers_ownership(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         """What kubectl does when client-side apply becomes server-side: a patch of managedFields alone is stored."""
         made = await c.admin.create(CONFIG_MAPS, {"metadata": {"name": "a"}, "data": {"k": "v"}}, "default")
@@ -291,7 +291,7 @@ def test_ownership_can_be_handed_over_by_a_patch(run: Run) -> None:
     run(scenario)
 
 
-def test_small_rules_of_small_kinds(run: Run) -> None:
+def test_other_built_in_kinds_are_validated_and_defaulted(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         frozen = {"metadata": {"name": "f"}, "immutable": True, "data": {"k": "v"}}
         await c.admin.create(CONFIG_MAPS, frozen, "default")

@@ -115,17 +115,17 @@ def test_strategic_directives() -> None:
         ("1e3", "1e3"),
     ],
 )
-def test_quantities_have_one_form(text: Any, result: str) -> None:
+def test_quantities_are_canonicalized(text: Any, result: str) -> None:
     assert canonical(text) == result
 
 
 @pytest.mark.parametrize("text", ["", "1G i", "many", "1Kii", "--1"])
-def test_what_is_no_quantity(text: str) -> None:
+def test_invalid_quantity_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="quantities must match"):
         canonical(text)
 
 
-def test_typed_values_lose_what_their_type_does_not_know() -> None:
+def test_unknown_fields_of_built_in_types_are_dropped_and_reported() -> None:
     unknown: list[str] = []
     item = normalise(
         {

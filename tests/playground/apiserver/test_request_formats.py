@@ -76,7 +76,7 @@ async def _post(c: Cluster, data: bytes, media: str = "application/json", **quer
         return response.status, await response.json()
 
 
-def test_bodies_that_cannot_be_read(run: Run) -> None:
+def test_malformed_request_bodies_are_rejected(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         good = b'{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"}}'
         cases: list[tuple[bytes, str, int, str]] = [
@@ -117,7 +117,7 @@ def test_options_of_a_deletion_may_be_protobuf(run: Run) -> None:
     run(scenario)
 
 
-def test_impersonation_has_the_rights_of_the_other(run: Run) -> None:
+def test_impersonation_uses_the_permissions_of_the_impersonated_user(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         async with _session(c, **{"Impersonate-User": "jane"}) as session, session.get(MAPS) as response:
             assert response.status == 403
@@ -133,7 +133,7 @@ def test_impersonation_has_the_rights_of_the_other(run: Run) -> None:
     run(scenario)
 
 
-def test_unknown_fields_by_strictness(run: Run) -> None:
+def test_field_validation_mode_controls_handling_of_unknown_fields(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         body = b'{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"%s"},"dat":{"a":"b"}}'
         status, answer = await _post(c, body % b"a", fieldValidation="Strict")
@@ -150,7 +150,7 @@ def test_unknown_fields_by_strictness(run: Run) -> None:
     run(scenario)
 
 
-def test_what_is_not_there(run: Run) -> None:
+def test_unknown_paths_methods_and_invalid_queries_are_rejected(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         async with _session(c) as session:
             for path, code in (
@@ -189,7 +189,7 @@ def test_what_is_not_there(run: Run) -> None:
         (".none.b", []),
     ],
 )
-def test_jsonpath(path: str, found: list[Any]) -> None:
+def test_jsonpath_selects_fields_indexes_and_filters(path: str, found: list[Any]) -> None:
     item = {"a": {"b": 1}, "list": [{"n": "x", "v": 1}, {"n": "y", "v": 2}], "labels": {"a.b/c": "dotted"}}
     assert jsonpath.find(item, path) == found
 
@@ -211,5 +211,5 @@ def test_jsonpath(path: str, found: list[Any]) -> None:
         (800 * 86400, "2y"),
     ],
 )
-def test_ages(seconds: int, text: str) -> None:
+def test_ages_are_formatted_as_in_kubectl(seconds: int, text: str) -> None:
     assert tables.duration(seconds) == text

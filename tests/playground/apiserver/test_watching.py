@@ -36,7 +36,7 @@ async def _events(c: Cluster, version: str, **query: str) -> list[tuple[str, str
     ]
 
 
-def test_an_object_that_stops_to_match_is_deleted_for_the_watcher(run: Run) -> None:
+def test_object_that_stops_matching_the_selector_sends_a_deleted_event(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         _, version = await c.admin.list(CONFIG_MAPS, "default")
         await c.admin.create(CONFIG_MAPS, _map("x", "b"), "default")
@@ -50,7 +50,7 @@ def test_an_object_that_stops_to_match_is_deleted_for_the_watcher(run: Run) -> N
     run(scenario)
 
 
-def test_a_paged_list_is_of_one_moment(run: Run) -> None:
+def test_paginated_list_is_read_at_one_resource_version(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         for n in range(6):
             await c.admin.create(CONFIG_MAPS, _map(f"m{n}"), "default")
@@ -101,7 +101,7 @@ def test_initial_events_end_with_a_marked_bookmark(run: Run) -> None:
     run(scenario)
 
 
-def test_a_slow_watcher_is_closed_and_others_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_watcher_is_closed_without_affecting_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_module, "WATCHER_QUEUE_LIMIT_EVENTS", 3)
 
     async def main() -> None:
@@ -121,7 +121,7 @@ def test_a_slow_watcher_is_closed_and_others_go_on(monkeypatch: pytest.MonkeyPat
     asyncio.run(main())
 
 
-def test_history_is_bounded_and_says_so() -> None:
+def test_watch_older_than_the_retained_history_fails_as_gone() -> None:
     async def main() -> None:
         store = Store(log_limit=5)
         start = store.revision

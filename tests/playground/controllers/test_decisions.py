@@ -33,18 +33,20 @@ def owned(*uids: str, **metadata: Any) -> Object:
         ({"a": "waiting", "b": "solid"}, "", ["b"]),
     ],
 )
-def test_garbage(states: dict[str, OwnerState], delete: str, kept: list[str] | None) -> None:
+def test_garbage_collector_deletes_objects_without_a_live_owner(
+    states: dict[str, OwnerState], delete: str, kept: list[str] | None
+) -> None:
     verdict = decide(owned(*states), lambda reference: states[reference["uid"]])
     assert verdict.delete == delete
     assert (None if verdict.keep is None else [r["uid"] for r in verdict.keep]) == kept
 
 
-def test_garbage_leaves_alone_what_is_going_or_has_no_owner() -> None:
+def test_garbage_collector_skips_terminating_and_unowned_objects() -> None:
     assert decide(owned(), lambda _: "absent").delete == ""
     assert decide(owned("a", deletionTimestamp="t"), lambda _: "absent").delete == ""
 
 
-def test_graph_follows_changed_owners() -> None:
+def test_ownership_graph_tracks_owner_changes() -> None:
     graph = Graph()
     graph.put(PODS, owned("a", "b"))
     assert len(graph.of("a")) == len(graph.of("b")) == 1
@@ -77,7 +79,7 @@ def a_pod(name: str, ready: bool = True, port: int = 8080, going: bool = False) 
     }
 
 
-def test_endpoints_hold_the_ready_and_slices_all() -> None:
+def test_endpoints_and_endpoint_slices_reflect_pod_readiness() -> None:
     service = a_service()
     found = endpoints_of(service, [a_pod("a"), a_pod("bb", ready=False), a_pod("ccc", going=True)])
     (subset,) = build_subsets(service, found)
@@ -113,7 +115,7 @@ def a_volume(name: str, size: str, claim: Object | None = None, **more: Any) -> 
     return {"metadata": {"name": name, "uid": name}, "spec": spec | ({"claimRef": claim} if claim else {})}
 
 
-def test_the_smallest_fitting_volume_is_taken() -> None:
+def test_claim_selects_a_reserved_or_the_smallest_matching_volume() -> None:
     claim = {
         "metadata": {"name": "d", "namespace": "ns", "uid": "u"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}},
@@ -132,13 +134,13 @@ def test_the_smallest_fitting_volume_is_taken() -> None:
     assert found is not None and found["metadata"]["name"] == "reserved"
 
 
-def test_the_default_class_is_for_those_who_name_none() -> None:
+def test_default_storage_class_applies_only_if_the_class_is_unset() -> None:
     classes = [{"metadata": {"name": "s", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}}]
     assert class_of({"spec": {}}, classes) == "s"
     assert class_of({"spec": {"storageClassName": ""}}, classes) == ""
 
 
-def test_quantities() -> None:
+def test_resource_quantities_are_parsed() -> None:
     assert quantity("1Gi") == 1 << 30
     assert quantity("100m") * 10 == quantity(1)
     assert quantity("1e3") == quantity("1k")
@@ -184,7 +186,7 @@ def roll(target: Object, sets: dict[str, Object], rounds: int = 30) -> list[tupl
     pytest.fail("it does not settle")
 
 
-def test_a_deployment_rolls_within_its_limits() -> None:
+def test_rolling_update_respects_max_surge_and_max_unavailable() -> None:
     sets: dict[str, Object] = {}
     assert roll(a_deployment(4), sets)[-1] == (4,)
     target = a_deployment(4, "i:2")
@@ -196,7 +198,7 @@ def test_a_deployment_rolls_within_its_limits() -> None:
     assert conditions["Available"]["status"] == "True"
 
 
-def test_recreate_empties_the_old_first() -> None:
+def test_recreate_strategy_scales_down_the_old_replicaset_first() -> None:
     sets: dict[str, Object] = {}
     recreate = {"strategy": {"type": "Recreate"}}
     roll(a_deployment(2, **recreate), sets)
@@ -205,7 +207,7 @@ def test_recreate_empties_the_old_first() -> None:
     assert not any(old and new for old, new in history)
 
 
-def test_a_replicaset_counts_what_it_cannot_see_yet() -> None:
+def test_replicaset_counts_pending_pod_creations() -> None:
     owner = {
         "apiVersion": "apps/v1",
         "kind": "ReplicaSet",
@@ -229,13 +231,13 @@ def test_a_replicaset_counts_what_it_cannot_see_yet() -> None:
         ({"maxUnavailable": 1}, 2, 0),
     ],
 )
-def test_disruption_budgets(spec: Object, healthy: int, allowed: int) -> None:
+def test_disruption_budget_computes_allowed_disruptions(spec: Object, healthy: int, allowed: int) -> None:
     pods = [a_pod("x" * (i + 1), ready=i < healthy) for i in range(3)]
     status = budget_status({"metadata": {"name": "b"}, "spec": spec}, pods, expected=3)
     assert (status["currentHealthy"], status["disruptionsAllowed"]) == (healthy, allowed)
 
 
-def test_work_queue_keeps_a_key_once_and_backs_off() -> None:
+def test_work_queue_deduplicates_keys_and_backs_off() -> None:
     async def story() -> None:
         queue, key = WorkQueue(), ("ns", "x")
         queue.add(key)

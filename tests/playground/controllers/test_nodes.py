@@ -20,7 +20,7 @@ def of(node: Object) -> list[tuple[str, str]]:
     return [(taint["key"].removeprefix("node.kubernetes.io/"), taint["effect"]) for taint in taints_of(node)]
 
 
-def test_a_nodes_state_is_on_it_as_taints_and_others_stay() -> None:
+def test_node_state_sets_taints_and_preserves_custom_taints() -> None:
     own = {"key": "mine", "effect": "NoSchedule"}
     assert of(a_node("True", taints=[own])) == [("mine", "NoSchedule")]
     assert of(a_node("True", unschedulable=True)) == [("unschedulable", "NoSchedule")]
@@ -43,7 +43,7 @@ def test_a_nodes_state_is_on_it_as_taints_and_others_stay() -> None:
     ],
     ids=["not at all", "for ever", "five minutes", "the shortest counts"],
 )
-def test_a_pod_stays_for_as_long_as_it_tolerates(
+def test_tolerations_determine_the_time_until_eviction(
     tolerations: list[Object], low: float | None, high: float | None
 ) -> None:
     added = format_time(datetime.datetime.now(datetime.UTC) - datetime.timedelta(seconds=60))

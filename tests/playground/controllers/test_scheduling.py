@@ -34,7 +34,7 @@ def required(kind: str, terms: Any) -> Object:
     return {kind: {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
 
 
-def test_the_emptiest_node_wins_and_ties_go_by_name() -> None:
+def test_least_loaded_node_is_chosen_and_ties_are_broken_by_name() -> None:
     assert choose(a_pod(), ClusterState(three(), [])).node == "n1"
     assert choose(a_pod(), ClusterState(three(), [a_pod("x", "n1"), a_pod("y", "n2")])).node == "n3"
 
@@ -56,7 +56,7 @@ def test_node_selector_and_affinity() -> None:
     assert choose(a_pod(affinity=nothing), world).node is None, "an empty term matches no node"
 
 
-def test_cordon_taints_and_silent_nodes_are_counted_in_the_message() -> None:
+def test_unschedulable_message_counts_cordoned_tainted_and_unready_nodes() -> None:
     taint = {"key": "k", "value": "v", "effect": "NoSchedule"}
     nodes = [a_node("n1", unschedulable=True), a_node("n2", taints=[taint]), a_node("n3", ready=False)]
     choice = choose(a_pod(), ClusterState(nodes, []))
@@ -96,7 +96,7 @@ def test_pod_anti_affinity_required_and_preferred() -> None:
     assert choose(a_pod(affinity=anti("preferred")), ClusterState(three(), full)).node == "n1"
 
 
-def test_those_already_there_keep_newcomers_away() -> None:
+def test_anti_affinity_of_existing_pods_applies_to_new_pods() -> None:
     there = [a_pod("a", "n1", {"app": "x"}, affinity=anti("required"))]
     assert choose(a_pod(labels={"app": "x"}), ClusterState(three(), there)).node == "n2"
     assert choose(a_pod(labels={"app": "y"}), ClusterState(three()[:1], there)).node == "n1"
@@ -125,7 +125,7 @@ def with_claim(name: str = "p", **more: Any) -> Object:
     return a_pod(name, volumes=[{"name": "d", "persistentVolumeClaim": {"claimName": "c"}}], **more)
 
 
-def test_claims_and_their_volumes() -> None:
+def test_volume_claims_constrain_the_choice_of_node() -> None:
     missing = choose(with_claim(), ClusterState(three(), [])).message()
     assert missing.startswith('0/3 nodes are available: persistentvolumeclaim "c" not found. ')
     claim = {"metadata": {"name": "c", "namespace": "ns"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}}

@@ -126,7 +126,7 @@ def test_parallel_creation_does_not_wait() -> None:
     assert world.step() == ["+web-0", "+web-1", "+web-2"]
 
 
-def test_identity_of_a_pod() -> None:
+def test_pod_has_its_ordinal_labels_hostname_and_owner() -> None:
     world = World(a_set(1, ordinals={"start": 5}))
     world.step()
     pod = world.pods["web-5"]
@@ -139,7 +139,7 @@ def test_identity_of_a_pod() -> None:
     assert (owner["uid"], owner["controller"]) == ("set-uid", True)
 
 
-def test_claims_come_before_their_pod_and_stay() -> None:
+def test_claims_are_created_before_their_pod_and_survive_scale_down() -> None:
     template = {"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}}
     world = World(a_set(2, volumeClaimTemplates=[template]))
     assert world.settle() == ["+data-web-0", "+web-0", "+data-web-1", "+web-1"]
@@ -153,7 +153,7 @@ def test_claims_come_before_their_pod_and_stay() -> None:
     assert world.settle() == ["+web-0"]
 
 
-def test_scaling_in_takes_the_highest_first_and_one_at_a_time() -> None:
+def test_scale_down_deletes_one_pod_at_a_time_from_the_highest_ordinal() -> None:
     world = World(a_set(4))
     world.settle()
     world.scale(1)
@@ -163,7 +163,7 @@ def test_scaling_in_takes_the_highest_first_and_one_at_a_time() -> None:
     assert world.step() == []
 
 
-def test_a_terminating_pod_holds_up_the_ordered_ones() -> None:
+def test_terminating_pod_blocks_ordered_scale_down() -> None:
     world = World(a_set(3))
     world.settle()
     world.scale(1)
@@ -171,7 +171,7 @@ def test_a_terminating_pod_holds_up_the_ordered_ones() -> None:
     assert world.step() == []
 
 
-def test_rolling_update_goes_down_and_waits() -> None:
+def test_rolling_update_starts_at_the_highest_ordinal_and_waits_for_ready() -> None:
     world = World(a_set(3))
     world.settle()
     old = world.revision("web-0")
@@ -188,7 +188,7 @@ def test_rolling_update_goes_down_and_waits() -> None:
     assert world.set["status"]["currentRevision"] == status["updateRevision"]
 
 
-def test_partition_protects_the_lower_pods() -> None:
+def test_pods_below_the_partition_keep_the_old_revision() -> None:
     world = World(a_set(3, updateStrategy={"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}))
     world.settle()
     old = world.revision("web-0")
@@ -199,7 +199,7 @@ def test_partition_protects_the_lower_pods() -> None:
     assert world.revision("web-0") == old, "below the partition a pod comes back as it was"
 
 
-def test_on_delete_leaves_pods_alone_and_gives_new_ones_the_new_template() -> None:
+def test_on_delete_strategy_updates_only_recreated_pods() -> None:
     world = World(a_set(2, updateStrategy={"type": "OnDelete"}))
     world.settle()
     old = world.revision("web-0")
@@ -226,7 +226,7 @@ def test_returning_to_an_old_template_reuses_its_revision() -> None:
     assert max(world.revisions.values(), key=lambda item: item["revision"])["metadata"]["name"] == first
 
 
-def test_old_revisions_are_forgotten_beyond_the_limit() -> None:
+def test_revisions_beyond_the_history_limit_are_deleted() -> None:
     world = World(a_set(1, revisionHistoryLimit=2))
     for number in range(6):
         world.change(f"i:{number}")
@@ -234,7 +234,7 @@ def test_old_revisions_are_forgotten_beyond_the_limit() -> None:
     assert len(world.revisions) == 3, "the used one and two more"
 
 
-def test_a_failed_pod_is_made_anew() -> None:
+def test_failed_pod_is_recreated() -> None:
     world = World(a_set(1))
     world.settle()
     world.pods["web-0"]["status"] = {"phase": "Failed"}
@@ -242,7 +242,7 @@ def test_a_failed_pod_is_made_anew() -> None:
     assert world.step() == ["+web-0"]
 
 
-def test_a_set_that_is_going_does_nothing() -> None:
+def test_terminating_statefulset_creates_no_pods() -> None:
     world = World(a_set(2))
     world.step()
     world.set["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
@@ -250,7 +250,7 @@ def test_a_set_that_is_going_does_nothing() -> None:
     assert world.step() == []
 
 
-def test_status_counts() -> None:
+def test_status_counts_ready_available_and_updated_replicas() -> None:
     world = World(a_set(3, podManagementPolicy="Parallel"))
     world.step()
     assert world.plan().status["replicas"] == 0, "a pod counts once it has a phase"
@@ -261,7 +261,7 @@ def test_status_counts() -> None:
     assert (status["currentReplicas"], status["updatedReplicas"], status["observedGeneration"]) == (3, 3, 1)
 
 
-def test_minimum_ready_seconds_delay_the_next() -> None:
+def test_min_ready_seconds_delays_the_next_pod() -> None:
     world = World(a_set(2, minReadySeconds=3600))
     world.step()
     condition = {"type": "Ready", "status": "True", "lastTransitionTime": sts.status_of({}) or None}
@@ -276,7 +276,7 @@ def test_minimum_ready_seconds_delay_the_next() -> None:
 
 
 @pytest.mark.parametrize("policy", [{"whenDeleted": "Delete", "whenScaled": "Retain"}])
-def test_when_deleted_the_claims_belong_to_the_set(policy: Object) -> None:
+def test_when_deleted_policy_makes_the_statefulset_own_its_claims(policy: Object) -> None:
     template = {"metadata": {"name": "data"}, "spec": {}}
     world = World(a_set(1, volumeClaimTemplates=[template], persistentVolumeClaimRetentionPolicy=policy))
     world.settle()
@@ -286,7 +286,7 @@ def test_when_deleted_the_claims_belong_to_the_set(policy: Object) -> None:
     assert world.claims["data-web-0"]["metadata"]["ownerReferences"] == []
 
 
-def test_when_scaled_the_claim_belongs_to_the_pod_that_goes() -> None:
+def test_when_scaled_policy_makes_the_removed_pod_own_its_claim() -> None:
     template = {"metadata": {"name": "data"}, "spec": {}}
     world = World(
         a_set(2, volumeClaimTemplates=[template], persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"})
@@ -311,7 +311,7 @@ def test_a_failed_pod_of_an_old_template_is_deleted_once() -> None:
     assert {world.revision(name) for name in world.pods} == {world.set["status"]["updateRevision"]}
 
 
-def test_orphans_with_a_fitting_name_are_adopted() -> None:
+def test_orphan_pods_with_a_matching_name_are_adopted() -> None:
     statefulset = a_set(1)
     orphan = {"metadata": {"name": "web-0", "namespace": "ns", "uid": "o", "labels": {"app": "web"}}, "spec": {}}
     other = {"metadata": {"name": "stray", "namespace": "ns", "uid": "s", "labels": {"app": "web"}}, "spec": {}}
@@ -335,7 +335,7 @@ def test_orphans_with_a_fitting_name_are_adopted() -> None:
         max_size=12,
     ),
 )
-def test_whatever_happens_it_ends_as_wished(policy: str, changes: list[tuple[str, int]]) -> None:
+def test_statefulset_converges_to_its_spec_after_random_changes(policy: str, changes: list[tuple[str, int]]) -> None:
     """Scaling, new templates and lost pods in any order: every pod of the range, of the newest template, and no other;
     and an ordered set never touches more than one pod at a time."""
     world = World(a_set(2, podManagementPolicy=policy))

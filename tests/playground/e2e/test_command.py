@@ -25,30 +25,30 @@ def up(*args: str) -> subprocess.CompletedProcess[str]:
         (["--sample=two-nodes"], "no such file: two-nodes; the samples are "),
     ],
 )
-def test_wrong_use(args: list[str], message: str) -> None:
+def test_invalid_arguments_are_usage_errors(args: list[str], message: str) -> None:
     done = up(*args)
     assert done.returncode == 2 and message in done.stderr
 
 
-def test_help_shows_the_defaults_that_are_values() -> None:
+def test_help_omits_empty_and_boolean_defaults() -> None:
     text = " ".join(up("--help").stdout.split())
     assert "(default: 3)" in text and "(default: INFO)" in text
     assert not [word for word in ("None", "[]", "True", "False") if f"(default: {word})" in text]
 
 
-def test_a_folder_has_one_playground(playground: Playground) -> None:
+def test_state_directory_in_use_is_refused(playground: Playground) -> None:
     done = up(f"--state-dir={playground.state}")
     assert done.returncode == 1 and f"cannot start: another playground uses {playground.state}" in done.stdout
     assert playground.get("nodes")["items"], "the first one goes on"
 
 
-def test_a_folder_that_cannot_be(tmp_path: Path) -> None:
+def test_failure_to_create_the_state_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     done = up(f"--state-dir={tmp_path / 'file' / 'state'}")
     assert done.returncode == 1 and done.stderr.startswith("cannot start: ") and "Traceback" not in done.stderr
 
 
-def test_a_port_in_use_is_told(playground: Playground, tmp_path: Path) -> None:
+def test_port_in_use_is_reported(playground: Playground, tmp_path: Path) -> None:
     port = playground.kubectl("config", "view", "-o", "jsonpath={.clusters[0].cluster.server}").rsplit(":", 1)[1]
     done = up(f"--port={port}", f"--state-dir={tmp_path}")
     assert (
@@ -57,7 +57,7 @@ def test_a_port_in_use_is_told(playground: Playground, tmp_path: Path) -> None:
     assert "address already in use" in done.stdout
 
 
-def test_a_pod_deleted_by_force_is_gone_soon(playground: Playground) -> None:
+def test_force_deleting_a_pod_stops_its_process(playground: Playground) -> None:
     metadata = {"name": "forced"}
     container = {"name": "c", "image": "app", "args": ["--listen=0.0.0.0:8080", "--deaf"]}
     playground.apply({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [container]}})

@@ -34,7 +34,7 @@ def _condition(play: Playground, kind: str, name: str, condition: str) -> dict[s
     return next(dict(one) for one in found if one["type"] == condition)
 
 
-def test_a_host_without_power_is_silent_and_its_pods_come_back_with_it(playground: Playground) -> None:
+def test_powered_off_node_becomes_unreachable_and_its_pod_returns_with_it(playground: Playground) -> None:
     play = playground
     statefulset = a_set("homely", 1)
     statefulset["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"] = "local"

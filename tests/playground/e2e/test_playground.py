@@ -31,7 +31,7 @@ def a_service(name: str, selector: str, **spec: Any) -> Object:
     }
 
 
-def test_the_life_of_a_statefulset(playground: Playground) -> None:
+def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playground) -> None:
     play = playground
     on_delete = {"updateStrategy": {"type": "OnDelete"}}
     peers = a_service("web", "web", clusterIP="None", publishNotReadyAddresses=True)
@@ -107,7 +107,7 @@ def _proxy(pod: str) -> str:
     return f"/api/v1/namespaces/default/pods/{pod}:8080/proxy/"
 
 
-def test_restarts_exit_codes_and_previous_logs(playground: Playground) -> None:
+def test_exited_containers_report_restarts_exit_codes_and_previous_logs(playground: Playground) -> None:
     play = playground
     play.apply(a_pod("crash", an_app("--exit=3", terminationMessagePolicy="FallbackToLogsOnError")))
 
@@ -141,7 +141,7 @@ def _restarted(play: Playground, name: str) -> Object | None:
     return status if status["restartCount"] and "running" in status["state"] else None
 
 
-def test_what_cannot_run_says_why(playground: Playground) -> None:
+def test_pod_that_cannot_start_reports_the_reason(playground: Playground) -> None:
     play = playground
     mount = {"volumeMounts": [{"name": "v", "mountPath": "/v"}]}
     missing = {"name": "v", "hostPath": {"path": "/mnt/none", "type": "Directory"}}
@@ -177,7 +177,7 @@ def test_what_cannot_run_says_why(playground: Playground) -> None:
     play.kubectl("delete", "pod", "--all", "--timeout=60s")
 
 
-def test_a_disk_moves_with_its_pod_and_a_cordon_holds(playground: Playground) -> None:
+def test_pod_and_its_volume_move_off_a_cordoned_node(playground: Playground) -> None:
     play = playground
     statefulset = a_set("mover", 1)
     play.apply(statefulset)
@@ -194,7 +194,7 @@ def test_a_disk_moves_with_its_pod_and_a_cordon_holds(playground: Playground) ->
     play.kubectl("delete", "pvc", "--all", "--timeout=60s")
 
 
-def test_a_grace_period_ends_in_a_kill(playground: Playground) -> None:
+def test_pod_is_killed_after_its_grace_period(playground: Playground) -> None:
     play = playground
     play.apply(a_pod("deaf", an_app("--deaf", "--child"), terminationGracePeriodSeconds=1))
     play.kubectl("wait", "pod/deaf", "--for=condition=Ready", "--timeout=60s")
@@ -217,7 +217,7 @@ def _living(group: int) -> list[str]:
     return found
 
 
-def test_a_deployment_rolls(playground: Playground) -> None:
+def test_deployment_rolls_out_a_new_image(playground: Playground) -> None:
     play = playground
     template = {"metadata": {"labels": {"app": "roll"}}, "spec": {"containers": [an_app(image="app:1")]}}
     spec = {"replicas": 2, "selector": {"matchLabels": {"app": "roll"}}, "template": template}
@@ -234,7 +234,7 @@ def _images(play: Playground, selector: str) -> list[str]:
     return [pod["spec"]["containers"][0]["image"] for pod in play.get("pods", "-l", selector)["items"]]
 
 
-def test_the_kubelet_is_started_again_and_its_pods_with_it(playground: Playground) -> None:
+def test_killed_kubelet_is_restarted_with_its_pods(playground: Playground) -> None:
     play = playground
     play.apply(a_pod("survivor", an_app()))
     play.kubectl("wait", "pod/survivor", "--for=condition=Ready", "--timeout=60s")
@@ -266,7 +266,7 @@ def test_nothing_is_left_when_the_supervisor_is_killed(fresh: Playground) -> Non
     eventually("no file is left", lambda: not state.exists() and not memory.exists())
 
 
-def test_a_pod_with_everything(playground: Playground) -> None:
+def test_pod_runs_with_init_container_sidecar_volumes_probes_and_hook(playground: Playground) -> None:
     """Init container, sidecar, configuration by environment and files, shared volume, exec probe, hooks."""
     play = playground
     config = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "conf"}, "data": {"WORD": "plain"}}
@@ -306,7 +306,7 @@ def test_a_pod_with_everything(playground: Playground) -> None:
     play.kubectl("delete", "configmap", "conf")
 
 
-def test_a_failing_liveness_probe_restarts(playground: Playground) -> None:
+def test_failing_liveness_probe_restarts_the_container(playground: Playground) -> None:
     play = playground
     probe = {"httpGet": {"path": "/readyz", "port": "http"}, "periodSeconds": 1, "failureThreshold": 1}
     probe["timeoutSeconds"] = 10
@@ -318,7 +318,7 @@ def test_a_failing_liveness_probe_restarts(playground: Playground) -> None:
     play.kubectl("delete", "pod", "alive", "--timeout=60s")
 
 
-def test_the_kubelet_knows_best_whether_a_pod_is_ready(playground: Playground) -> None:
+def test_kubelet_overwrites_an_external_change_to_pod_readiness(playground: Playground) -> None:
     play = playground
     play.apply(a_pod("steady", an_app()))
     play.kubectl("wait", "pod/steady", "--for=condition=Ready", "--timeout=60s")
@@ -328,7 +328,7 @@ def test_the_kubelet_knows_best_whether_a_pod_is_ready(playground: Playground) -
     play.kubectl("delete", "pod", "steady", "--timeout=60s")
 
 
-def test_owners_and_dependents(playground: Playground) -> None:
+def test_background_foreground_and_orphan_deletion_handle_dependents(playground: Playground) -> None:
     """Background, foreground and orphan deletion."""
     play = playground
 

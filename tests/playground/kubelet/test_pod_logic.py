@@ -33,11 +33,11 @@ TOOL = Image(("/opt/tool",), {"tool": ("/opt/tool",)}, {"FROM_IMAGE": "1"})
         ("host:5000/x/raftkv:1@sha256:abc", "raftkv"),
     ],
 )
-def test_repository_names(reference: str, name: str) -> None:
+def test_repository_name_is_extracted_from_an_image_reference(reference: str, name: str) -> None:
     assert repository_name(reference) == name
 
 
-def test_only_listed_programs_run() -> None:
+def test_only_binaries_listed_for_the_image_can_run() -> None:
     assert TOOL.command_line([], ["a"]) == ["/opt/tool", "a"]
     assert TOOL.command_line(["/usr/bin/tool", "b"], ["a"]) == ["/opt/tool", "b", "a"]
     with pytest.raises(LookupError):
@@ -47,7 +47,7 @@ def test_only_listed_programs_run() -> None:
         image_map(["no-command"])
 
 
-def test_an_image_can_be_given_for_one_tag() -> None:
+def test_image_mapping_can_apply_to_a_single_tag() -> None:
     images = image_map(["raftkv:0.1.0=/old/raftkv"])
     assert find(images, "ghcr.io/x/raftkv:0.1.0") is images["raftkv:0.1.0"]
     assert find(images, "ghcr.io/x/raftkv:0.2.0@sha256:abc") is images["raftkv"]
@@ -74,11 +74,11 @@ def test_an_image_can_be_given_for_one_tag() -> None:
         ("0.0.0.0/0", "127.7.7.7/0"),
     ],
 )
-def test_rewriting(value: str, result: str) -> None:
+def test_mount_paths_and_wildcard_addresses_are_rewritten(value: str, result: str) -> None:
     assert Rewriter({"/data": "/H/d", "/data/log/": "/H/l"}, "127.7.7.7")(value) == result
 
 
-def test_expansion() -> None:
+def test_variable_references_are_expanded() -> None:
     env = {"A": "1", "B_C": "2"}
     assert expand("$(A)-$(B_C)-$(MISSING)-$$(A)-$$$$", env) == "1-2-$(MISSING)-$(A)-$$"
 
@@ -121,11 +121,11 @@ def field(path: str) -> Object:
         ("status.hostIP", "127.77.0.1"),
     ],
 )
-def test_downward_fields(path: str, value: str) -> None:
+def test_downward_api_fields_become_environment_variables(path: str, value: str) -> None:
     assert plan_of(a_pod(env=[field(path)])).env["V"] == value
 
 
-def test_environment_order_and_arguments() -> None:
+def test_variables_are_expanded_in_order_and_substituted_in_arguments() -> None:
     pod = a_pod(
         args=["--name=$(POD)", "--data=/data", "$(LATER)"],
         env=[
@@ -145,7 +145,7 @@ def test_environment_order_and_arguments() -> None:
     assert result.cwd == "/H/d/s/w"
 
 
-def test_resource_fields() -> None:
+def test_resource_limits_become_environment_variables() -> None:
     reference = {"resource": "limits.memory", "divisor": "1Mi"}
     pod = a_pod(env=[{"name": "V", "valueFrom": {"resourceFieldRef": reference}}])
     assert plan_of(pod).env["V"] == "8192", "without a limit: the node's"
@@ -156,7 +156,7 @@ def test_resource_fields() -> None:
     assert plan_of(pod).env["V"] == "2", "rounded up"
 
 
-def test_missing_references_say_what_is_missing() -> None:
+def test_missing_secret_or_key_is_named_in_the_error() -> None:
     key = {"name": "s", "key": "k"}
     pod = a_pod(env=[{"name": "V", "valueFrom": {"secretKeyRef": key}}])
     with pytest.raises(ConfigError, match='secret "s" not found'):
@@ -188,7 +188,9 @@ def ended(code: int) -> Object:
         ("Never", [ended(0), running("t")], "Running"),
     ],
 )
-def test_phases(policy: str, states: list[Object], phase: str) -> None:
+def test_pod_phase_depends_on_container_states_and_restart_policy(
+    policy: str, states: list[Object], phase: str
+) -> None:
     pod = a_pod()
     pod["spec"]["restartPolicy"] = policy
     containers = [ContainerState(f"c{i}", "i", state=state) for i, state in enumerate(states)]
@@ -196,7 +198,7 @@ def test_phases(policy: str, states: list[Object], phase: str) -> None:
     assert status["phase"] == phase
 
 
-def test_conditions_and_the_transition_time() -> None:
+def test_transition_time_changes_only_with_the_condition_status() -> None:
     pod = a_pod()
     state = PodState([], [ContainerState("c", "i", state=running("t"))], "1.1.1.1", initialized=True)
     status = build_status(pod, state, "h")
@@ -213,12 +215,12 @@ def test_conditions_and_the_transition_time() -> None:
     assert condition(later, "example.com/gate") == mine
 
 
-def test_restart_delays() -> None:
+def test_restart_backoff_doubles_up_to_its_limit() -> None:
     settings = Settings(backoff_first_seconds=1, backoff_limit_seconds=30)
     assert [backoff_seconds(n, settings) for n in range(1, 9)] == [0, 1, 2, 4, 8, 16, 30, 30]
 
 
-def test_thresholds_count_in_a_row() -> None:
+def test_probe_thresholds_count_consecutive_results() -> None:
     threshold = Threshold(success=2, failure=3)
     results = [threshold.add(passed) for passed in (True, False, True, True, False, False, True, False, False, False)]
     assert results == [None, None, None, True, None, None, None, None, None, False]
@@ -237,7 +239,7 @@ def a_slice(service: str, *endpoints: tuple[str, str, bool]) -> Object:
     }
 
 
-def test_names() -> None:
+def test_hosts_file_resolves_services_and_ready_pods() -> None:
     services = [a_service("peers", "None"), a_service("client", "127.78.0.9")]
     slices = [a_slice("peers", ("127.77.0.1", "p-0", True), ("127.77.0.2", "p-1", False))]
     own = addresses_of(build_hosts("ns", services, slices))
@@ -248,7 +250,7 @@ def test_names() -> None:
     assert other["client.ns.svc"] == ["127.78.0.9"] and "client" not in other
 
 
-def test_proxy_frontends_and_backends() -> None:
+def test_service_proxy_routes_cluster_ips_to_ready_endpoints() -> None:
     services = [a_service("peers", "None"), a_service("client", "127.78.0.9"), a_service("real", "10.96.0.1")]
     (frontend,) = frontends(services)
     assert frontend == Frontend("127.78.0.9", 2379, "ns", "client", "client")
@@ -256,7 +258,7 @@ def test_proxy_frontends_and_backends() -> None:
     assert backends(frontend, slices) == [("127.77.0.2", 1)]
 
 
-def test_log_tail_and_times(tmp_path: Any) -> None:
+def test_log_offsets_are_found_by_line_count_and_by_time(tmp_path: Any) -> None:
     log = LogFile(tmp_path / "0.log")
     log.path.write_bytes(b"one\n")
     log.note(100.0)
@@ -279,6 +281,6 @@ def test_log_tail_and_times(tmp_path: Any) -> None:
         ("", []),
     ],
 )
-def test_a_pull_secret_has_the_login_of_one_registry(text: str, expected: list[str]) -> None:
+def test_pull_secret_returns_only_credentials_for_the_requested_registry(text: str, expected: list[str]) -> None:
     secret = {"data": {registries.KEY: base64.b64encode(text.encode()).decode()}}
     assert list(registries.logins(secret, "r.example.com")) == expected

@@ -50,7 +50,7 @@ def test_exit_codes_and_output(tmp_path: Path) -> None:
     run(story())
 
 
-def test_stop_is_gentle_first(tmp_path: Path) -> None:
+def test_stop_sends_sigterm_before_sigkill(tmp_path: Path) -> None:
     polite = (
         "import signal, sys, time; signal.signal(15, lambda *a: sys.exit(3)); print('up', flush=True); time.sleep(99)"
     )
@@ -202,7 +202,7 @@ def test_logs_are_followed_to_the_end(tmp_path: Path) -> None:
     run(story())
 
 
-def test_log_keeper_keeps_the_previous_start(tmp_path: Path) -> None:
+def test_log_manager_keeps_the_current_and_the_previous_log(tmp_path: Path) -> None:
     keeper = LogManager(tmp_path)
     for number in range(4):
         keeper.begin("c", number).path.write_text(str(number))

@@ -67,7 +67,7 @@ class Bench:
         return self.mount({"name": "v", "hostPath": {"path": path, "type": kind}})["v"]
 
 
-def test_host_paths_lie_under_their_node(tmp_path: Path) -> None:
+def test_host_paths_are_confined_to_the_node_directory(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     made = bench.host("/mnt/x/y", "DirectoryOrCreate")
     assert made == tmp_path / "n1/mnt/x/y" and made.is_dir()
@@ -103,7 +103,7 @@ def test_config_maps_and_secrets_become_files(tmp_path: Path) -> None:
     assert list(bench.mount({"name": "o", "secret": {"secretName": "none", "optional": True}})["o"].glob("[!.]*")) == []
 
 
-def test_files_change_all_at_once(tmp_path: Path) -> None:
+def test_volume_files_are_updated_atomically(tmp_path: Path) -> None:
     write_files(tmp_path, {"a": (b"1", 0o644), "b": (b"1", 0o644)})
     first = (tmp_path / "..data").readlink()
     write_files(tmp_path, {"a": (b"1", 0o644), "b": (b"1", 0o644)})
@@ -115,7 +115,7 @@ def test_files_change_all_at_once(tmp_path: Path) -> None:
     assert len(list(tmp_path.glob("..2*"))) == 1, "the old set is removed"
 
 
-def test_a_running_pod_sees_changes(tmp_path: Path) -> None:
+def test_config_map_changes_reach_a_mounted_volume(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.api.objects[("ConfigMap", "cm")] = {"data": {"k": "old"}}
     volume = {"name": "c", "configMap": {"name": "cm"}}
@@ -146,7 +146,7 @@ def a_claim(bench: Bench, *modes: str) -> Object:
     return {"name": "v", "persistentVolumeClaim": {"claimName": "c"}}
 
 
-def test_network_disks_are_on_one_node_at_a_time(tmp_path: Path) -> None:
+def test_network_disk_attaches_to_one_node_at_a_time(tmp_path: Path) -> None:
     attachments = Attachments()
     one, two = Bench(tmp_path, "n1", attachments), Bench(tmp_path, "n2", attachments)
     volume = a_claim(one, "ReadWriteOnce")
@@ -164,7 +164,7 @@ def test_network_disks_are_on_one_node_at_a_time(tmp_path: Path) -> None:
     assert two.mount(volume, uid="c")["v"].is_dir()
 
 
-def test_a_claim_for_one_pod_waits_for_the_other(tmp_path: Path) -> None:
+def test_read_write_once_pod_claim_rejects_a_second_pod(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     volume = a_claim(bench, "ReadWriteOncePod")
     (tmp_path / "disks/d").mkdir(parents=True)
@@ -174,7 +174,7 @@ def test_a_claim_for_one_pod_waits_for_the_other(tmp_path: Path) -> None:
         bench.mount(volume, uid="b")
 
 
-def test_empty_directories_go_with_their_pod(tmp_path: Path) -> None:
+def test_empty_dir_volumes_are_deleted_with_their_pod(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     volumes = bench.mount({"name": "e", "emptyDir": {}}, {"name": "m", "emptyDir": {"medium": "Memory"}})
     assert volumes["m"].is_relative_to(tmp_path / "memory")
@@ -184,6 +184,6 @@ def test_empty_directories_go_with_their_pod(tmp_path: Path) -> None:
     assert not any(place.exists() for place in volumes.values())
 
 
-def test_an_unknown_volume_says_so(tmp_path: Path) -> None:
+def test_unsupported_volume_type_is_reported(tmp_path: Path) -> None:
     with pytest.raises(MountError, match="does not support volumes of type nfs"):
         Bench(tmp_path).mount({"name": "v", "nfs": {}})
