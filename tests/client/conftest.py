@@ -1,4 +1,4 @@
-"""One cluster of three for each file of tests, and a client of it."""
+"""A three-member cluster for each test module, and a client connected to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The asyncio client: the same logic under tasks that are cancelled, time out and run beside each other."""
+"""The asyncio client with concurrent tasks, cancellation and timeouts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.server.processes import Cluster, wait_until
 SECONDS = 60
 
 
-def in_a_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+def async_test(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
     @wraps(test)
     def run(**fixtures: Any) -> None:
         asyncio.run(asyncio.wait_for(test(**fixtures), SECONDS))
@@ -38,16 +38,16 @@ async def connected(three: Cluster) -> AsyncIterator[aio.Client]:
 def test_sync_and_async_clients_have_the_same_methods_and_docstrings(name: str) -> None:
     threads, tasks = getattr(raftkv_client, name), getattr(aio, name)
 
-    def surface(one: type) -> dict[str, tuple[list[inspect.Parameter], str | None]]:
+    def public_methods(one: type) -> dict[str, tuple[list[inspect.Parameter], str | None]]:
         public = {key: value for key, value in inspect.getmembers(one, callable) if not key.startswith("_")}
         return {
             key: (list(inspect.signature(value).parameters.values()), value.__doc__) for key, value in public.items()
         }
 
-    assert surface(threads) == surface(tasks)
+    assert public_methods(threads) == public_methods(tasks)
 
 
-@in_a_loop
+@async_test
 async def test_keys_and_transactions(three: Cluster) -> None:
     async with connected(three) as client:
         await asyncio.gather(*(client.put(f"many/{number}", str(number)) for number in range(200)))
@@ -59,7 +59,7 @@ async def test_keys_and_transactions(three: Cluster) -> None:
             await client.put("", "")
 
 
-@in_a_loop
+@async_test
 async def test_timed_out_wait_for_a_watch_event_loses_no_event(three: Cluster) -> None:
     async with connected(three) as client, client.watch_prefix("late/") as watch:
         for number in range(5):
@@ -69,7 +69,7 @@ async def test_timed_out_wait_for_a_watch_event_loses_no_event(three: Cluster) -
             assert int((await anext(watch)).kv.value) == number
 
 
-@in_a_loop
+@async_test
 async def test_watch_resumes_after_its_member_is_killed(three: Cluster) -> None:
     async with connected(three) as client, aio.Client(endpoints(three)) as watcher:
         async with watcher.watch("counted") as watch:
@@ -84,7 +84,7 @@ async def test_watch_resumes_after_its_member_is_killed(three: Cluster) -> None:
         await asyncio.to_thread(wait_until, "healthy member", victim.healthy)
 
 
-@in_a_loop
+@async_test
 async def test_closing_a_watch_stops_iteration_in_another_task(three: Cluster) -> None:
     async with connected(three) as client:
         watch = client.watch("never")
@@ -98,7 +98,7 @@ async def test_closing_a_watch_stops_iteration_in_another_task(three: Cluster) -
         assert await waiting == []
 
 
-@in_a_loop
+@async_test
 async def test_lock_waiters_queue_and_respect_their_timeouts(three: Cluster) -> None:
     async with connected(three) as client:
         fences = []
@@ -118,7 +118,7 @@ async def test_lock_waiters_queue_and_respect_their_timeouts(three: Cluster) -> 
         assert len(fences) == 10 and fences == sorted(fences)
 
 
-@in_a_loop
+@async_test
 async def test_revoked_lease_is_reported_to_its_holder_and_to_a_lock_waiter(three: Cluster) -> None:
     async with connected(three) as client:
         async with client.lease(3) as lease:
@@ -134,7 +134,7 @@ async def test_revoked_lease_is_reported_to_its_holder_and_to_a_lock_waiter(thre
                 await acquiring
 
 
-@in_a_loop
+@async_test
 async def test_election_observer_sees_each_value_of_the_leader(three: Cluster) -> None:
     async with connected(three) as client, client.leaders("office") as leaders:
         async with client.elect("office", "first") as leadership:
@@ -144,7 +144,7 @@ async def test_election_observer_sees_each_value_of_the_leader(three: Cluster) -
         assert await client.leader("office") is None
 
 
-@in_a_loop
+@async_test
 async def test_calls_and_watches_fail_after_the_client_is_closed(three: Cluster) -> None:
     async with connected(three) as client:
         watch = client.watch("never")

@@ -1,4 +1,4 @@
-"""The Python client while members die, hang and come back; and what it sends again, step by step."""
+"""Failover and retries of the Python client while members are killed, frozen and restarted."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.server.processes import Cluster, wait_until
 
 
 def test_no_write_is_lost_or_duplicated_while_members_are_killed(three: Cluster, client: Client) -> None:
-    """Each value is written by one call. What the call said of it must be what the history has."""
+    """Each call writes a unique value. The key's history must agree with the outcome that each call reported."""
     done, unsure, not_done = [], [], []
     stop = threading.Event()
 
@@ -75,7 +75,7 @@ def test_client_fails_over_from_a_frozen_member(three: Cluster) -> None:
 
 
 def test_write_is_retried_until_the_cluster_starts(tmp_path: Path) -> None:
-    """The write was never sent, so it may go out again until somebody listens."""
+    """The write was never sent, so it is safe to retry until a member accepts the connection."""
     with members(tmp_path, 1) as late:
         late.members[0].kill()
         with Client(endpoints(late), timeout=30) as client:
@@ -99,20 +99,20 @@ def test_unreachable_endpoints_raise_unavailable_promptly() -> None:
     assert time.monotonic() - begin < 10
 
 
-# From here on the logic alone: members are a list of what they answer.
+# The remaining tests cover only the retry logic. A list of responses replaces the members.
 
 CONNECTION_REFUSED = Failure("UNAVAILABLE", "failed to connect to all addresses; last error: refused")
 CONNECTION_BROKE = Failure("UNAVAILABLE", "Socket closed")
 NO_LEADER = Failure("UNAVAILABLE", "etcdserver: no leader")
 TOO_MANY = Failure("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
-LATE = Failure("DEADLINE_EXCEEDED", "Deadline Exceeded")
+TIMED_OUT = Failure("DEADLINE_EXCEEDED", "Deadline Exceeded")
 OLD_TOKEN = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
 WRITTEN = message("PutResponse")().SerializeToString()
 READ = message("RangeResponse")().SerializeToString()
 
 
-def tried(flow: Flow[object], answers: Iterator[bytes | Failure]) -> list[Send]:
-    """What was sent until the flow came to its end; it must use up all answers."""
+def run_flow(flow: Flow[object], answers: Iterator[bytes | Failure]) -> list[Send]:
+    """Runs the flow to completion and returns the requests that it sent. The flow must consume all responses."""
     sent: list[Send] = []
     try:
         step = next(flow)
@@ -136,32 +136,32 @@ def put() -> requests.Request[object]:
 @pytest.mark.parametrize("refusal", [CONNECTION_REFUSED, NO_LEADER, TOO_MANY], ids=lambda one: one.text[:25])
 def test_rejected_write_is_retried_on_the_next_member(refusal: Failure) -> None:
     cluster = Members(3, 10, None, None, None)
-    sent = tried(cluster.send(put()), iter([refusal, refusal, WRITTEN]))
+    sent = run_flow(cluster.send(put()), iter([refusal, refusal, WRITTEN]))
     assert [one.member for one in sent] == [0, 1, 2]
     assert cluster.current == 2
 
 
-@pytest.mark.parametrize("loss", [CONNECTION_BROKE, LATE], ids=lambda one: one.text)
+@pytest.mark.parametrize("loss", [CONNECTION_BROKE, TIMED_OUT], ids=lambda one: one.text)
 def test_write_with_an_unknown_outcome_is_not_retried(loss: Failure) -> None:
     cluster = Members(3, 10, None, None, None)
     with pytest.raises(Error) as raised:
-        tried(cluster.send(put()), iter([loss]))
+        run_flow(cluster.send(put()), iter([loss]))
     assert raised.value.may_have_happened
     assert cluster.current == 1
-    sent = tried(cluster.send(requests.read(b"key")), iter([loss, loss, READ]))
+    sent = run_flow(cluster.send(requests.read(b"key")), iter([loss, loss, READ]))
     assert [one.member for one in sent] == [1, 2, 0]
 
 
 def test_read_attempt_reserves_part_of_its_timeout_for_other_members() -> None:
-    sent = tried(Members(3, 8, None, None, None).send(requests.read(b"key")), iter([LATE, READ]))
+    sent = run_flow(Members(3, 8, None, None, None).send(requests.read(b"key")), iter([TIMED_OUT, READ]))
     assert 3.5 < (sent[0].timeout or 0) <= 4
-    alone = tried(Members(1, 8, None, None, None).send(requests.read(b"key")), iter([READ]))
+    alone = run_flow(Members(1, 8, None, None, None).send(requests.read(b"key")), iter([READ]))
     assert 7.5 < (alone[0].timeout or 0) <= 8
 
 
 def test_retries_stop_at_the_call_deadline() -> None:
     with pytest.raises(DeadlineExceeded):
-        tried(Members(2, 0.01, None, None, None).send(requests.read(b"key")), iter([LATE] * 100))
+        run_flow(Members(2, 0.01, None, None, None).send(requests.read(b"key")), iter([TIMED_OUT] * 100))
 
 
 def test_invalid_auth_token_is_renewed_and_the_write_is_retried() -> None:
@@ -170,34 +170,34 @@ def test_invalid_auth_token_is_renewed_and_the_write_is_retried() -> None:
         return answer
 
     cluster = Members(1, 10, "root", "secret", None)
-    sent = tried(cluster.send(put()), iter([token("one"), OLD_TOKEN, token("two"), WRITTEN]))
+    sent = run_flow(cluster.send(put()), iter([token("one"), OLD_TOKEN, token("two"), WRITTEN]))
     assert [dict(one.metadata).get("token") for one in sent] == [None, "one", None, "two"]
     assert [one.method for one in sent] == ["Auth/Authenticate", "KV/Put"] * 2
-    assert len(tried(cluster.send(put()), iter([WRITTEN]))) == 1
+    assert len(run_flow(cluster.send(put()), iter([WRITTEN]))) == 1
 
 
 def test_login_retries_are_bounded() -> None:
     cluster = Members(1, 10, "root", "secret", None)
     token = message("AuthenticateResponse")(token="never good").SerializeToString()
     with pytest.raises(PermissionDenied, match="invalid auth token"):
-        tried(cluster.send(put()), iter([token, OLD_TOKEN] * 10))
+        run_flow(cluster.send(put()), iter([token, OLD_TOKEN] * 10))
 
 
 def test_client_with_credentials_works_when_auth_is_disabled() -> None:
-    needless = Failure("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")
+    auth_disabled = Failure("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")
     cluster = Members(1, 10, "root", "secret", None)
-    assert len(tried(cluster.send(put()), iter([needless, WRITTEN]))) == 2
-    assert len(tried(cluster.send(put()), iter([WRITTEN]))) == 1
+    assert len(run_flow(cluster.send(put()), iter([auth_disabled, WRITTEN]))) == 2
+    assert len(run_flow(cluster.send(put()), iter([WRITTEN]))) == 1
 
 
 def test_lease_is_reported_lost_before_it_can_expire(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From the last renewal that was answered, counted from when it was sent, whatever the members do after that."""
+    """The TTL counts from the moment when the last acknowledged renewal was sent."""
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
     monkeypatch.setattr("raftkv_client.leases.time", clock)
     monkeypatch.setattr("raftkv_client.members.time", clock)
     keeping = LeaseKeeper(Members(2, 10, None, None, None), 6)
-    tried(keeping.grant(), iter([message("LeaseGrantResponse")(ID=7, TTL=6).SerializeToString()]))
+    run_flow(keeping.grant(), iter([message("LeaseGrantResponse")(ID=7, TTL=6).SerializeToString()]))
     flow, renewals = keeping.keep(), 0
     step = next(flow)
     with pytest.raises(StopIteration) as end:
@@ -214,16 +214,16 @@ def test_lease_is_reported_lost_before_it_can_expire(monkeypatch: pytest.MonkeyP
                 step = flow.send(message("LeaseKeepAliveResponse")(ID=7, TTL=6).SerializeToString())
             else:
                 now[0] += step.timeout or 0
-                step = flow.throw(LATE)
+                step = flow.throw(TIMED_OUT)
     assert end.value.value is True and renewals > 2
     assert sent_at + 4 < now[0] < sent_at + 6
 
 
 def test_every_request_attempt_is_reported_to_the_observer() -> None:
-    told: list[tuple[str, str]] = []
-    cluster = Members(2, 10, None, None, lambda method, seconds, outcome: told.append((method, outcome)))
-    tried(cluster.send(put()), iter([NO_LEADER, WRITTEN]))
-    assert told == [("KV/Put", "UNAVAILABLE"), ("KV/Put", "OK")]
+    observed: list[tuple[str, str]] = []
+    cluster = Members(2, 10, None, None, lambda method, seconds, outcome: observed.append((method, outcome)))
+    run_flow(cluster.send(put()), iter([NO_LEADER, WRITTEN]))
+    assert observed == [("KV/Put", "UNAVAILABLE"), ("KV/Put", "OK")]
 
 
 def test_a_grant_that_took_longer_than_the_ttl_is_renewed_before_use(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -236,5 +236,5 @@ def test_a_grant_that_took_longer_than_the_ttl_is_renewed_before_use(monkeypatch
         yield message("LeaseKeepAliveResponse")(ID=7, TTL=3).SerializeToString()
 
     keeper = LeaseKeeper(Members(2, 10, None, None, None), 3)
-    assert len(tried(keeper.grant(), answers())) == 2
+    assert len(run_flow(keeper.grant(), answers())) == 2
     assert not keeper.is_lost()

@@ -28,7 +28,7 @@ def test_put_get_and_delete_return_revisions_and_previous_values(client: Client)
 
 
 def test_paginated_range_is_read_at_one_revision(client: Client) -> None:
-    """While it is read the keys that come late are deleted."""
+    """The keys of the last page are deleted concurrently with the read."""
     for begin in range(0, 2500, 100):
         client.txn(then=[Put(f"many/{number:04}", str(number)) for number in range(begin, begin + 100)])
     before = client.get("many/0000")

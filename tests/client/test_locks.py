@@ -1,4 +1,4 @@
-"""Leases, locks and elections of the Python client, also beside etcdctl's."""
+"""Leases, locks and elections of the Python client, including interoperability with etcdctl."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_lock_is_exclusive_and_its_fencing_tokens_increase(client: Client) -> No
 
 
 def test_lock_of_a_dead_holder_is_reacquired_and_stale_writes_are_fenced(three: Cluster, client: Client) -> None:
-    """Its holder is dead to the cluster, and still believes that it holds."""
+    """The first holder never releases the lock, so its lease must expire."""
     dying = Client(endpoints(three))
     old = dying.lock("fenced", ttl=2)
     old.acquire()

@@ -1,4 +1,4 @@
-"""The Python client with users and passwords, and over TLS with certificates on both sides."""
+"""The Python client with password authentication and mutual TLS."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.server.processes import Cluster, channel
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster that asks for logins: root, and a reader of what begins with open/."""
+    """A cluster with auth enabled and two users: root, and a reader of the prefix open/."""
     with members(tmp_path_factory.mktemp("login"), 1, "--bcrypt-cost", "4") as made:
         with channel(endpoints(made)[0]) as connection:
             auth = rpc_pb2_grpc.AuthStub(connection)

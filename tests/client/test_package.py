@@ -1,4 +1,4 @@
-"""The Python client as others get it: its manual's examples, its protocol, an installation."""
+"""The Python client as a package: README examples, bundled protobuf descriptors and installation."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PRINTED = ("b'blue'", "PUT b'config/colour' b'green'", "b'10.0.0.7:80 ready'", "
 
 
 def run_examples(under_test: Cluster, folder: Path, python: str, first: str = "", **environment: str) -> None:
-    """One after the other, as a reader would type them. The certificates are only read."""
+    """Runs the README examples in order, as one script. The certificates are loaded but not used to connect."""
     assert len(EXAMPLES) > 8
     Authority(folder).pair("client")
     text = "\n".join([first, *EXAMPLES]).replace("demo:2379", ",".join(endpoints(under_test)))
@@ -42,7 +42,7 @@ def test_readme_examples_run(three: Cluster, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_installed_package_works_alongside_aetcd(three: Cluster, tmp_path: Path) -> None:
-    """aetcd registers etcd's messages by the same names, in the pool that all share."""
+    """aetcd registers etcd's messages under the same names in the default descriptor pool."""
     sources = tmp_path / "client"
     shutil.copytree(ROOT / "client", sources, ignore=shutil.ignore_patterns("build", "*.egg-info", "__pycache__"))
     venv.create(tmp_path / "env", with_pip=True)
@@ -56,7 +56,7 @@ def test_installed_package_works_alongside_aetcd(three: Cluster, tmp_path: Path)
 
 
 def test_bundled_descriptors_match_the_proto_files() -> None:
-    assert client_protocol.TARGET.read_bytes() == client_protocol.protocol(), "make protocol writes it anew"
+    assert client_protocol.TARGET.read_bytes() == client_protocol.protocol(), "run make protocol"
 
 
 def test_messages_are_not_in_the_default_protobuf_descriptor_pool() -> None:

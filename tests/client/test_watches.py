@@ -1,4 +1,4 @@
-"""Watches of the Python client, over the ends of members and connections."""
+"""Watches of the Python client, including failover between members."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from tests.support.server.processes import Cluster, NodeProcess, wait_until
 
 @pytest.fixture
 def watcher(three: Cluster) -> Iterator[Client]:
-    """Another client, which may lose its member."""
+    """A second client, whose member a test may kill."""
     with Client(endpoints(three)) as made:
         yield made
 
 
-def asked_by(client: Client, under_test: Cluster) -> NodeProcess:
+def connected_member(client: Client, under_test: Cluster) -> NodeProcess:
     return next(one for one in under_test.members if one.endpoint == client.endpoint)
 
 
@@ -43,11 +43,11 @@ def test_events_have_type_value_revision_and_previous_value(client: Client) -> N
 
 
 def test_watch_resumes_after_its_member_is_killed(three: Cluster, client: Client, watcher: Client) -> None:
-    """Nothing is lost and nothing comes twice, written before the death, while nobody watches, and after it."""
+    """Events written before, during and after the failover are each delivered exactly once."""
     with watcher.watch_prefix("counted/") as watch:
         client.put("counted/0", "0")
         assert next(watch).kv.value == b"0"
-        victim = asked_by(watcher, three)
+        victim = connected_member(watcher, three)
         client.put("counted/1", "1")
         victim.kill()
         try:
@@ -63,10 +63,10 @@ def test_watch_resumes_after_its_member_is_killed(three: Cluster, client: Client
 def test_watch_that_fails_over_before_its_first_event_misses_nothing(
     three: Cluster, client: Client, watcher: Client
 ) -> None:
-    """It began after the newest revision of then, not of when it connects again."""
+    """The watch resumes from the revision at its creation, not from the revision at the reconnect."""
     client.put("quiet", "before")
     with watcher.watch("quiet") as watch:
-        victim = asked_by(watcher, three)
+        victim = connected_member(watcher, three)
         victim.kill()
         try:
             client.modify("quiet", lambda _: "while nobody watched")
