@@ -1,4 +1,4 @@
-"""The tests of backups start members as those of the server do, and a real S3-compatible server."""
+"""Fixtures of the backup tests: isolated credentials and a real S3-compatible server."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from tests.support.backup.s3_server import S3Server, only_tests_credentials, s3_
 
 @pytest.fixture(autouse=True)
 def _no_credentials_of_the_host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """No test ever asks a cloud for some."""
+    """Prevents tests from using the host's credentials or requesting credentials from a cloud provider."""
     with only_tests_credentials(tmp_path_factory.getbasetemp()):
         yield
 
 
 @pytest.fixture(scope="module")
 def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
-    """The server, which the tests of a file share."""
+    """An S3-compatible server that the tests of one module share."""
     with s3_server(tmp_path_factory.mktemp("s3")) as server:
         yield server

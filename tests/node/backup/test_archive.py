@@ -1,4 +1,4 @@
-"""An archive of a running cluster, and restores from it to points that a checker has noted."""
+"""Archiving a running cluster, and restoring it to revisions and times whose state the test recorded."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.support.values import incompressible
 
 
 class Archive:
-    """The command, started and killed."""
+    """A `raftkv archive` process that a test can start and stop."""
 
     def __init__(self, place: str, members: Cluster, folder: Path, *more: str) -> None:
         endpoints = ",".join(one.endpoint for one in members.members)
@@ -46,7 +46,7 @@ class Archive:
         return self.process.wait(30)
 
     def reaches(self, revision: int) -> None:
-        def has_it() -> bool:
+        def is_archived() -> bool:
             assert self.process.poll() is None, self._log.read_text()
             run = subprocess.run(
                 [RAFTKV, "archive", "status", self.place, "--json"], check=False, capture_output=True, text=True
@@ -55,11 +55,11 @@ class Archive:
                 one["last_revision"] >= revision for one in json.loads(run.stdout)["restorable"]
             )
 
-        wait_until(f"revision {revision} in the archive", has_it)
+        wait_until(f"revision {revision} in the archive", is_archived)
 
 
 class _WithToken(grpc.UnaryUnaryClientInterceptor):
-    """A user's calls."""
+    """Adds a user's auth token to every call."""
 
     def __init__(self, token: str) -> None:
         self._token = token
@@ -69,7 +69,7 @@ class _WithToken(grpc.UnaryUnaryClientInterceptor):
 
 
 class Writer:
-    """Writes, and notes what there was at each revision."""
+    """Writes to the cluster and records the expected state at each revision."""
 
     def __init__(self, endpoint: str, password: str = "") -> None:
         self._channel = grpc.insecure_channel(endpoint)
@@ -101,7 +101,7 @@ class Writer:
             self.note(revision)
 
     def hash(self) -> int:
-        """Of all that there is now."""
+        """Returns the cluster's HashKV at the latest revision."""
         maintenance = rpc_pb2_grpc.MaintenanceStub(self._channel)
         return int(maintenance.HashKV(rpc_pb2.HashKVRequest(revision=self.revision)).hash)
 
@@ -142,10 +142,10 @@ def test_archive_restores_to_any_covered_revision_or_time(s3: S3Server, tmp_path
         archive.reaches(writer.revision)
         first = writer.revision
         writer.write(60)
-        archive.end(signal.SIGKILL)  # in the middle of whatever it does
+        archive.end(signal.SIGKILL)  # at an arbitrary point
         writer.write(30)
         archive.start()
-        second = Archive(place, members, tmp_path)  # another one does no harm
+        second = Archive(place, members, tmp_path)  # a concurrent archiver must be harmless
         second.start()
         next(one for one in members.members[1:] if not one.leads()).kill()
         writer.write(30)
@@ -154,7 +154,7 @@ def test_archive_restores_to_any_covered_revision_or_time(s3: S3Server, tmp_path
         quiet = time.time()
         time.sleep(1.5)
         before = writer.revision
-        for _ in range(4):  # restored from while it grows
+        for _ in range(4):  # restore while the archive grows
             writer.write(10)
             with _restored(place, Point()) as state:
                 assert _contents(state) == writer.noted[state.revision]
@@ -182,8 +182,8 @@ def test_archive_restores_to_any_covered_revision_or_time(s3: S3Server, tmp_path
     assert json.loads(_run("snapshot", "verify", place, "--json"))["hash"] == hashed
     assert json.loads(_run("snapshot", "verify", file, "--json"))["hash"] == hashed
     assert json.loads(_run("snapshot", "status", file, "--json"))["revision"] == writer.revision
-    _the_command_restores(place, first, tmp_path)
-    _a_hole_is_found(place, writer.revision)
+    _check_restore_command(place, first, tmp_path)
+    _check_bad_segments_are_detected(place, writer.revision)
 
 
 def _run(*arguments: str) -> str:
@@ -192,17 +192,17 @@ def _run(*arguments: str) -> str:
     return run.stdout
 
 
-def _the_command_restores(place: str, revision: int, folder: Path) -> None:
-    """Each member on its own, whatever there is in the archive by then: all of one cluster."""
-    said = []
+def _check_restore_command(place: str, revision: int, folder: Path) -> None:
+    """Checks that two members restored separately get the same cluster ID and revision."""
+    outputs = []
     urls = {"a": "http://127.0.0.1:1", "b": "http://127.0.0.1:2"}
     for name, url in urls.items():
         command = ["snapshot", "restore", place, "--to-revision", str(revision), "--name", name]
         command += ["--data-dir", str(folder / name), "--initial-advertise-peer-urls", url]
         command += ["--initial-cluster", ",".join(f"{one}={at}" for one, at in urls.items())]
-        said.append(_run(*command).partition("of the new cluster")[2])
-    assert said[0] == said[1]
-    assert said[0].endswith(f"at revision {revision}\n")
+        outputs.append(_run(*command).partition("of the new cluster")[2])
+    assert outputs[0] == outputs[1]
+    assert outputs[0].endswith(f"at revision {revision}\n")
 
 
 def test_restore_time_accepts_common_iso_formats() -> None:
@@ -229,17 +229,17 @@ def test_archiver_with_a_login_records_a_gap_after_log_truncation(tmp_path: Path
         archive.end(signal.SIGKILL)
         for _ in range(100):
             writer.write_large(200_000)
-        time.sleep(2)  # until the log lets go of it
+        time.sleep(2)  # wait for the member to truncate its log
         archive.start()
         archive.reaches(writer.revision)
         writer.write(10)
         archive.reaches(writer.revision)
         with urllib.request.urlopen(f"http://{listen}/metrics") as answer:
-            told = dict(line.rsplit(" ", 1) for line in answer.read().decode().splitlines() if line[0] != "#")
-        assert float(told["raftkv_archive_revision"]) == writer.revision
-        assert 0 <= float(told["raftkv_archive_newest_age_seconds"]) < 60
-        assert 0 <= float(told["raftkv_archive_snapshot_age_seconds"]) < 60
-        assert told['raftkv_archive_failures_total{of="storage"}'] == "0.0"
+            metrics = dict(line.rsplit(" ", 1) for line in answer.read().decode().splitlines() if line[0] != "#")
+        assert float(metrics["raftkv_archive_revision"]) == writer.revision
+        assert 0 <= float(metrics["raftkv_archive_newest_age_seconds"]) < 60
+        assert 0 <= float(metrics["raftkv_archive_snapshot_age_seconds"]) < 60
+        assert metrics['raftkv_archive_failures_total{of="storage"}'] == "0.0"
         archive.end(signal.SIGTERM)
     with pytest.raises(
         PointNotCovered, match=rf"its log ends at revision {last}; the archive has revisions \d+ to {last} .*; rev"
@@ -259,7 +259,7 @@ def _enable_users(endpoint: str) -> None:
         users.AuthEnable(rpc_pb2.AuthEnableRequest())
 
 
-def _a_hole_is_found(place: str, newest: int) -> None:
+def _check_bad_segments_are_detected(place: str, newest: int) -> None:
     storage = open_storage(place)
     found = catalogue.read(storage)
     for base in found.bases[1:]:

@@ -1,4 +1,4 @@
-"""`raftkv archive` beside real members: second histories, rotated credentials, the drill and `/status`."""
+"""`raftkv archive` with real members: divergent histories, rotated credentials, the restore drill and `/status`."""
 
 from __future__ import annotations
 

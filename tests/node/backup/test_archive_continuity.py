@@ -1,4 +1,4 @@
-"""An archive never blends two histories, repairs itself, and stays compatible with release 0.2.0."""
+"""An archive never mixes two histories, repairs itself, and stays compatible with release 0.2.0."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ def test_a_restarted_archiver_continues_without_a_new_snapshot(world):
     cluster = world.cluster()
     cluster.elect()
     settle(world.archiver(cluster))
-    cluster.answer_entries = 1  # As if every entry filled an answer.
+    cluster.answer_entries = 1  # As if every entry filled a response.
     for _ in range(2):
         cluster.put("a", "b")
         cluster.elect()

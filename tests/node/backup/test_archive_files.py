@@ -1,4 +1,4 @@
-"""What an archive's files say, and what follows from their names."""
+"""Archive files: the segment format, chains of segments, and pruning."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_pruning_deletes_expired_files_but_keeps_the_last_snapshot(tmp_path: Pat
     segments = [_segment(1, 10), _segment(11, 20), _segment(21, 30), _segment(31, 40)]
     for one in (*bases, *segments):
         storage.put_bytes(one.name, b"")
-    prune(storage, Plan(keep_seconds=40))  # what was there 40 s ago needs the snapshot before
+    prune(storage, Plan(keep_seconds=40))  # the state of 40 s ago requires the preceding snapshot
     left = catalogue.read(storage)
     assert (left.bases, left.segments) == (bases[1:], segments[2:])
     prune(storage, Plan(keep_seconds=0.001, keep_bases=1))

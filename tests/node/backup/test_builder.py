@@ -1,4 +1,4 @@
-"""A backend that is made of records answers as the one that they come from."""
+"""A backend built from a backup's records has the same contents as the original."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_built_backend_has_the_contents_of_the_backup(tmp_path: Path) -> None:
 
 
 def test_built_backend_has_a_format_version_that_0_1_0_refuses(tmp_path: Path) -> None:
-    """It reads version 1 only, and would start on a backend without leases and users as on its own."""
+    """Release 0.1.0 reads only format version 1. Even a backend without leases and users must have version 2."""
     build(tmp_path / "built", Content([], 1, -1))
     store = Store.open(tmp_path / "built", start_thread=False)
     assert store.backend.version == 2
@@ -91,7 +91,7 @@ print(Path("/proc/self/status").read_text())
 
 
 def test_memory_does_not_grow_with_the_backup(tmp_path: Path) -> None:
-    """256 MiB of values pass through a process that may not have as much."""
+    """Building from 256 MiB of values must use less than 200 MiB of memory."""
     command = [sys.executable, "-c", FILL, str(tmp_path / "built")]
     filled = subprocess.run(command, capture_output=True, timeout=60, check=True)
     highest = re.search(rb"VmHWM:\s+(\d+) kB", filled.stdout)

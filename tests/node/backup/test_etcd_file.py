@@ -1,4 +1,4 @@
-"""From a member's backend to etcd's snapshot file and back: nothing is lost, and a bad file is told by its kind."""
+"""Writing a backend as an etcd snapshot file, reading that file back, and classifying bad files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.store.driver import Driver, Remaining
 
 @pytest.fixture(scope="module")
 def backend(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """With history, deletions, several changes of a revision, a compaction, leases, users and large values."""
+    """A backend with history, deletions, a multi-key transaction, a compaction, leases, users and a large value."""
     folder = tmp_path_factory.mktemp("store")
     driver = Driver(folder)
     for lease in (7, -5):
@@ -76,15 +76,15 @@ def test_empty_store_produces_a_valid_snapshot_file(tmp_path: Path) -> None:
     assert (found.revision, found.compact_revision, list(found.records()), list(found.leases())) == (1, -1, [], [])
 
 
-def edited(at: int) -> Callable[[bytes], bytes]:
+def flip_bit(at: int) -> Callable[[bytes], bytes]:
     return lambda data: data[: at % len(data)] + bytes((data[at] ^ 1,)) + data[at % len(data) + 1 :]
 
 
 @pytest.mark.parametrize(
     ("change", "kind"),
     [
-        (edited(3 * 4096 + 2000), Kind.CHANGED),
-        (edited(-1), Kind.CHANGED),
+        (flip_bit(3 * 4096 + 2000), Kind.CHANGED),
+        (flip_bit(-1), Kind.CHANGED),
         (lambda data: data[:-4096], Kind.TRUNCATED),
         (lambda data: data[:-5000], Kind.TRUNCATED),
         (lambda data: b"", Kind.TRUNCATED),
@@ -127,8 +127,10 @@ def test_valid_bolt_file_with_unsupported_contents_is_rejected(
 
 
 def test_bumped_revision_is_read_and_written_as_by_etcdutl(backend: Path, tmp_path: Path) -> None:
-    """etcdutl marks the new revision by an item without a value; so does a file of a member that stands above its
-    records."""
+    """etcdutl marks a bumped revision with an item that has no value.
+
+    RaftKV writes the same marker if a member's revision is higher than that of its last record.
+    """
     write_snapshot(backend, tmp_path / "snapshot")
     revision = SnapshotFile(tmp_path / "snapshot").revision
     command = [str(etcd_programs() / "etcdutl"), "snapshot", "restore", str(tmp_path / "snapshot")]
@@ -144,7 +146,7 @@ def test_bumped_revision_is_read_and_written_as_by_etcdutl(backend: Path, tmp_pa
 
 
 def test_snapshot_is_written_from_a_backend_without_lease_and_auth_tables(tmp_path: Path) -> None:
-    """It had neither leases nor users."""
+    """The first release had neither leases nor users."""
     driver = Driver(tmp_path / "store")
     driver.put(b"k", b"v")
     driver.commit()

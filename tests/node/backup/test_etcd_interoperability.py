@@ -1,4 +1,4 @@
-"""A cluster's snapshot opens in the real etcd with all that it held, and etcd's is read to the last record."""
+"""etcd restores a RaftKV snapshot completely, and RaftKV reads every record of an etcd snapshot."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ COMPACTED = 60
 
 
 def fill(endpoint: str) -> None:
-    """History, deletions, a transaction, leases, a large value, a compaction, users."""
+    """Writes history, deletions, a transaction, leases, a large value, a compaction and users."""
     with channel(endpoint) as opened:
         kv, leases, auth = (
             rpc_pb2_grpc.KVStub(opened),
@@ -56,7 +56,7 @@ def login(member: NodeProcess, user: str = "root") -> Metadata:
 
 
 def contents(member: NodeProcess) -> dict[str, object]:
-    """What a member tells of everything that a snapshot holds."""
+    """Returns the history, leases and auth state that a member serves."""
     root, reader = login(member), login(member, "reader")
     with channel(member.endpoint, ("grpc.max_receive_message_length", -1)) as opened:
         kv, leases, auth = (

@@ -1,4 +1,4 @@
-"""What the operator's pods run, in their own words: to S3-compatible storage, and back out of it."""
+"""The exact commands of the operator's backup pods, run against S3-compatible storage."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.server.processes import RAFTKV, cluster
 
 
 def _run(pod: dict[str, Any], endpoint: str, result: Path, code: int = 0) -> None:
-    """As a kubelet does it, with the Secret's keys in the variables that ask for them."""
+    """Runs the pod's command as a kubelet would, with the Secret's keys in its environment variables."""
     (container,) = pod["spec"]["containers"]
     keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
     env = {one["name"]: one.get("value") or keys.get(one["name"], "") for one in container["env"]}

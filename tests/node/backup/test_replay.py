@@ -1,4 +1,4 @@
-"""Restores from archives that are made here: what stands within a batch, and what cannot be taken."""
+"""Restores from synthetic archives: revisions within a batch, times, and unusable files."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _compact(revision: int) -> tuple[int, bytes]:
 
 
 def _archive(folder: Path, batches: list[list[tuple[int, bytes]]], first: Sequence[tuple[int, bytes]] = ()) -> Storage:
-    """One whose snapshot is of a store that has applied `first`, and whose log has these batches behind it."""
+    """Creates an archive with a snapshot taken after the commands in `first`, followed by a log of `batches`."""
     storage = open_storage(str(folder / "archive"))
     catalogue.claim(storage, _CLUSTER)
     store = Store.open(folder / "empty", start_thread=False)
@@ -60,7 +60,7 @@ def _archive(folder: Path, batches: list[list[tuple[int, bytes]]], first: Sequen
     return storage
 
 
-def _at(storage: Storage, point: Point) -> tuple[int, dict[str, str]]:
+def _state_at(storage: Storage, point: Point) -> tuple[int, dict[str, str]]:
     found: dict[str, str] = {}
     with restored(storage, point) as state:
         for rid, data in state.records():
@@ -78,7 +78,7 @@ def test_restore_reaches_every_revision_within_a_batch(tmp_path: Path) -> None:
     storage = _archive(tmp_path, [batch, [_put("d", "4")]])
     states = [{}, {"a": "1"}, {"a": "1", "b": "2"}, {"b": "2"}, {"b": "2", "c": "3"}, {"b": "2", "c": "3", "d": "4"}]
     for revision, state in enumerate(states, 1):
-        assert _at(storage, Point(revision=revision)) == (revision, state)
+        assert _state_at(storage, Point(revision=revision)) == (revision, state)
 
 
 def test_a_replay_repeats_the_decisions_of_a_quota_and_restores_it(tmp_path: Path) -> None:
@@ -86,18 +86,18 @@ def test_a_replay_repeats_the_decisions_of_a_quota_and_restores_it(tmp_path: Pat
     quota = admin_pb2.Quota(prefix=b"a", max_keys=1)
     batch = [_put("a1", "1"), _put("a2", "2"), (commands.QUOTA_SET, quota.SerializeToString()), _put("a3", "3")]
     storage = _archive(tmp_path, [[*batch, _put("a1", "4"), _put("b", "5")]])
-    assert _at(storage, Point(revision=4)) == (4, {"a1": "4", "a2": "2"})
-    assert _at(storage, Point()) == (5, {"a1": "4", "a2": "2", "b": "5"})
+    assert _state_at(storage, Point(revision=4)) == (4, {"a1": "4", "a2": "2"})
+    assert _state_at(storage, Point()) == (5, {"a1": "4", "a2": "2", "b": "5"})
     with restored(storage, Point()) as state:
         assert state.quotas() == admin_pb2.StoredQuotas(quotas=[quota]).SerializeToString()
 
 
 def test_snapshot_taken_during_a_compaction_is_restored(tmp_path: Path) -> None:
-    """It has more to delete than may wait for a commit, and no entry of the log is applied to it."""
+    """The pending deletions exceed MAX_QUEUED_DELETES, and the restore applies no log entry."""
     last = 2 * MAX_QUEUED_DELETES
     first = [*(_put("a", str(revision)) for revision in range(2, last + 1)), _compact(last)]
     storage = _archive(tmp_path, [[_put("b", "1")]], first)
-    assert _at(storage, Point(revision=last)) == (last, {"a": str(last)})
+    assert _state_at(storage, Point(revision=last)) == (last, {"a": str(last)})
 
 
 def test_replica_archive_restores_to_a_revision_within_a_replicated_batch(tmp_path: Path) -> None:
@@ -115,30 +115,33 @@ def test_replica_archive_restores_to_a_revision_within_a_replicated_batch(tmp_pa
     begun, loaded = [step(LOADING, 2, 1), step(LOADING, 2, 4), step(LOADING, 5, 6)], step(FOLLOWING, 7, 6, revision=6)
     storage = _archive(tmp_path, [*begun, loaded, step(FOLLOWING, 7, 9, revision=9)])
     with pytest.raises(StorageError, match="still loading a snapshot of its source"):
-        _at(storage, Point(revision=3))
+        _state_at(storage, Point(revision=3))
     for revision in (6, 7, 8, 9):
-        assert _at(storage, Point(revision=revision)) == (revision, {f"{main}": "" for main in range(2, revision + 1)})
+        assert _state_at(storage, Point(revision=revision)) == (
+            revision,
+            {f"{main}": "" for main in range(2, revision + 1)},
+        )
 
 
 def test_restore_to_a_time_excludes_later_writes(tmp_path: Path) -> None:
     storage = _archive(
         tmp_path, [[_put("a", "1")], [_time(2000)], [_put("a", "2")], [_put("b", "3")], [_time(3000)], [_put("c", "4")]]
     )
-    assert _at(storage, Point(time=1999)) == (1, {})
-    assert _at(storage, Point(time=2000)) == (2, {"a": "1"})
-    assert _at(storage, Point(time=2999)) == (2, {"a": "1"})
-    assert _at(storage, Point(time=8000)) == (4, {"a": "2", "b": "3"})
+    assert _state_at(storage, Point(time=1999)) == (1, {})
+    assert _state_at(storage, Point(time=2000)) == (2, {"a": "1"})
+    assert _state_at(storage, Point(time=2999)) == (2, {"a": "1"})
+    assert _state_at(storage, Point(time=8000)) == (4, {"a": "2", "b": "3"})
     with pytest.raises(StorageError, match="does not reach back to 1970-01-01T00:00:00Z"):
-        _at(storage, Point(time=999))
+        _state_at(storage, Point(time=999))
     with pytest.raises(StorageError, match="does not reach 1970-01-01T00:00:10Z: its log ends at 1970-01-01T00:00:09Z"):
-        _at(storage, Point(time=10_000))
+        _state_at(storage, Point(time=10_000))
 
 
 def test_unknown_command_is_reported_as_written_by_a_newer_release(tmp_path: Path) -> None:
     storage = _archive(tmp_path, [[_put("a", "1")], [(200, b"")]])
-    assert _at(storage, Point(revision=2)) == (2, {"a": "1"})
+    assert _state_at(storage, Point(revision=2)) == (2, {"a": "1"})
     with pytest.raises(Newer, match="newer release") as caught:
-        _at(storage, Point())
+        _state_at(storage, Point())
     assert caught.value.exit_code == 73
 
 
@@ -149,4 +152,4 @@ def test_damaged_snapshot_is_reported(tmp_path: Path) -> None:
     for broken in (whole[:-1], whole[:100] + b"x" + whole[101:], b""):
         storage.put_bytes(name, broken)
         with pytest.raises(Damaged, match=r"is damaged|is truncated"):
-            _at(storage, Point())
+            _state_at(storage, Point())

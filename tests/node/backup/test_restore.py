@@ -1,4 +1,4 @@
-"""A new cluster from a backup: every member from the same one, and nothing that starts by mistake."""
+"""Starting a new cluster whose members are all restored from the same backup."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 
 
 def parsed(name: str, text: str) -> object:
-    """A flag's value, as `raftkv node` reads it."""
+    """Parses a flag's value as `raftkv node` does."""
     return next(flag for flag in FLAGS if flag.name == name).parse(text)
 
 
-def wish(node: NodeProcess, token: str = "etcd-cluster", bump: int = 0) -> NewMember:
-    """A restore with the flags that the member will be started with."""
+def restore_options(node: NodeProcess, token: str = "etcd-cluster", bump: int = 0) -> NewMember:
+    """Returns restore options that match the member's startup flags."""
     listed = node.arguments[node.arguments.index("--initial-cluster") + 1]
     urls, members = parsed("initial-advertise-peer-urls", node.peer_url), parsed("initial-cluster", listed)
     return NewMember(node.data_dir, node.name, urls, members, token, bump)
@@ -37,7 +37,7 @@ def restored(held: Content, bump: int = 0) -> type[NodeProcess]:
     class Restored(NodeProcess):
         def start(self) -> None:
             if not self.data_dir.exists():
-                restore(held, wish(self, bump=bump))
+                restore(held, restore_options(self, bump=bump))
             super().start()
 
     return Restored
@@ -59,17 +59,17 @@ def test_restored_cluster_of_any_size_continues_from_the_backup(size: int, mode:
         assert len(answers) == 1
         left = root.lease.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True))
         assert (left.grantedTTL, left.TTL > LEASE_SECONDS - 100, list(left.keys)) == (LEASE_SECONDS, True, [b"leased"])
-        assert watched(root, held.compact_revision - 1).compact_revision == held.compact_revision
+        assert first_watch_response(root, held.compact_revision - 1).compact_revision == held.compact_revision
         history = [rid for rid, _ in held.stored if main_of(rid) > held.compact_revision]
-        assert len(watched(root, held.compact_revision + 1).events) == len(history)
+        assert len(first_watch_response(root, held.compact_revision + 1).events) == len(history)
         ann = Client(made.members[-1]).log_in("ann", "secret")
         assert ann.kv.Put(rpc_pb2.PutRequest(key=b"k00001", value=b"new")).header.revision == held.revision + 1
         with pytest.raises(grpc.RpcError, match="permission denied"):
             ann.kv.Put(rpc_pb2.PutRequest(key=b"other", value=b"new"))
 
 
-def watched(client: Client, revision: int) -> rpc_pb2.WatchResponse:
-    """The first answer with news to a watch of all keys from that revision on."""
+def first_watch_response(client: Client, revision: int) -> rpc_pb2.WatchResponse:
+    """Watches all keys from `revision`, and returns the first response with events or a cancellation."""
     answers = client.watch(rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=revision))
     return next(one for one in answers if one.events or one.canceled)
 
@@ -95,4 +95,4 @@ def test_restored_data_reaches_a_new_member_and_survives_a_restart(tmp_path: Pat
         wait_until("healthy", first.healthy)
         root = Client(first).log_in("root", "secret")
         assert root.kv.Range(EVERYTHING).header.revision == held.revision + 1000
-        assert watched(root, held.revision).compact_revision == held.revision + 1000
+        assert first_watch_response(root, held.revision).compact_revision == held.revision + 1000

@@ -1,4 +1,4 @@
-"""The folder that a restore makes: whose it is, what is refused, and what is left when it is cut off."""
+"""The data directory that a restore creates: its identity, refused targets, and interrupted restores."""
 
 from __future__ import annotations
 
@@ -104,14 +104,14 @@ def test_member_does_not_start_after_a_failed_restore(held: Content, tmp_path: P
 
 
 def test_restore_killed_at_any_step_leaves_no_startable_partial_state(held: Content, tmp_path: Path) -> None:
-    came_to_an_end = 0
+    completed = 0
     for step in range(100):
         wanted = member(tmp_path / str(step))
         if not killed_at(step, wanted.data_dir, partial(restore, held, wanted)):
             break
         folder = wanted.data_dir
         if (folder / "identity").exists():
-            came_to_an_end += 1
+            completed += 1
             with pytest.raises(NotEmpty):
                 restore(held, wanted)
         else:
@@ -119,13 +119,13 @@ def test_restore_killed_at_any_step_leaves_no_startable_partial_state(held: Cont
                 with pytest.raises(ForeignDirectory, match="was interrupted"):
                     load_or_format(folder, 0, "a")
             restore(held, wanted)
-        starts_as_restored(folder, held)
+        assert_restored(folder, held)
     assert step > 15
-    assert came_to_an_end
+    assert completed
 
 
-def starts_as_restored(folder: Path, held: Content) -> None:
-    """Log and backend belong to the identity, to each other and to the backup."""
+def assert_restored(folder: Path, held: Content) -> None:
+    """Checks that the log and the backend match the identity, each other and the backup."""
     identity = load_or_format(folder, 0, "a")
     owner = LogIdentity(identity.cluster_id, identity.member_id, 0, identity.disk_uuid)
     log, recovered = Log.open(LogOptions(folder, owner, begun=identity.begun, minimum_durability=Level.PROCESS))

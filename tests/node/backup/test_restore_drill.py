@@ -93,7 +93,7 @@ def test_killed_drill_counts_as_failed_and_is_not_repeated_immediately(world, mo
         run(drill, progress)
     restarted, progress = new_drill(world)
     assert "killed during the drill" in progress.drill.failure_message and not restarted.is_due()
-    drill.close()  # A regular shutdown is no failure.
+    drill.close()  # A regular shutdown is not a failure.
     assert new_drill(world)[1].drill.failure_time == 0
 
 

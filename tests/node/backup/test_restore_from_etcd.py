@@ -1,4 +1,4 @@
-"""From a real etcd's snapshot to a cluster of three: all that clients can ask for is as it was."""
+"""A cluster restored from a real etcd snapshot serves the same data as that etcd."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ALL = {"key": b"\0", "range_end": b"\0"}
 
 
 def fill(source: NodeProcess) -> Client:
-    """Keys with versions, history and leases, deletions, changes that share a revision, a compaction, users."""
+    """Writes keys with history and leases, deletions, a multi-key transaction, a compaction and users."""
     client = Client(source)
     for lease, seconds in LEASES.items():
         client.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(ID=lease, TTL=seconds))
@@ -39,8 +39,8 @@ def fill(source: NodeProcess) -> Client:
     return enable(source)
 
 
-def seen(client: Client, since: int) -> dict[str, Any]:
-    """What clients see of a cluster, but for its ids."""
+def observed_state(client: Client, since: int) -> dict[str, Any]:
+    """Returns the state that clients can observe, without cluster and member IDs."""
     answers: dict[str, Any] = {}
     for revision in (0, since, since + 50):
         answer = client.kv.Range(rpc_pb2.RangeRequest(**ALL, revision=revision))
@@ -59,7 +59,7 @@ def seen(client: Client, since: int) -> dict[str, Any]:
 
 
 def snapshot(*arguments: object) -> subprocess.CompletedProcess[str]:
-    """``raftkv snapshot ARGUMENTS``."""
+    """Runs ``raftkv snapshot ARGUMENTS``."""
     command = [RAFTKV, "snapshot", *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
@@ -81,17 +81,17 @@ def restored(file: Path) -> type[NodeProcess]:
 
 @pytest.fixture(scope="module")
 def was(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, Any]]:
-    """The folder of a stopped etcd, with a snapshot in it, and what clients had seen of it."""
+    """The directory of a stopped etcd, which contains a snapshot, and the state that its clients observed."""
     folder = tmp_path_factory.mktemp("etcd")
     with etcd(folder) as source:
-        expected = seen(fill(source), since=100)
+        expected = observed_state(fill(source), since=100)
         source.control("--user", "root:pw", "snapshot", "save", str(folder / "snapshot.db"))
     return folder, expected
 
 
 @pytest.fixture(scope="module")
 def saved(was: tuple[Path, dict[str, Any]]) -> Path:
-    """The snapshot."""
+    """The path of etcd's snapshot."""
     return was[0] / "snapshot.db"
 
 
@@ -109,11 +109,11 @@ def test_etcd_3_4_can_be_restored_from_a_snapshot_but_not_followed(tmp_path: Pat
     file, password = tmp_path / "snapshot.db", tmp_path / "password"
     password.write_text("pw")
     with etcd(tmp_path / "old", programs=programs) as source:
-        expected = seen(fill(source), since=100)
+        expected = observed_state(fill(source), since=100)
         source.control("--user", "root:pw", "snapshot", "save", str(file))
         with cluster(tmp_path / "new", 1, "adr", (), restored(file)) as made:
             one = made.members[0]
-            assert seen(Client(one).log_in("root"), since=100) == expected
+            assert observed_state(Client(one).log_in("root"), since=100) == expected
             command = [RAFTKV, "follow", "--source", source.endpoint, "--endpoints", one.endpoint]
             command += ["--source-user=root", f"--source-password-file={password}", f"--buffer={tmp_path}"]
             command += ["--user=root", f"--password-file={password}"]
@@ -125,7 +125,7 @@ def test_three_members_restored_from_etcd_serve_the_same_data(was: tuple[Path, d
     folder, expected = was
     with cluster(tmp_path, 3, "disk", ("--minimum-durability", "process"), restored(folder / "snapshot.db")) as made:
         for one in made.members:
-            assert seen(Client(one).log_in("root"), since=100) == expected
+            assert observed_state(Client(one).log_in("root"), since=100) == expected
         ann = Client(made.members[0]).log_in("ann")
         put = ann.kv.Put(rpc_pb2.PutRequest(key=b"key/010", value=b"after"))
         assert put.header.revision == expected["at 0"][0] + 1
@@ -151,10 +151,10 @@ def test_bad_snapshot_has_a_specific_exit_code_and_creates_no_files(
 
 
 def test_verify_reports_the_revision_and_contents_of_a_snapshot(saved: Path) -> None:
-    told = json.loads(snapshot("verify", saved, "--json").stdout)
-    hashed = told.pop("hash")
+    summary = json.loads(snapshot("verify", saved, "--json").stdout)
+    hashed = summary.pop("hash")
     assert hashed
-    assert told == {
+    assert summary == {
         "revision": 203,
         "compact_revision": 100,
         "keys": 40,
@@ -169,14 +169,14 @@ def test_cluster_restored_from_a_raftkv_snapshot_has_the_same_data_and_hash(tmp_
     flags = ("--minimum-durability", "process")
     with cluster(tmp_path / "old", 1, "disk", flags) as made:
         root = fill(made.members[0])
-        expected = seen(root, since=100)
+        expected = observed_state(root, since=100)
         hashed = root.maintenance.HashKV(rpc_pb2.HashKVRequest()).hash
         assert made.members[0].stop() == 0
         write_snapshot(made.members[0].data_dir / "backend", tmp_path / "snapshot.db")
     assert json.loads(snapshot("verify", tmp_path / "snapshot.db", "--json").stdout)["hash"] == hashed
     with cluster(tmp_path / "new", 1, "disk", flags, restored(tmp_path / "snapshot.db")) as made:
         root = Client(made.members[0]).log_in("root")
-        assert seen(root, since=100) == expected
+        assert observed_state(root, since=100) == expected
         assert root.maintenance.HashKV(rpc_pb2.HashKVRequest()).hash == hashed
 
 

@@ -1,4 +1,4 @@
-"""An operated cluster from a backup: one disk has it, under the ids that were issued, and the others join empty."""
+"""Restoring an operator-managed cluster: the first member gets the backup, and the others join empty."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from tests.support.server.users import Client
 
 
 def issued(node: Operated, disk_uuid: bytes, size: int = 1) -> admin_pb2.BootstrapRequest:
-    """What the operator would say to the first member."""
+    """Returns the bootstrap request that the operator would send to the first member."""
     identity = admin_pb2.Identity(
         cluster_id=CLUSTER_ID,
         member_id=0xA1,
@@ -60,7 +60,7 @@ def test_m1_restore_writes_only_to_the_disk_for_which_ids_were_issued(tmp_path: 
             restore_issued(replace(held, stored=[*held.stored, held.stored[0]]), wanted)
         node.start()
         waiting = node.describe()
-        assert (waiting.phase, waiting.identity.disk_uuid) == (admin_pb2.PHASE_WAITING, disk), "it waits as before"
+        assert (waiting.phase, waiting.identity.disk_uuid) == (admin_pb2.PHASE_WAITING, disk), "still waiting"
         assert node.stop() == 0
         restore_issued(held, wanted)
         assert is_restored(wanted)
@@ -77,7 +77,7 @@ def test_m1_restore_writes_only_to_the_disk_for_which_ids_were_issued(tmp_path: 
 
 
 def test_m1_restore_killed_at_any_step_keeps_the_disk_uuid(tmp_path: Path) -> None:
-    """Or the member. Whoever starts a node there without another try has it wait under the uuid that it has shown."""
+    """The disk is either fully restored or still waiting. In both cases it keeps the UUID that it reported."""
     held = example(tmp_path / "source", keys=5)
     (node,) = Cluster(tmp_path, 1).nodes
     for step in range(100):
@@ -129,7 +129,7 @@ def test_m1_first_member_starts_from_the_backup_and_a_second_joins(tmp_path: Pat
 
 
 def test_init_container_arguments_restore_the_member(tmp_path: Path) -> None:
-    """What its init container is started with, on the disk on which a node waits; only the paths are those of here."""
+    """Runs the init container's command on the disk of a waiting member. Only the paths are replaced."""
     backups = tmp_path / "backups"
     backups.mkdir()
     with cluster(tmp_path / "source", 1, "disk") as source:
@@ -152,12 +152,12 @@ def test_init_container_arguments_restore_the_member(tmp_path: Path) -> None:
             claims={1: ClaimView("data-demo-1", "uid", 1, CLUSTER_ID, 0xA1, disk)},
             nodes={1: NodeView(NodePhase.WAITING, 1, disk)},
         )  # fmt: skip
-        picture = ClusterView(ClusterSpec(replicas=1, restore=restore), seen, cluster_identity)
-        made = restore_preparation(picture, picture.members[0])
+        view = ClusterView(ClusterSpec(replicas=1, restore=restore), seen, cluster_identity)
+        made = restore_preparation(view, view.members[0])
         assert made is not None
         paths = {"/backups/": f"{backups}/", constants.DATA_DIR: str(node.data_dir)}
         words = [reduce(lambda word, path: word.replace(*path), paths.items(), word) for word in made.arguments]
-        for _ in range(2):  # it may run again
+        for _ in range(2):  # an init container may run twice
             subprocess.run([RAFTKV, *words], check=True, timeout=60)
         node.start()
         assert node.describe().identity.member_id == 0xA1

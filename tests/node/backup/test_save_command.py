@@ -1,4 +1,4 @@
-"""``raftkv snapshot save`` and ``status`` as people run them."""
+"""The commands ``raftkv snapshot save``, ``status`` and ``delete``."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_failed_save_keeps_the_previous_backup(one: Cluster, tmp_path: Path) -> 
 def test_stop_writes_refuses_a_stale_snapshot(
     one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A member that has lost the others gives what it has."""
+    """A member without quorum may return a snapshot that lacks the latest writes."""
     client, old, path = Client(one.members[0]).log_in("root"), tmp_path / "old.db", tmp_path / "last.db"
     flags = ["--user=root:pw", "--endpoints", one.members[0].endpoint]
     assert run("save", old, *flags).returncode == 0
@@ -83,7 +83,7 @@ def test_stop_writes_refuses_a_stale_snapshot(
 
 
 def test_stop_writes_blocks_writes_only_after_a_successful_save(one: Cluster, tmp_path: Path) -> None:
-    """And one that fails later lets none pass."""
+    """A later failed save does not unblock writes."""
     client = Client(one.members[0]).log_in("root")
     save = ("--stop-writes", "--user=root:pw", "--endpoints", one.members[0].endpoint)
     missing = tmp_path / "no folder" / "backup.db"

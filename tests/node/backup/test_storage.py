@@ -1,4 +1,4 @@
-"""Where backups go: the same from a folder and from a real S3-compatible server."""
+"""Backup storage behaves the same in a directory and on a real S3-compatible server."""
 
 from __future__ import annotations
 
@@ -70,8 +70,8 @@ def test_large_file_round_trips_through_upload_and_download(place: str, tmp_path
     assert copy.exists() == ("://" not in target)
 
 
-class _Breaks(io.BytesIO):
-    """A source that fails behind its first part."""
+class _FailingSource(io.BytesIO):
+    """A source stream that fails after the first part of a multipart upload."""
 
     def read(self, size: int | None = -1) -> bytes:
         if self.tell() > 9 << 20:
@@ -82,7 +82,7 @@ class _Breaks(io.BytesIO):
 def test_a_broken_upload_leaves_nothing(place: str) -> None:
     storage = open_storage(place)
     with pytest.raises(StorageError, match="the disk broke"):
-        storage.put("backup.db", _Breaks(bytes(20 << 20)))
+        storage.put("backup.db", _FailingSource(bytes(20 << 20)))
     assert _names(storage) == []
 
 
@@ -158,7 +158,7 @@ def test_unreachable_s3_endpoint_is_reported(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_server_side_encryption_option_is_sent_to_the_server(s3: S3Server) -> None:
-    """MinIO has no keys here and says so: the wish has reached it."""
+    """This MinIO has no KMS keys. Its error proves that it received the encryption option."""
     place = s3.place(f"{s3.bucket('encrypted')}/x", encryption="AES256", style="path")
     with pytest.raises(StorageError, match=r"(?i)encryption|KMS"):
         open_storage(place).put_bytes("a", b"")

@@ -1,4 +1,4 @@
-"""The command line of ``raftkv bench`` refuses what cannot be, and says why."""
+"""Parsing and validation of the ``raftkv bench`` command line."""
 
 from __future__ import annotations
 

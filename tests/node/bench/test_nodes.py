@@ -1,4 +1,4 @@
-"""``raftkv bench kubernetes --nodes`` against a real member: nodes that live, are refused, and are lost."""
+"""``raftkv bench kubernetes --nodes``: simulated node heartbeats and the search for the maximum node count."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield made.members[0]
 
 
-def _live(member: NodeProcess, beats: Heartbeats) -> HeartbeatResult:
+def _run_heartbeats(member: NodeProcess, beats: Heartbeats) -> HeartbeatResult:
     target = Target(parse_endpoints(member.endpoint)[0])
     return run_heartbeats(target, beats, _SIZE, compactor=Compactor(target, beats.prefix))
 
@@ -51,7 +51,7 @@ def test_each_node_renews_its_lease_and_updates_its_status(
     monkeypatch.setattr(nodes, "RENEW_JITTER_SECONDS", 0.02)
     monkeypatch.setattr(nodes, "STATUS_SECONDS", 1.0)
     monkeypatch.setattr(nodes, "LIST_SECONDS", 0.6)
-    heard = _live(member, Heartbeats(50, api_servers=2, page=7, prefix=b"/live/"))
+    heard = _run_heartbeats(member, Heartbeats(50, api_servers=2, page=7, prefix=b"/live/"))
     leases = _stored(member, b"/live/registry/leases/kube-node-lease/")
     statuses = _stored(member, b"/live/registry/minions/")
     assert {size for _, size in leases.values()} == {300}
@@ -69,13 +69,13 @@ def test_each_node_renews_its_lease_and_updates_its_status(
 
 def test_rerun_leaves_exactly_the_requested_number_of_node_leases(member: NodeProcess) -> None:
     for count in (10, 25, 12):
-        assert _live(member, Heartbeats(count, prefix=b"/more/")).missed == 0
+        assert _run_heartbeats(member, Heartbeats(count, prefix=b"/more/")).missed == 0
         assert len(_stored(member, b"/more/registry/leases/")) == count
 
 
 def test_node_without_a_timely_renewal_is_counted_as_lost(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "LOST_SECONDS", 0.001)
-    heard = _live(member, Heartbeats(40, prefix=b"/lost/"))
+    heard = _run_heartbeats(member, Heartbeats(40, prefix=b"/lost/"))
     assert heard.lost >= 40
 
 
@@ -94,7 +94,7 @@ def test_history_is_compacted_one_round_later(
         compactor.compact_if_due()
         assert stub.Range(at_first, timeout=60).count == 1
         compactor.compact_if_due()
-        compactor.compact_if_due()  # nothing was written since: it is compacted already, which is no trouble
+        compactor.compact_if_due()  # the revision is already compacted, which is not an error
         with pytest.raises(grpc.RpcError, match="has been compacted"):
             stub.Range(at_first, timeout=60)
     assert capsys.readouterr().err == ""
@@ -112,11 +112,11 @@ def test_search_finds_the_node_limit_within_ten_percent() -> None:
     for limit in (120, 999, 20_000, 47_000, 5_000_000, 9_999_999):
         asked: list[int] = []
 
-        def carries(count: int, limit: int = limit, asked: list[int] = asked) -> bool:
+        def sustains(count: int, limit: int = limit, asked: list[int] = asked) -> bool:
             asked.append(count)
             return count <= limit
 
-        found = max_nodes.search_maximum(carries, 20_000, 5_000_000)
+        found = max_nodes.search_maximum(sustains, 20_000, 5_000_000)
         assert min(limit, 5_000_000) / 1.1 <= found <= limit
         assert len(asked) <= 13
     assert max_nodes.search_maximum(lambda count: False, 20_000, 5_000_000) == 0

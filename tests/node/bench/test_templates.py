@@ -1,4 +1,4 @@
-"""Templates of the bench: the gaps are where they are said to be, and answers are read at the protocol's numbers."""
+"""Request templates of ``raftkv bench``: placeholder offsets and protobuf field numbers."""
 
 from __future__ import annotations
 

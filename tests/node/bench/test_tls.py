@@ -48,18 +48,18 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     made = Secured(member, authority, client)
     member.start()
     try:
-        wait_until("puts under TLS", lambda: made.bench(*_all(made)).returncode == 0)
+        wait_until("puts under TLS", lambda: made.bench(*_tls_flags(made)).returncode == 0)
         yield made
     finally:
         member.kill()
 
 
-def _all(secured: Secured) -> tuple[str, ...]:
+def _tls_flags(secured: Secured) -> tuple[str, ...]:
     return ("--cacert", secured.authority.file, "--cert", secured.client.cert, "--key", secured.client.key)
 
 
 def test_bench_connects_with_a_client_certificate(secured: Secured) -> None:
-    done = secured.bench(*_all(secured), "--target-leader")
+    done = secured.bench(*_tls_flags(secured), "--target-leader")
     assert done.returncode == 0, done.stderr
     assert "Requests/sec:" in done.stdout
 

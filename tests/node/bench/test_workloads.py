@@ -1,4 +1,4 @@
-"""``raftkv bench`` against a real member: what it says it did is what the member has."""
+"""``raftkv bench`` against a real member: the reported results match the stored data."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_sequential_puts_create_one_key_each(member: NodeProcess) -> None:
     kvs = _stored(member, b"/turn/")
     assert len(kvs) == outcome.all_latencies().count == 500
     assert {(len(kv.key), len(kv.value), kv.version) for kv in kvs} == {(24, 64, 1)}
-    assert len({kv.value for kv in kvs}) == 500, "every value is another one"
+    assert len({kv.value for kv in kvs}) == 500, "all values are distinct"
 
 
 def test_random_puts_stay_within_the_key_space_and_are_all_counted(member: NodeProcess) -> None:
@@ -95,7 +95,7 @@ def test_uncontended_compare_and_swap_never_conflicts(member: NodeProcess, order
     for _ in range(2):  # the second run learns the keys' revisions first
         outcome = _run(member, workloads.cas(), one, prefix)
         assert outcome.snapshot.operations[0].missed == 0
-    # One who has not learnt them meets each key's revision as a conflict, once.
+    # A client that has not read the revisions gets at most one conflict per key.
     plan = replace(workloads.cas(), knows_revisions=False)
     conflicts = _run(member, plan, one, prefix).snapshot.operations[0].missed
     assert 0 < conflicts <= 9
@@ -150,12 +150,12 @@ def test_every_watcher_sees_every_put(member: NodeProcess, streams: int) -> None
     outcome = _run(member, workloads.put(Watchers(7, streams)), _SIZE, b"/watch/")
     assert outcome.snapshot.events.count == outcome.snapshot.events_expected == 7 * 500
     assert outcome.snapshot.ready_streams == streams
-    # An event comes after its put was sent; of the same put, it comes in about the time of its answer.
+    # Event latency is measured from the moment when the put was sent, so it is positive.
     assert outcome.snapshot.events.min_ns > 0
 
 
 def test_large_events_throttle_watch_streams_without_resetting_them(member: NodeProcess) -> None:
-    """Found by the bench: more than 64 MiB of events in one turn reset streams that were read as fast as could be."""
+    """Regression test: over 64 MiB of events in one event loop iteration reset streams that had fast readers."""
     size = replace(_SIZE, connections=1, total=60)
     outcome = _run(member, workloads.put(Watchers(800, 40)), size, b"/many/", value_bytes=8192)
     assert not outcome.errors, outcome.snapshot.errors
@@ -197,11 +197,11 @@ def test_server_stall_counts_in_the_latency_of_every_delayed_call(member: NodePr
     stalling.join()
     slow = sum(count for low, _, count in outcome.all_latencies().buckets() if low > 100_000_000)
     assert slow > 100, "200 calls a second were due during the second of the stall"
-    assert outcome.all_latencies().count > 500, "and all of them were made"
+    assert outcome.all_latencies().count > 500, "the delayed calls were sent"
 
 
 def test_calls_due_during_a_final_stall_are_sent_or_reported_as_unsent(member: NodeProcess) -> None:
-    """A stall at the end is a stall, too."""
+    """A stall that lasts past the end of the run must appear in the results."""
 
     def stall() -> None:
         time.sleep(0.5)
@@ -273,12 +273,12 @@ def test_leases_are_granted_kept_alive_and_revoked(member: NodeProcess) -> None:
 
 def test_ctrl_c_prints_partial_results(member: NodeProcess) -> None:
     command = [RAFTKV, "bench", "put", "--endpoints", member.endpoint, "--duration", "300s", "--rate", "200", "--json"]
-    # what a shell starts in the background ignores Ctrl-C, and with it all that is started there
+    # Background jobs and their children ignore SIGINT, so restore the default handler.
     command = ["env", "--default-signal=INT", *command, "--progress"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run_:
         assert run_.stderr is not None
         while not re.search(r"[1-9][\d,]* calls", line := run_.stderr.readline()):
-            assert line, "ended before Ctrl-C"
+            assert line, "the command exited before Ctrl-C"
         run_.send_signal(signal.SIGINT)
         out, _ = run_.communicate(timeout=_TIMEOUT)
     figures = json.loads(out)
@@ -340,7 +340,7 @@ def test_lease_keepalives_do_not_write_to_the_raft_log(member: NodeProcess) -> N
 
 
 def test_the_bench_logs_in_as_etcdctl_does(tmp_path: Path) -> None:
-    """A simple token fits into the table of headers, a long one does not; it goes with each call all the same."""
+    """A simple token fits in the HPACK table, but a long JWT does not. Both must be sent with every call."""
     key = rsa.generate_private_key(65537, 4096)
     form = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     (tmp_path / "key").write_bytes(key.private_bytes(*form))

@@ -1,4 +1,4 @@
-"""Completion: real shells, and the parsers that it is made from."""
+"""Shell completion in real shells, and the parsers from which it is generated."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _raftkv; echo ${COMPREPLY[@]}
 ZSH = """
 words=("${(@s: :)1}"); CURRENT=$#words; _raftkv
 """
-ZSH_ALONE = """
+ZSH_STUBS = """
 compdef() { }; _files() { }
 compadd() { print -r -- ${(M)${(@P)2}:#$words[CURRENT]*} }
 """
-"""What zsh's completion system has for scripts, as far as it is needed."""
+"""Minimal stubs for the functions of zsh's completion system."""
 
 
 @pytest.fixture(scope="module", params=["bash", "zsh"])
 def shell(request: pytest.FixtureRequest) -> tuple[str, ...]:
-    """The shell, and what it runs for the words in $1."""
+    """A shell command that prints the completions for the words in $1."""
     name: str = request.param
     if shutil.which(name) is None:
         pytest.skip(f"{name} is not installed")
     script = completion.script(name)
-    return ("bash", "--norc", "-c", script + BASH) if name == "bash" else ("zsh", "-fc", ZSH_ALONE + script + ZSH)
+    return ("bash", "--norc", "-c", script + BASH) if name == "bash" else ("zsh", "-fc", ZSH_STUBS + script + ZSH)
 
 
 @pytest.mark.parametrize(
@@ -109,22 +109,22 @@ def test_every_command_has_completion() -> None:
 
 
 def test_completion_does_not_import_operator_dependencies() -> None:
-    """A shell that starts waits for it."""
+    """Slow imports would delay every shell startup."""
     code = "import sys; from raftkv_node.cli.completion import script; script('bash')\n"
     code += "sys.exit(str({'kopf', 'kubernetes', 'aiohttp'} & sys.modules.keys() or ''))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
     assert done.stderr.strip() == ""
 
 
-def _all(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
+def _all_parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
     yield parser
     for one in subcommands(parser).values():
-        yield from _all(one)
+        yield from _all_parsers(one)
 
 
 @pytest.mark.parametrize("columns", ["20", "80"])
 def test_help_is_text_without_markup(columns: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", columns)
-    texts = [one.format_help() for maker in completion.PARSERS.values() for one in _all(resolve_name(maker)())]
+    texts = [one.format_help() for maker in completion.PARSERS.values() for one in _all_parsers(resolve_name(maker)())]
     for text in [*texts, flags_help()]:
         assert not any(mark in text for mark in ("`", "**", "](")), text

@@ -1,4 +1,4 @@
-"""``raftkv contents``: the prefixes, users and watches that fill a cluster, against what was put there."""
+"""``raftkv contents`` reports the prefixes, users and watches of a cluster with known data."""
 
 from __future__ import annotations
 
@@ -65,25 +65,25 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"plain"))
         create = rpc_pb2.WatchCreateRequest(key=b"/leases/busy/", range_end=b"/leases/busy0")
         requests = iter([rpc_pb2.WatchRequest(create_request=create)] * 2)
-        watch = rpc_pb2_grpc.WatchStub(channel).Watch(_and_wait(requests))
+        watch = rpc_pb2_grpc.WatchStub(channel).Watch(_keep_open(requests))
         assert next(watch).created
         assert next(watch).created
         yield node
         watch.cancel()
 
 
-def _and_wait(requests: Iterator[rpc_pb2.WatchRequest]) -> Iterator[rpc_pb2.WatchRequest]:
+def _keep_open(requests: Iterator[rpc_pb2.WatchRequest]) -> Iterator[rpc_pb2.WatchRequest]:
     yield from requests
     threading.Event().wait(60)
 
 
-def _ask(node: NodeProcess, *arguments: str) -> str:
+def _run_contents(node: NodeProcess, *arguments: str) -> str:
     command = [RAFTKV, "contents", "--endpoints", node.endpoint, *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
 
 
 def test_report_counts_keys_history_writes_and_watches(filled: NodeProcess) -> None:
-    (answer,) = json.loads(_ask(filled, "-o", "json")).values()
+    (answer,) = json.loads(_run_contents(filled, "-o", "json")).values()
     found = {base64.b64decode(one.get("prefix", "")): one for one in answer["prefixes"]}
     assert found.keys() == {b"/images/large/", b"/leases/busy/", b""}
     assert (found[b"/images/large/"]["keys"], found[b"/leases/busy/"]["keys"]) == ("3", "1")
@@ -97,7 +97,7 @@ def test_report_counts_keys_history_writes_and_watches(filled: NodeProcess) -> N
 
 
 def test_prefix_metrics_match_the_report(filled: NodeProcess) -> None:
-    (answer,) = json.loads(_ask(filled, "--depth", "1", "-o", "json")).values()
+    (answer,) = json.loads(_run_contents(filled, "--depth", "1", "-o", "json")).values()
     leases = next(one for one in answer["prefixes"] if base64.b64decode(one.get("prefix", "")) == b"/leases/")
     size = int(leases["bytes"]) + int(leases["oldBytes"])
     wait_until("commit", lambda: f'raftkv_prefix_bytes{{prefix="/leases/"}} {size}.0\n' in filled.get("/metrics")[1])
@@ -112,10 +112,10 @@ def test_prefix_metrics_match_the_report(filled: NodeProcess) -> None:
 
 
 def test_text_report_lists_the_largest_prefix_first(filled: NodeProcess) -> None:
-    text = _ask(filled)
+    text = _run_contents(filled)
     assert text.index("/images/large/") < text.index("/leases/busy/")
     assert "n1" in text
-    by_writes = _ask(filled, "--by", "writes", "--top", "1")
+    by_writes = _run_contents(filled, "--by", "writes", "--top", "1")
     assert "/leases/busy/" in by_writes
     assert "/images/large/" not in by_writes
     assert "2 more prefixes" in by_writes

@@ -1,4 +1,4 @@
-"""The command itself, whatever it is asked."""
+"""Behaviour that all ``raftkv`` commands share: help, version, usage errors and signals."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from tests.support.server.processes import RAFTKV
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("words", [("node", "--help"), ("--help",), ("adr", "probe", "/"), ("operator", "--help")])
 def test_closed_stdout_pipe_exits_silently_with_the_sigpipe_code(words: tuple[str, ...], unbuffered: str) -> None:
-    """`raftkv node --help | head -1`: it ends as every program does whose pipe is closed, and says nothing."""
+    """For example, `raftkv node --help
+
+    head -1`.
+    """
     reader, writer = os.pipe()
     os.close(reader)
     try:
@@ -104,7 +107,7 @@ def test_external_command_is_listed_and_receives_all_its_arguments(
     assert cli.main(["--help"]) == 0
     text = capsys.readouterr().out
     assert "From other packages:\n  count\n" in text
-    assert "playground" not in text, "it is not installed there"
+    assert "playground" not in text, "the playground is not installed in this test"
     assert cli.main(["count", "--version"]) == 1
 
 

@@ -1,4 +1,4 @@
-"""``--config-file`` as etcd has it."""
+"""The etcd-compatible ``--config-file``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Flags and environment of a node."""
+"""A member's flags and environment variables."""
 
 from __future__ import annotations
 
@@ -143,9 +143,9 @@ def test_kubeadm_flags_are_accepted_and_ignored_ones_are_reported(tmp_path: Path
     pem.touch()
     arguments = KUBEADM.format(pem=pem).split()
     assert parse(*arguments).watch_progress_notify_interval == 5
-    said = unheeded(arguments, {})
-    assert [one.names for one in said] == [("--snapshot-count",)]
-    assert "--log-retention-entries" in said[0].reason
+    ignored = unheeded(arguments, {})
+    assert [one.names for one in ignored] == [("--snapshot-count",)]
+    assert "--log-retention-entries" in ignored[0].reason
     assert parse(*arguments).checks_at_start
 
 
@@ -154,8 +154,8 @@ def test_feature_gates_enable_corruption_checks() -> None:
     assert parse("--feature-gates=CompactHashCheck=true,InitialCorruptCheck=false").checks_compactions
     assert parse("--experimental-compact-hash-check-enabled").checks_compactions
     assert parse("--experimental-corrupt-check-time", "4h").corrupt_check_time == 14400
-    (said,) = unheeded(["--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true"], {})
-    assert said == (("--feature-gates",), "RaftKV has no feature gate StopGRPCServiceOnDefrag.")
+    (ignored,) = unheeded(["--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true"], {})
+    assert ignored == (("--feature-gates",), "RaftKV has no feature gate StopGRPCServiceOnDefrag.")
     with pytest.raises(ConfigError, match="'CompactHashCheck' is not of the form name=true"):
         parse("--feature-gates=CompactHashCheck")
 
@@ -186,17 +186,17 @@ def test_ignored_environment_variables_only_cause_warnings() -> None:
         "RAFTKV_QUOTA_BACKEND": "8589934592",
     }
     assert parse(**environment).name == "n1"
-    said = {one.names: one.reason for one in unheeded([], environment)}
-    assert list(said) == [
+    ignored = {one.names: one.reason for one in unheeded([], environment)}
+    assert list(ignored) == [
         ("ETCD_QUOTA_BACKEND_BYTE",),
         ("ETCD_ROOT_PASSWORD",),
         ("ETCD_SNAPSHOT_COUNT",),
         ("RAFTKV_QUOTA_BACKEND",),
     ]
-    assert "did you mean RAFTKV_QUOTA_BACKEND_BYTES?" in said["RAFTKV_QUOTA_BACKEND",]
-    assert "did you mean ETCD_QUOTA_BACKEND_BYTES" in said["ETCD_QUOTA_BACKEND_BYTE",]
-    assert "--log-retention-entries" in said["ETCD_SNAPSHOT_COUNT",]
-    assert "secret" not in str(said)
+    assert "did you mean RAFTKV_QUOTA_BACKEND_BYTES?" in ignored["RAFTKV_QUOTA_BACKEND",]
+    assert "did you mean ETCD_QUOTA_BACKEND_BYTES" in ignored["ETCD_QUOTA_BACKEND_BYTE",]
+    assert "--log-retention-entries" in ignored["ETCD_SNAPSHOT_COUNT",]
+    assert "secret" not in str(ignored)
 
 
 def test_kubernetes_service_link_variables_cause_a_single_warning() -> None:
@@ -212,9 +212,9 @@ def test_kubernetes_service_link_variables_cause_a_single_warning() -> None:
         "ETCD_CLIENT_SERVICE_HOST": "10.0.0.2",
     }
     parse(**links)
-    (said,) = unheeded([], links)
-    assert said.names == tuple(sorted(links))
-    assert "Service" in said.reason
+    (ignored,) = unheeded([], links)
+    assert ignored.names == tuple(sorted(links))
+    assert "Service" in ignored.reason
 
 
 def test_flag_reference_in_the_docs_is_up_to_date() -> None:

@@ -12,7 +12,7 @@ from tests.support.engine.harness import Harness
 
 @pytest.fixture(params=["thread", "inline"])
 def launch(request: pytest.FixtureRequest) -> Iterator[Callable[..., Harness]]:
-    """Makes harnesses (not started) that are closed after the test; sockets are served by a thread, or by poll()."""
+    """A factory of unstarted harnesses that are closed after the test. Runs with both threaded and inline I/O."""
     made: list[Harness] = []
 
     def make(**options: Any) -> Harness:
@@ -26,5 +26,5 @@ def launch(request: pytest.FixtureRequest) -> Iterator[Callable[..., Harness]]:
 
 @pytest.fixture
 def server(launch: Callable[..., Harness]) -> Harness:
-    """A started engine with default bounds."""
+    """A started engine with default limits."""
     return launch().start()

@@ -1,4 +1,4 @@
-"""More than a connection may hold waits, and gets its turn: nothing is refused that would fit a little later."""
+"""Requests that exceed a connection's buffer limit wait for space instead of being rejected."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from tests.support.engine.raw_http2 import Raw, message
 MESSAGE_BYTES = 1_500_000
 
 
-def send_in_turns(raw: Raw, bodies: dict[int, bytes]) -> None:
-    """Sends the bodies of several requests a frame at a time, each stream in its turn, as clients in Go do."""
+def send_round_robin(raw: Raw, bodies: dict[int, bytes]) -> None:
+    """Sends several request bodies round-robin, one frame at a time, as Go clients do."""
     sent = dict.fromkeys(bodies, 0)
     while sent:
         moved = False
@@ -30,17 +30,17 @@ def send_in_turns(raw: Raw, bodies: dict[int, bytes]) -> None:
             if sent[stream] == len(body):
                 del sent[stream]
         raw.flush()
-        if not moved:  # all windows are used up: wait for one that opens, or for an answer that says no
+        if not moved:  # all windows are exhausted, so wait for a window update or a rejection
             seen = len(raw.events)
             raw.pump(lambda seen=seen: len(raw.events) > seen)  # type: ignore[misc]
             assert not raw.of(h2.events.StreamReset)
 
 
 def test_concurrent_large_requests_above_the_buffer_limit_all_complete(server: Harness) -> None:
-    """A hundred puts of 1.5 MB, each half way: more than the connection may hold, and none could be completed."""
+    """100 half-sent requests of 1.5 MB would exceed the connection's limit before any of them completed."""
     raw = Raw(server.port)
     streams = [raw.request(ECHO, end=False) for _ in range(100)]
-    send_in_turns(raw, {stream: message(bytes([stream % 251]) * MESSAGE_BYTES) for stream in streams})
+    send_round_robin(raw, {stream: message(bytes([stream % 251]) * MESSAGE_BYTES) for stream in streams})
     for stream in streams:
         body, fields = raw.answer(stream)
         assert fields.get("grpc-status") == "0", fields
@@ -105,7 +105,7 @@ def test_one_message_may_exceed_the_connection_buffer_limit(launch: Callable[...
 
 
 def test_pipelined_http1_requests_above_the_buffer_limit_all_complete(server: Harness) -> None:
-    """By HTTP/1.1, more of them than the engine keeps: it reads on when it has answered."""
+    """The engine stops reading at the limit, and resumes after it has responded."""
     one = b"GET /next HTTP/1.1\r\nX: " + b"x" * 60_000 + b"\r\n\r\n"
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         server.pause()
@@ -122,7 +122,7 @@ def test_pipelined_http1_requests_above_the_buffer_limit_all_complete(server: Ha
 
 
 def test_reset_stream_releases_its_buffer_space_to_the_next_stream(launch: Callable[..., Harness]) -> None:
-    """Of three messages the first is let in; the second waits for its end, and the third for that of the second."""
+    """Only one of the three messages fits at a time, so each waits for the previous one."""
     server = launch(max_queued_bytes_per_connection=1_000_000).start()
     raw = Raw(server.port)
     raw.answer(raw.request(ECHO, message(b"settled")))
@@ -135,6 +135,6 @@ def test_reset_stream_releases_its_buffer_space_to_the_next_stream(launch: Calla
     raw.pump(lambda: raw.h2.local_flow_control_window(second) == len(body) - 16_384)
     assert raw.h2.local_flow_control_window(third) < 262_144
     for stream in (second, third):
-        send_in_turns(raw, {stream: body[16_384:]})
+        send_round_robin(raw, {stream: body[16_384:]})
         assert raw.answer(stream)[0] == body
     raw.sock.close()

@@ -1,4 +1,4 @@
-"""Bolt files: what was written is read again, whatever its size, and a damaged file is an error."""
+"""Bolt files: round trips of items of all sizes, and detection of damage."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def read(reader: BoltReader, bucket: bytes, limit_bytes: int = 10_000) -> Items:
 
 
 def shapes(rng: random.Random) -> dict[bytes, Items]:
-    """Many small items, values over pages, keys that fill a page, one item, none."""
+    """Returns buckets with many small items, multi-page values, very long keys, one item and no items."""
 
     def items(count: int, key_bytes: int, value_bytes: int) -> Items:
         keys = {rng.randbytes(rng.randint(1, key_bytes)) for _ in range(count)}
@@ -90,7 +90,7 @@ def test_damaged_file_raises_bolt_error_and_never_crashes(tmp_path: Path) -> Non
     for _ in range(400):
         data = bytearray(whole)
         for _ in range(rng.randint(1, 3)):
-            # Headers and tables of pages are what leads the reader.
+            # Damage the page headers and element tables, because the reader navigates by them.
             data[rng.randrange(size // PAGE_BYTES) * PAGE_BYTES + rng.randrange(100)] = rng.randrange(256)
         path.write_bytes(data)
         try:

@@ -1,4 +1,4 @@
-"""Certificates that are renewed under listeners and links, and handshakes that fail."""
+"""Certificate renewal on running listeners and peer links, and reporting of failed handshakes."""
 
 from __future__ import annotations
 
@@ -50,20 +50,20 @@ def test_listener_presents_a_renewed_certificate_and_keeps_connections(
         assert get(before).endswith(b"GET /x ")
         renewed = successor.pair("server")
         assert tls.renew(native.TlsConfig(renewed.cert, renewed.key, successor.file))
-        assert not tls.renew(native.TlsConfig(renewed.cert, renewed.key, successor.file)), "the same again"
+        assert not tls.renew(native.TlsConfig(renewed.cert, renewed.key, successor.file)), "nothing changed"
         with connect(server.port, successor, successor.pair("client")) as after:
             assert get(after).endswith(b"GET /x ")
         with pytest.raises(ssl.SSLCertVerificationError):
             connect(server.port, authority)
         with connect(server.port, successor, authority.pair("client")) as unknown, pytest.raises(ssl.SSLError):
             get(unknown)
-        assert get(before).endswith(b"GET /x "), "the connection keeps what it began with"
+        assert get(before).endswith(b"GET /x "), "the existing connection still works"
 
 
 def test_peer_link_reconnects_with_the_renewed_certificate(
     launch: Callable[..., Harness], authority: Authority, successor: Authority
 ) -> None:
-    """Both members renew, by another authority; neither is told to connect anew."""
+    """Both members switch to another CA. The link reconnects without another call to peer_connect()."""
     pair = authority.pair("peer")
     configs = [native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True) for _ in range(2)]
     a, b = (launch(peer_backoff_min_seconds=0.01, peer_backoff_max_seconds=0.05) for _ in configs)
@@ -97,7 +97,7 @@ def test_renewal_cannot_drop_the_certificate_or_the_ca(authority: Authority) -> 
 
 
 def test_validity_period_matches_the_certificate(authority: Authority, tmp_path: Path) -> None:
-    for days in [(-3, 40), (-1, 36_500)]:  # the second is written with four digits of the year
+    for days in [(-3, 40), (-1, 36_500)]:  # the second expiry is encoded with a four-digit year
         pair = authority.pair("server", days)
         certificate = x509.load_pem_x509_certificate(Path(pair.cert).read_bytes())
         tls = native.TlsConfig(pair.cert, pair.key, authority.file)
@@ -115,18 +115,18 @@ def test_connection_failures_are_reported_with_address_and_reason(
 ) -> None:
     pair = authority.pair("server")
     server = launch().start(tls=native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True))
-    told: dict[str, int] = {}
+    reported: dict[str, int] = {}
 
-    def tell() -> int:
+    def count_failures() -> int:
         failures, others = server.engine.connection_failures()
         assert not others
         for side, remote, reason, times in failures:
             assert (side, remote.split(":")[0]) == ("client", "127.0.0.1")
-            told[reason] = told.get(reason, 0) + times
-        return sum(told.values())
+            reported[reason] = reported.get(reason, 0) + times
+        return sum(reported.values())
 
     with socket.create_connection(("127.0.0.1", server.port), timeout=20):
-        pass  # only looks whether the port is open
+        pass  # a TCP probe is not a failure
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as plain:
         plain.sendall(b"GET / HTTP/1.0\r\n\r\n")
         plain.recv(100)
@@ -136,8 +136,8 @@ def test_connection_failures_are_reported_with_address_and_reason(
     for _ in range(2):
         with pytest.raises(ssl.SSLError):
             connect(server.port, successor)
-    wait_for(lambda: tell() == 6, "six failures")
-    assert told == {
+    wait_for(lambda: count_failures() == 6, "six failures")
+    assert reported == {
         "tls: first record does not look like a TLS handshake": 1,
         "tls: client didn't provide a certificate": 1,
         "tls: failed to verify certificate: x509: certificate signed by unknown authority": 1,

@@ -1,4 +1,4 @@
-"""Peer frames that may wait: alone they end a poll only when enough are there, or after a while."""
+"""Deferrable peer frames wake a poll only after enough of them have arrived, or after a maximum delay."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from collections.abc import Iterator
 import pytest
 from raftkv_node import _engine as native
 
-MAY_WAIT, URGENT = b"\x08may wait", b"\x01urgent"
+DEFERRABLE, URGENT = b"\x08may wait", b"\x01urgent"
 LONG_SECONDS = 30.0
-"""Nothing here waits for so long."""
+"""A timeout that no test should reach."""
 
 
 class Pair:
     """Two engines and a link between them; one sends, the other polls in this thread."""
 
     def __init__(self, rounds: str, **options: int) -> None:
-        self.receiver = native.Engine(rounds=rounds, deferrable_frames=MAY_WAIT[:1], **options)  # type: ignore[arg-type]
+        self.receiver = native.Engine(rounds=rounds, deferrable_frames=DEFERRABLE[:1], **options)  # type: ignore[arg-type]
         self.sender = native.Engine()
         port = self.receiver.listen_peer("127.0.0.1", 0)
         self.receiver.start()
@@ -55,27 +55,27 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 
 def test_deferrable_frames_are_batched_until_a_count_is_exceeded(pair: Pair) -> None:
-    pair.send(MAY_WAIT)
-    assert pair.frames(0.2, 1, LONG_SECONDS) == [MAY_WAIT], "the timeout ends the wait, and brings what is there"
-    pair.send(MAY_WAIT)
+    pair.send(DEFERRABLE)
+    assert pair.frames(0.2, 1, LONG_SECONDS) == [DEFERRABLE], "the poll returns deferred frames at its timeout"
+    pair.send(DEFERRABLE)
     began = time.monotonic()
-    assert pair.frames(0.05, 1, LONG_SECONDS) in ([MAY_WAIT], [])
-    assert time.monotonic() - began > 0.04, "one is not enough"
-    pair.send(MAY_WAIT, MAY_WAIT, MAY_WAIT)
+    assert pair.frames(0.05, 1, LONG_SECONDS) in ([DEFERRABLE], [])
+    assert time.monotonic() - began > 0.04, "one frame does not wake the poll"
+    pair.send(DEFERRABLE, DEFERRABLE, DEFERRABLE)
     got: list[bytes] = []
     while len(got) < 3:
         got += pair.frames(LONG_SECONDS, 1, LONG_SECONDS / 2)
-    assert time.monotonic() - began < LONG_SECONDS / 3, "two are"
+    assert time.monotonic() - began < LONG_SECONDS / 3, "two frames wake the poll"
 
 
 def test_urgent_frame_or_wake_ends_the_deferral(pair: Pair) -> None:
-    pair.send(MAY_WAIT, URGENT)
+    pair.send(DEFERRABLE, URGENT)
     began = time.monotonic()
     got: list[bytes] = []
     while URGENT not in got:
         got += pair.frames(LONG_SECONDS, 1000, LONG_SECONDS)
-    assert got == [MAY_WAIT, URGENT]
-    pair.send(MAY_WAIT)
+    assert got == [DEFERRABLE, URGENT]
+    pair.send(DEFERRABLE)
     time.sleep(0.1)
     pair.receiver.wake()
     pair.frames(LONG_SECONDS, 1000, LONG_SECONDS)
@@ -83,26 +83,26 @@ def test_urgent_frame_or_wake_ends_the_deferral(pair: Pair) -> None:
 
 
 def test_deferred_frames_are_delivered_after_the_maximum_delay(pair: Pair) -> None:
-    pair.send(MAY_WAIT)
+    pair.send(DEFERRABLE)
     began = time.monotonic()
-    assert pair.frames(LONG_SECONDS, 1000, 0.1) == [MAY_WAIT]
+    assert pair.frames(LONG_SECONDS, 1000, 0.1) == [DEFERRABLE]
     assert 0.05 < time.monotonic() - began < LONG_SECONDS / 2
 
 
 def test_poll_defers_no_frames_by_default(pair: Pair) -> None:
-    pair.send(MAY_WAIT)
+    pair.send(DEFERRABLE)
     began = time.monotonic()
     batch = pair.receiver.poll(LONG_SECONDS)
-    assert [frames for _, frames in batch.peer] == [[MAY_WAIT]]
+    assert [frames for _, frames in batch.peer] == [[DEFERRABLE]]
     assert time.monotonic() - began < LONG_SECONDS / 2
 
 
 def test_full_inbox_disables_deferral() -> None:
     pair = Pair("auto", max_inbox_events=10)
     try:
-        pair.send(*[MAY_WAIT] * 100)
+        pair.send(*[DEFERRABLE] * 100)
         began, got = time.monotonic(), 0
-        while got < 90:  # fewer than the bound may be left at the end, and wait
+        while got < 90:  # the last frames may not fill the inbox, and are then deferred
             got += len(pair.frames(LONG_SECONDS, 1000, LONG_SECONDS))
         assert time.monotonic() - began < LONG_SECONDS / 2
     finally:

@@ -1,4 +1,4 @@
-"""gRPC as clients see it: grpcio, sync and asyncio, against the engine."""
+"""The engine's gRPC server, tested with the synchronous and asyncio clients of grpcio."""
 
 from __future__ import annotations
 
@@ -223,7 +223,7 @@ def test_slow_reader_gets_backpressure_and_a_drained_event(launch: Callable[...,
         _, call_id, *_ = server.event(native.EV_STREAM_OPEN)
         sent = 0
         queued = 0
-        while queued < 4 * MIB:  # the client's windows take some, then the queue grows
+        while queued < 4 * MIB:  # the queue grows after the client's windows are full
             [queued] = server.engine.stream_send([(call_id, bytes(100_000))])
             sent += 1
         assert server.of(native.EV_STREAM_DRAINED) == []
@@ -233,7 +233,7 @@ def test_slow_reader_gets_backpressure_and_a_drained_event(launch: Callable[...,
 
 
 def test_streams_above_the_connection_limit_are_throttled_and_not_reset(launch: Callable[..., Harness]) -> None:
-    """Each holds less than its own limit, all of them more than their connection's: watches of one busy client."""
+    """Each stream is below its own limit, but together they exceed the connection's limit, as busy watches can."""
     server = launch(stream_queue_high_bytes=MIB, max_queued_bytes_per_connection=8 * MIB).start()
     with grpc.insecure_channel(server.target) as channel:
         calls = [channel.stream_stream(MUTE)(iter(()), timeout=60) for _ in range(20)]
@@ -241,7 +241,7 @@ def test_streams_above_the_connection_limit_are_throttled_and_not_reset(launch: 
         sizes = server.engine.stream_send([(call_id, bytes(700_000)) for call_id in ids])
         assert sizes[0] < MIB
         told = [call_id for call_id, size in zip(ids, sizes, strict=True) if size >= 8 * MIB]
-        assert told == ids[9:], "once half of what is left is less than each of them has, they are to wait"
+        assert told == ids[9:], "a stream is throttled when it holds over half of the remaining space"
         assert server.of(native.EV_STREAM_DRAINED) == []
         for call_id in ids:
             server.engine.stream_close(call_id, 0, "")
@@ -253,7 +253,7 @@ def test_streams_above_the_connection_limit_are_throttled_and_not_reset(launch: 
 
 
 def test_stalled_readers_block_no_other_call_and_lose_no_data(launch: Callable[..., Harness]) -> None:
-    """Neither calls nor streams on their connection, nor those on others."""
+    """Calls and streams continue, both on the same connection and on another one."""
     server = launch(max_queued_bytes_per_connection=8 * MIB, max_queued_bytes_of_streams=12 * MIB).start()
     options = [("grpc.use_local_subchannel_pool", 1)]
     with (
@@ -293,7 +293,7 @@ def test_a_message_may_be_sent_in_parts(server: Harness, channel: grpc.Channel) 
     server.engine.stream_close(call_id, 0, "")
     with pytest.raises(grpc.RpcError) as error:
         next(call)
-    assert error.value.code() is grpc.StatusCode.INTERNAL, "half a message is no good end, and clients try again"
+    assert error.value.code() is grpc.StatusCode.INTERNAL, "an incomplete message must fail the stream"
     assert server.engine.stream_send_part(call_id, 0, b"ole") == -1
     with pytest.raises(ValueError, match="exceed the maximum gRPC message size"):
         server.engine.stream_send_part(call_id, 1 << 32, b"")
@@ -309,7 +309,7 @@ def test_half_sent_messages_are_bounded(launch: Callable[..., Harness]) -> None:
 
 
 def test_requests_that_arrive_while_the_inbox_is_full_are_read_later(launch: Callable[..., Harness]) -> None:
-    """A connection whose bytes came while nothing was read was forgotten: calls and window updates hung for ever."""
+    """Regression test: a connection that received data while reading was paused was never read again."""
     server = launch(max_inbox_bytes=4 * MIB).start()
     options = [("grpc.use_local_subchannel_pool", 1)]
     with (
@@ -377,7 +377,7 @@ def test_shutdown_cancels_calls_after_the_grace_period(server: Harness) -> None:
 
 
 def test_keepalive_pings_on_an_idle_stream_are_allowed(launch: Callable[..., Harness]) -> None:
-    """A client that pings at the permitted pace, with a stream and nothing else, is never sent away."""
+    """A client that has an idle stream and pings at the permitted rate stays connected."""
     server = launch(keepalive_min_interval_seconds=0.2).start()
     options: list[tuple[str, Any]] = [
         ("grpc.keepalive_time_ms", 220),

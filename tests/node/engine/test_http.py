@@ -16,7 +16,7 @@ from tests.support.engine.harness import Harness, wait_for
 
 
 def exchange(port: int, request: bytes) -> bytes:
-    """Sends bytes, returns all that comes until the server closes."""
+    """Sends bytes, and returns everything received until the server closes the connection."""
     with socket.create_connection(("127.0.0.1", port), timeout=20) as sock:
         sock.sendall(request)
         answer = b""
@@ -102,9 +102,9 @@ def test_bad_requests_are_refused_and_closed(server: Harness, request_bytes: byt
 def test_slow_or_idle_connections_time_out(launch: Callable[..., Harness]) -> None:
     server = launch(handshake_timeout_seconds=0.2, idle_http1_timeout_seconds=0.2).start()
     began = time.monotonic()
-    assert exchange(server.port, b"") == b""  # says nothing
+    assert exchange(server.port, b"") == b""  # no data
     assert exchange(server.port, b"PRI * HT") == b""  # half a preface
-    assert exchange(server.port, b"GET /slow HTTP/1.1\r\nX:") == b""  # half a head
+    assert exchange(server.port, b"GET /slow HTTP/1.1\r\nX:") == b""  # incomplete headers
     assert exchange(server.port, b"POST / HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf") == b""
     assert exchange(server.port, b"GET / HTTP/1.1\r\n\r\n").endswith(b"GET / ")  # then idle
     assert time.monotonic() - began < 15

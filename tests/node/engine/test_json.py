@@ -1,4 +1,4 @@
-"""RPCs by plain HTTP and JSON, against an engine with a small protocol of its own."""
+"""The JSON gateway, tested with a small protocol defined in this module."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def descriptors() -> bytes:
 
 
 def blob(size: int) -> bytes:
-    """A note with so many zeros."""
+    """Returns an encoded Note whose blob has `size` zero bytes."""
     length = bytes((size & 127 | 128, size >> 7 & 127 | 128, size >> 14))
     return b"\x12" + length + bytes(size)
 
@@ -64,7 +64,7 @@ def gateway(launch: Callable[..., Harness]) -> Harness:
 
 
 def post(server: Harness, path: str, body: bytes | str, **headers: str) -> tuple[int, str, str]:
-    """Status, type and text of an answer."""
+    """Sends a POST request, and returns the response's status, content type and body."""
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
     connection.request("POST", path, body, {name.replace("_", "-"): value for name, value in headers.items()})
     answer = connection.getresponse()
@@ -114,7 +114,7 @@ def test_gateway_rejects_non_post_methods_and_ignores_other_paths(
     connection.request("HEAD", "/v9/echo")
     answer = connection.getresponse()
     assert (answer.status, answer.read()) == (501, b"")
-    connection.request("GET", "/v9")  # on the same connection, all of them
+    connection.request("GET", "/v9")  # all requests use the same connection
     assert connection.getresponse().read() == b"GET /v9 "
     assert gateway.stat("connections_accepted") == 1
 
@@ -139,7 +139,7 @@ def test_stream_lines_are_sent_immediately_and_errors_end_the_stream(
         assert answer.readline() == b'{"result":{"text":"%s"}}\n' % text
     gateway.engine.stream_close(call_id, 14, "no leader")
     assert answer.read() == b'{"error":{"code":14,"message":"no leader"}}\n'
-    connection.request("POST", "/v9/mute", "{}")  # the connection goes on
+    connection.request("POST", "/v9/mute", "{}")  # the connection is reused
     _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN, 2)
     gateway.engine.stream_close(call_id, 14, "no leader")
     answer = connection.getresponse()
@@ -155,7 +155,7 @@ def test_client_disconnect_cancels_its_stream(gateway: Harness) -> None:
 
 
 def test_client_disconnect_is_detected_despite_unread_input(launch: Callable[..., Harness]) -> None:
-    """No more is read from it than one request while its stream is open."""
+    """While the stream is open, the engine buffers at most one more request from the client."""
     server = start(launch, max_header_bytes=1000, max_http_body_bytes=1000)
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         sock.sendall(b"POST /v9/mute HTTP/1.1\r\n\r\n")
@@ -174,7 +174,7 @@ def test_http_headers_set_grpc_metadata_and_deadlines(launch: Callable[..., Harn
 
 
 def test_large_response_is_queued_until_the_client_reads_it(launch: Callable[..., Harness]) -> None:
-    """Large ones are printed as they are taken: what waits is counted as for gRPC."""
+    """A large response is converted to JSON as the client reads it. The rest counts as queued, as for gRPC."""
     server = start(launch, max_message_bytes=20_000_000, max_http_body_bytes=40_000_000)
     blob = "QUJD" * 3_000_000
     body = json.dumps({"blob": blob, "whole": 7}).encode()
@@ -263,7 +263,7 @@ def test_size_limit_errors_are_returned_as_json(launch: Callable[..., Harness]) 
 
 
 def test_pipelined_requests_are_answered_in_order(gateway: Harness) -> None:
-    """None of them needs Python, or all do: answered in order, however many are there at a time."""
+    """Covers requests that the engine answers itself and requests that it passes to Python."""
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as sock:
         for path, count in ((b"nonsense", 300), (b"echo", 50)):
             body = b'{"whole":%d}'
@@ -282,7 +282,7 @@ def test_pipelined_requests_are_answered_in_order(gateway: Harness) -> None:
 
 
 def test_many_pipelined_requests_take_bounded_cpu_time(gateway: Harness) -> None:
-    """If what waits were moved for each of them, these few megabytes would take seconds."""
+    """Moving the remaining input after each request would take quadratic time."""
     count = 150_000
     request = b"GET /v9/ HTTP/1.1\r\n\r\n"
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=60) as sock:
@@ -296,7 +296,7 @@ def test_many_pipelined_requests_take_bounded_cpu_time(gateway: Harness) -> None
 
 
 def test_stream_request_is_limited_to_1024_messages(gateway: Harness) -> None:
-    """A body has room for a million: they would keep Python from all others for seconds."""
+    """One body could hold a million messages, which would block the Python thread for seconds."""
     assert post(gateway, "/v9/chat", "{}" * 1024)[0] == 200
     seen = len(gateway.events)
     refusal = '{"code":3, "message":"more than 1024 messages"}'
@@ -313,7 +313,7 @@ def test_http_1_0_responses_are_not_chunked(gateway: Harness) -> None:
 
 
 def test_gateway_works_over_http2(gateway: Harness) -> None:
-    """As any client with the HTTP/2 library does it; gRPC's content type is what tells the two apart."""
+    """The content type distinguishes JSON requests from gRPC requests."""
     h2_connection = pytest.importorskip("h2.connection")
     h2_events = pytest.importorskip("h2.events")
     client = h2_connection.H2Connection()
@@ -370,7 +370,7 @@ def test_gateway_works_over_tls(launch: Callable[..., Harness], tmp_path: Path) 
 
 
 def test_gateway_is_not_served_on_the_metrics_port(launch: Callable[..., Harness]) -> None:
-    """The port for probes and metrics is open to more people than the one for clients."""
+    """The port for probes and metrics is usually more widely reachable than the client port."""
     server = launch()
     server.engine.register_gateway(ROUTES, descriptors())
     port = server.engine.listen_http("127.0.0.1", 0)
@@ -395,7 +395,7 @@ def test_invalid_or_late_gateway_registration_is_rejected() -> None:
 
 
 def test_oversized_or_deeply_nested_json_is_rejected_quickly(gateway: Harness) -> None:
-    """Bodies that would be much more in memory than on the wire, or are nested very deeply."""
+    """These bodies would take far more memory than their wire size, or are deeply nested."""
     many = '{"notes":[' + "{}," * 1_200_000 + "{}]}"
     began = time.monotonic()
     assert post(gateway, "/v9/echo", many)[0] == 400

@@ -1,4 +1,4 @@
-"""The load generator's histogram: exact where it says so, and within one hundredth everywhere else."""
+"""The load generator's histogram has exact counts and extremes, and percentiles within one percent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""With and without TLS on one port: how a living cluster and its clients move over, and back."""
+"""TLS and plaintext on one port, which lets a running cluster and its clients migrate to or from TLS."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_calls_with_and_without_tls_on_one_port(
             assert channel.unary_unary(ECHO)(large, timeout=20) == large
             assert list(channel.stream_stream(CHAT)(iter(sent), timeout=20)) == sent
     unknown = grpc.secure_channel(f"localhost:{server.port}", credentials(authority))
-    with unknown, pytest.raises(grpc.RpcError):  # who speaks TLS is asked for a certificate as ever
+    with unknown, pytest.raises(grpc.RpcError):  # TLS clients still require a certificate
         unknown.unary_unary(ECHO)(b"x", timeout=2)
 
 
@@ -60,7 +60,7 @@ def test_http_with_and_without_tls_on_one_port(
     for secure in (False, True):
         with socket.create_connection(("127.0.0.1", port), timeout=20) as sock:
             connection = context.wrap_socket(sock, server_hostname="localhost") if secure else sock
-            for byte in b"GET /metrics HTTP/1.0\r\n\r\n":  # the first byte comes alone
+            for byte in b"GET /metrics HTTP/1.0\r\n\r\n":  # the first byte is sent separately
                 connection.sendall(bytes([byte]))
             assert connection.recv(1000).endswith(b"GET /metrics ")
 
@@ -78,7 +78,7 @@ def test_silent_client_is_disconnected_without_a_response(launch: Callable[..., 
 def test_peers_connect_at_every_step_of_a_tls_migration(
     launch: Callable[..., Harness], authority: Authority, pair: Pair
 ) -> None:
-    """Any two members that are one step apart have a link, whoever connects."""
+    """Members that are at most one migration step apart can connect in either direction."""
     secure = native.TlsConfig(pair.cert, pair.key, authority.file, require_client_cert=True).named("localhost")
     steps = [None, secure.or_plain(), secure]
     for ours, theirs in [(0, 0), (0, 1), (1, 0), (1, 1), (1, 2), (2, 1), (2, 2)]:
@@ -111,7 +111,7 @@ def test_tls_peer_link_never_falls_back_to_plaintext(
 def test_certificates_are_renewed_under_load(
     launch: Callable[..., Harness], authority: Authority, pair: Pair, tmp_path: Path
 ) -> None:
-    """New connections all the time, with and without TLS, while authority and certificate change: none fails."""
+    """No new TLS or plaintext connection fails while the CA and the certificate change."""
     (tmp_path / "new").mkdir()
     successor = Authority(tmp_path / "new", "successor")
     both = tmp_path / "both.crt"

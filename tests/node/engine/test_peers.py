@@ -1,4 +1,4 @@
-"""Peer links: frames both ways, reconnection, refusal, damage and bounds."""
+"""Peer links: frames in both directions, reconnection, rejection, corruption and limits."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def frame(payload: bytes) -> bytes:
 
 @pytest.fixture
 def node(launch: Callable[..., Harness]) -> Callable[..., Harness]:
-    """Makes a started harness that listens for peers (its port) and reconnects quickly."""
+    """A factory of started harnesses that listen for peers on `port` and reconnect quickly."""
 
     def make(port: int = 0, tls: native.TlsConfig | None = None, **options: Any) -> Harness:
         harness = launch(peer_backoff_min_seconds=0.01, peer_backoff_max_seconds=0.05, **options)
@@ -135,7 +135,7 @@ def test_rejected_link_retries_until_it_is_accepted(node: Callable[..., Harness]
     b.accept_hello = lambda hello: False
     a.engine.peer_connect(1, "127.0.0.1", b.port, b"stranger")
     assert a.event(native.EV_PEER_REJECTED) == (native.EV_PEER_REJECTED, 1, b"not you, stranger")
-    a.event(native.EV_PEER_REJECTED, 3)  # it tries again
+    a.event(native.EV_PEER_REJECTED, 3)  # the link retries
     assert a.engine.peer_send([(1, b"x")]) == [-1]
     b.event(native.EV_PEER_INBOUND_CLOSED, 3)
     b.accept_hello = lambda hello: True
@@ -160,7 +160,7 @@ def test_disconnect_from_either_side(node: Callable[..., Harness]) -> None:
 
 
 def raw_inbound(b: Harness, hello: bytes = PREFACE + frame(b"raw")) -> tuple[socket.socket, int]:
-    """A hand-made connection that b has accepted, and b's id of it."""
+    """Connects a raw socket to b, and returns the socket and b's ID of the accepted link."""
     number = len(b.of(native.EV_PEER_INBOUND)) + 1
     sock = socket.create_connection(("127.0.0.1", b.port), timeout=20)
     sock.sendall(hello)

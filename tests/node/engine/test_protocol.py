@@ -1,4 +1,4 @@
-"""The edges of HTTP/2 and gRPC, by a client that says exactly what the test wants (python `h2`, or bare bytes)."""
+"""Edge cases of HTTP/2 and gRPC, tested with exact frames from the `h2` library or raw bytes."""
 
 from __future__ import annotations
 
@@ -196,7 +196,7 @@ def test_shutdown_sends_goaway_and_completes_pending_calls(server: Harness, raw:
     first, last = raw.of(h2.events.ConnectionTerminated)
     assert (first.last_stream_id, last.last_stream_id) == (2**31 - 1, hang)  # type: ignore[attr-defined]
     assert first.error_code == last.error_code == 0  # type: ignore[attr-defined]
-    # python h2 takes a GOAWAY for the end; what follows is read as bytes
+    # The h2 library treats GOAWAY as the end of the connection, so read the rest as raw bytes.
     server.engine.reply([server.unary[1][1]], [b"last words"])
     rest = b""
     while data := raw.sock.recv(65536):
@@ -214,8 +214,8 @@ def test_shutdown_sends_goaway_and_completes_pending_calls(server: Harness, raw:
         PREFACE + b"\xff" * 100,
         PREFACE + EMPTY_SETTINGS + b"\xff\xff\xff\x00\x00\x00\x00\x00\x01",  # a DATA frame of 16 MiB
         PREFACE + EMPTY_SETTINGS + b"\0\0\x01\0\0\0\0\0\x01x",  # DATA on an idle stream
-        PREFACE + EMPTY_SETTINGS + b"\0\0\x05\x01\x04\0\0\0\x01" + b"\xff" * 5,  # headers that are no HPACK
-        PREFACE + EMPTY_SETTINGS + b"\0\0\0\x09\0\0\0\0\x01",  # CONTINUATION of nothing
+        PREFACE + EMPTY_SETTINGS + b"\0\0\x05\x01\x04\0\0\0\x01" + b"\xff" * 5,  # invalid HPACK
+        PREFACE + EMPTY_SETTINGS + b"\0\0\0\x09\0\0\0\0\x01",  # CONTINUATION without HEADERS
         PREFACE + EMPTY_SETTINGS + b"\0\0\x04\x08\0\0\0\0\0\0\0\0\0",  # a window update of zero
         PREFACE + b"\0\0\x06\x04\0\0\0\0\0\0\x04\xff\xff\xff\xff",  # a window that is too large
     ],
@@ -297,7 +297,7 @@ def test_malformed_trailers_cancel_a_stream(server: Harness, raw: Raw) -> None:
 
 
 def test_random_damage_never_breaks_the_engine(server: Harness) -> None:
-    """A recorded conversation with flipped, dropped and doubled bytes, many times over."""
+    """Replays a recorded session many times, with flipped, dropped and duplicated bytes."""
     record = h2.connection.H2Connection(h2.config.H2Configuration(client_side=True))
     record.initiate_connection()
     headers = [(":method", "POST"), (":scheme", "http"), (":authority", "x"), ("content-type", "application/grpc")]
@@ -327,7 +327,7 @@ def test_random_damage_never_breaks_the_engine(server: Harness) -> None:
                 while sock.recv(65536):
                     pass
             except OSError:
-                pass  # reset by the engine: that is its right
+                pass  # the engine may reset the connection
     good = Raw(server.port)
     assert good.answer(good.request(ECHO, message(b"fine")))[0] == message(b"fine")
     good.sock.close()

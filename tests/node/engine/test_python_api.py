@@ -1,4 +1,4 @@
-"""The seam itself: polling, waking, lifecycle and misuse."""
+"""The engine's Python API: polling, waking, lifecycle and misuse."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_other_threads_run_while_a_poll_waits() -> None:
     engine = native.Engine()
     poller = threading.Thread(target=engine.poll, args=(60,))
     poller.start()
-    assert sum(range(1000)) == 499500  # would not get here under the GIL
+    assert sum(range(1000)) == 499500  # would block if the poll held the GIL
     engine.wake()
     poller.join(10)
     assert not poller.is_alive()

@@ -1,4 +1,4 @@
-"""What clients do on one connection to each other: nothing, and what is too much waits."""
+"""Calls that share a connection do not affect each other, even when some of them exceed a limit."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.engine.raw_http2 import EMPTY_SETTINGS, PREFACE, Raw, message
 
 FRAME_BYTES = 1_000
 TOO_LARGE = b"\0" + struct.pack(">I", 3_000_000)
-"""The beginning of a message that is refused at once."""
+"""The prefix of a message that is rejected immediately for its size."""
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def headers(path: str) -> bytes:
-    """A header block that means the same at any place of a connection."""
+    """Returns a header block that does not depend on the HPACK dynamic table."""
     fields = {
         ":method": "POST",
         ":scheme": "http",
@@ -42,7 +42,7 @@ def headers(path: str) -> bytes:
 
 
 def test_refused_uploads_do_not_affect_other_streams(server: Harness, raw: Raw) -> None:
-    """What was on its way when a message was refused for its size counted as misbehaviour, frame by frame."""
+    """Regression test: each in-flight frame of a rejected message counted as client misbehaviour."""
     chat = raw.request(CHAT, message(b"before"), end=False)
     raw.pump(lambda: raw.of(h2.events.DataReceived, chat))
     upload = [TOO_LARGE + bytes(FRAME_BYTES - len(TOO_LARGE)), *(bytes(FRAME_BYTES) for _ in range(59))]
@@ -55,7 +55,7 @@ def test_refused_uploads_do_not_affect_other_streams(server: Harness, raw: Raw) 
 
 
 def test_mass_cancellation_does_not_close_the_connection(server: Harness, raw: Raw) -> None:
-    """A process that ends its 20,000 watches took the connection from all others that share it."""
+    """Regression test: cancelling 20,000 watches closed the connection for all other calls."""
     chat = raw.request(CHAT, end=False)
     block, last = headers(MUTE), 10_001 + 2 * 20_000
     streams = range(10_001, last, 2)
@@ -69,14 +69,14 @@ def test_mass_cancellation_does_not_close_the_connection(server: Harness, raw: R
 
 
 def test_one_connection_carries_thousands_of_streams(server: Harness, raw: Raw) -> None:
-    """Clients with a stream per watch hung at the 4,097th, and each call after it."""
+    """Regression test: the 4,097th stream and all later calls hung."""
     streams = [raw.request(MUTE, end=False) for _ in range(5_000)]
     assert raw.answer(raw.request(ECHO, message(b"beside them")))[0] == message(b"beside them")
     assert server.stat("calls") == len(streams)
 
 
 def test_server_stops_reading_from_a_client_that_reads_no_responses(server: Harness) -> None:
-    """Its refusals would pile up without end; it gets them all when it reads."""
+    """Otherwise, error responses would accumulate without limit. The server continues when the client reads."""
     block = headers("/no/such")
     with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
@@ -94,7 +94,7 @@ def test_server_stops_reading_from_a_client_that_reads_no_responses(server: Harn
 
 
 def test_call_above_the_limit_is_refused_without_affecting_others(launch: Callable[..., Harness]) -> None:
-    """The clients of all connections share the room for calls; who finds none may try again."""
+    """All connections share the limit on calls. A refused call can be retried."""
     server = launch(max_calls=5).start()
     raw, other = Raw(server.port), Raw(server.port)
     held = [one.request(HANG, message(b"x")) for one in (raw, raw, raw, other, other)]

@@ -1,4 +1,4 @@
-"""Who serves the sockets: a thread of the engine's, or poll() itself; and that a caller may stay away from poll()."""
+"""Socket I/O runs in the engine's thread or inline in poll(), and continues when the caller stops polling."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ def inline() -> Iterator[Harness]:
 
 @pytest.fixture
 def choosing() -> Iterator[Harness]:
-    """A started engine that decides by itself."""
+    """A started engine that selects inline or threaded I/O automatically."""
     harness = Harness(rounds="auto").start()
     yield harness
     harness.close()
 
 
 def _rounds(harness: Harness) -> tuple[int, int]:
-    """Rounds run by the thread, and by poll()."""
+    """Returns the numbers of I/O rounds run by the thread and by poll()."""
     stats = harness.engine.stats()
     return stats["rounds_threaded"], stats["rounds_inline"]
 
 
-def _during(harness: Harness, act: Callable[[], None]) -> tuple[int, int]:
-    """How many rounds of each kind an action took."""
+def _rounds_during(harness: Harness, act: Callable[[], None]) -> tuple[int, int]:
+    """Runs an action, and returns the numbers of threaded and inline rounds that it took."""
     before = _rounds(harness)
     act()
     after = _rounds(harness)
@@ -52,7 +52,7 @@ def test_sequential_calls_are_served_inline_by_poll(choosing: Harness) -> None:
             for _ in range(50):
                 assert echo(b"x", timeout=60) == b"x"
 
-        threaded, by_poll = _during(choosing, one_by_one)
+        threaded, by_poll = _rounds_during(choosing, one_by_one)
     assert by_poll > 2 * threaded
 
 
@@ -61,7 +61,7 @@ def test_bursts_of_calls_are_served_by_the_io_thread(choosing: Harness) -> None:
         echo = channel.unary_unary(ECHO)
 
         def burst() -> None:
-            # what is there at once is taken at once: the pause collects it
+            # Pause the handler, so that the calls accumulate into one batch.
             for _ in range(40):
                 choosing.pause()
                 calls = [echo.future(b"x", timeout=60) for _ in range(64)]
@@ -70,12 +70,12 @@ def test_bursts_of_calls_are_served_by_the_io_thread(choosing: Harness) -> None:
                 assert all(call.result() == b"x" for call in calls)
 
         burst()
-        threaded, by_poll = _during(choosing, burst)
+        threaded, by_poll = _rounds_during(choosing, burst)
     assert threaded > by_poll
 
 
 def test_io_thread_takes_over_when_the_caller_stops_polling(inline: Harness) -> None:
-    """A long turn: what it has sent leaves, and what comes is read, without a poll."""
+    """Socket I/O continues during a long iteration of the caller's event loop."""
     with grpc.insecure_channel(inline.target) as channel:
         echo = channel.unary_unary(ECHO)
         assert echo(b"x", timeout=60) == b"x"
@@ -90,7 +90,7 @@ def test_io_thread_takes_over_when_the_caller_stops_polling(inline: Harness) -> 
 
 
 def test_a_flush_writes_without_a_poll() -> None:
-    """A reply that is flushed is with its client before the next poll, and before the caller is taken for absent."""
+    """A flushed reply reaches the client before the next poll, and before the I/O thread takes over."""
     engine = native.Engine(rounds="inline")
     engine.register_methods([(ECHO, 0, False)])
     port = engine.listen_grpc("127.0.0.1", 0)
@@ -108,7 +108,7 @@ def test_a_flush_writes_without_a_poll() -> None:
                 engine.flush()
                 assert call.result() == b"x"
                 if engine.stats()["rounds_threaded"] == rounds:
-                    return  # nobody else can have written it
+                    return  # only the flush can have written the reply
         pytest.fail("the thread took over each time")
     finally:
         engine.shutdown(0)
@@ -134,7 +134,7 @@ def test_a_wake_up_ends_an_inline_poll(inline: Harness) -> None:
 
 
 def test_poll_that_races_with_an_io_thread_takeover_does_not_hang() -> None:
-    """It must never be that the I/O thread has the sockets for good, and the caller waits until it lets go of them."""
+    """The caller must never wait forever for the I/O thread to release the sockets."""
     engine = native.Engine(rounds="inline", poll_patience_seconds=0.0002)
     engine.start()
     polls = 0
@@ -153,7 +153,7 @@ def test_poll_that_races_with_an_io_thread_takeover_does_not_hang() -> None:
     caller.join(120)
     assert not caller.is_alive(), f"it waits for ever after {polls} polls"
     stats = engine.stats()
-    assert stats["rounds_inline"] > 100 and stats["rounds_threaded"] > 100, "they were to take turns"
+    assert stats["rounds_inline"] > 100 and stats["rounds_threaded"] > 100, "both modes must have run"
     engine.shutdown(0)
 
 
@@ -171,7 +171,7 @@ def test_shutdown_completes_while_another_thread_polls(rounds: str) -> None:
 
 
 def test_switching_between_inline_and_threaded_io_loses_no_call(choosing: Harness) -> None:
-    """Calls alone and in bursts in turn, from several connections, with answers from another thread's wake-ups."""
+    """Alternates single calls and bursts, while another thread keeps waking the engine."""
     stop = threading.Event()
 
     def wake() -> None:

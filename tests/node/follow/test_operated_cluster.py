@@ -1,4 +1,4 @@
-"""A cluster of the operator takes the place of a living one, with the token that its members ask for."""
+"""An operator-managed cluster replaces a running cluster, with `raftkv follow` using the admin token."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_operator_managed_cluster_replicates_a_source_and_cuts_over(tmp_path: Pa
                 over = [*follow, str(tmp_path / "cutover"), "--cutover", "--source-is-closed"]
                 subprocess.run(over, check=True, timeout=60)
                 here.Put(rpc_pb2.PutRequest(key=b"k", value=b"after"), metadata=metadata, timeout=60)
-                assert follower.wait(30) == 0, "it ends by itself"
+                assert follower.wait(30) == 0, "the command exits after the cutover"
             finally:
                 follower.kill()
                 follower.wait()

@@ -1,4 +1,4 @@
-"""`raftkv follow` without clusters: what depends on the order of things."""
+"""Timing and ordering in `raftkv follow`, tested without clusters."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from raftkv_node.follow.leases import LeaseCopier
 
 
 def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may have gone on, and nobody would know what a loss costs."""
+    """A silent source may have accepted more writes, so a lag of zero would understate the possible data loss."""
     now = [100.0]
     monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: now[0]))
-    told = progress.Progress()
-    told.source_at(7)
+    tracker = progress.Progress()
+    tracker.source_at(7)
     now[0] += 20
-    assert told.lag_seconds == 20
-    told.reached(7)
-    assert told.lag_seconds == 0
+    assert tracker.lag_seconds == 20
+    tracker.reached(7)
+    assert tracker.lag_seconds == 0
     for _ in range(9):
         now[0] += 1
-        told.source_at(7)
-        told.reached(7)
-    assert told.lag_seconds == 0
+        tracker.source_at(7)
+        tracker.reached(7)
+    assert tracker.lag_seconds == 0
     for _ in range(60):
         now[0] += 1
-        told.reached(7)
-    assert told.lag_seconds == 60
-    told.source_at(7)
-    assert told.lag_seconds == 0
+        tracker.reached(7)
+    assert tracker.lag_seconds == 60
+    tracker.source_at(7)
+    assert tracker.lag_seconds == 0
 
 
 def test_lease_copied_concurrently_by_another_command_is_not_revoked() -> None:

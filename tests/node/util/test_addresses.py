@@ -1,4 +1,4 @@
-"""Clients find members by the file by which these find each other."""
+"""Commands resolve member names with the same hosts file as the members."""
 
 from __future__ import annotations
 

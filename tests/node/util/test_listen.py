@@ -1,4 +1,4 @@
-"""Where commands that go on beside a cluster serve their metrics."""
+"""The `--listen` address on which long-running commands serve metrics."""
 
 from __future__ import annotations
 
