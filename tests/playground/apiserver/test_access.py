@@ -18,7 +18,7 @@ CLUSTER_ROLES = Resource(RBAC, "v1", "clusterroles", "ClusterRole", False)
 CLUSTER_ROLE_BINDINGS = Resource(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding", False)
 
 
-async def may(call: Awaitable[Any]) -> bool:
+async def is_allowed(call: Awaitable[Any]) -> bool:
     """Whether a call was allowed; any failure but 403 counts as allowed."""
     try:
         await call
@@ -49,23 +49,23 @@ def test_role_grants_only_its_listed_permissions(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         await c.admin.create(CONFIG_MAPS, {"metadata": {"name": "a"}}, "default")
         async with c.client("oper") as oper:
-            assert not await may(oper.get(CONFIG_MAPS, "a", "default"))
+            assert not await is_allowed(oper.get(CONFIG_MAPS, "a", "default"))
             rules = [rule("configmaps", "get list"), rule("configmaps", "patch", resourceNames=["a"])]
             await grant(c, rules, OPER)
-            assert await may(oper.get(CONFIG_MAPS, "a", "default"))
-            assert await may(oper.list(CONFIG_MAPS, "default"))
-            assert not await may(oper.list(CONFIG_MAPS))
-            assert not await may(oper.list(CONFIG_MAPS, "kube-system"))
-            assert await may(oper.patch(CONFIG_MAPS, "a", "default", {"data": {"k": "v"}}))
-            assert not await may(oper.patch(CONFIG_MAPS, "b", "default", {"data": {"k": "v"}}))
-            assert not await may(oper.delete(CONFIG_MAPS, "a", "default"))
-            assert not await may(oper.create(CONFIG_MAPS, {"metadata": {"name": "b"}}, "default"))
+            assert await is_allowed(oper.get(CONFIG_MAPS, "a", "default"))
+            assert await is_allowed(oper.list(CONFIG_MAPS, "default"))
+            assert not await is_allowed(oper.list(CONFIG_MAPS))
+            assert not await is_allowed(oper.list(CONFIG_MAPS, "kube-system"))
+            assert await is_allowed(oper.patch(CONFIG_MAPS, "a", "default", {"data": {"k": "v"}}))
+            assert not await is_allowed(oper.patch(CONFIG_MAPS, "b", "default", {"data": {"k": "v"}}))
+            assert not await is_allowed(oper.delete(CONFIG_MAPS, "a", "default"))
+            assert not await is_allowed(oper.create(CONFIG_MAPS, {"metadata": {"name": "b"}}, "default"))
             watch = oper.watch(CONFIG_MAPS, "default", resource_version="0", timeout_seconds=1)
             with pytest.raises(ApiError) as refused:
                 await anext(watch)
             assert refused.value.code == 403
             await c.admin.delete(ROLE_BINDINGS, "r", "default")
-            assert not await may(oper.get(CONFIG_MAPS, "a", "default"))
+            assert not await is_allowed(oper.get(CONFIG_MAPS, "a", "default"))
 
     run(scenario)
 
@@ -77,8 +77,8 @@ def test_subresources_are_granted_by_name(run: Run) -> None:
         async with c.client("oper") as oper:
             await grant(c, [rule("pods/status", "patch")], OPER)
             status = {"status": {"phase": "Running"}}
-            assert await may(oper.patch(PODS, "p", "default", status, subresource="status"))
-            assert not await may(oper.patch(PODS, "p", "default", {"metadata": {"labels": {"a": "b"}}}))
+            assert await is_allowed(oper.patch(PODS, "p", "default", status, subresource="status"))
+            assert not await is_allowed(oper.patch(PODS, "p", "default", {"metadata": {"labels": {"a": "b"}}}))
 
     run(scenario)
 
@@ -86,12 +86,12 @@ def test_subresources_are_granted_by_name(run: Run) -> None:
 def test_cluster_role_binding_authorizes_service_accounts_in_all_namespaces(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         async with c.client("robot") as robot:
-            assert not await may(robot.list(CONFIG_MAPS))
+            assert not await is_allowed(robot.list(CONFIG_MAPS))
             group = {"kind": "Group", "name": "system:serviceaccounts:default"}
             await grant(c, [rule("configmaps", "*")], group, cluster=True)
-            assert await may(robot.list(CONFIG_MAPS))
-            assert await may(robot.create(CONFIG_MAPS, {"metadata": {"name": "x"}}, "kube-system"))
-            assert not await may(robot.list(NAMESPACES))
+            assert await is_allowed(robot.list(CONFIG_MAPS))
+            assert await is_allowed(robot.create(CONFIG_MAPS, {"metadata": {"name": "x"}}, "kube-system"))
+            assert not await is_allowed(robot.list(NAMESPACES))
 
     run(scenario)
 
@@ -106,9 +106,9 @@ def test_role_binding_limits_a_cluster_role_to_its_namespace(run: Run) -> None:
         }
         await c.admin.create(ROLE_BINDINGS, binding, "kube-system")
         async with c.client("robot") as robot:
-            assert await may(robot.list(CONFIG_MAPS, "kube-system"))
-            assert not await may(robot.list(CONFIG_MAPS, "default"))
-            assert not await may(robot.list(CONFIG_MAPS))
+            assert await is_allowed(robot.list(CONFIG_MAPS, "kube-system"))
+            assert not await is_allowed(robot.list(CONFIG_MAPS, "default"))
+            assert not await is_allowed(robot.list(CONFIG_MAPS))
         changed = {"roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": "other"}}
         with pytest.raises(ApiError) as refused:
             await c.admin.patch(ROLE_BINDINGS, "b", "kube-system", changed)
@@ -133,7 +133,7 @@ def test_any_authenticated_user_may_use_discovery_and_self_reviews(run: Run) -> 
             assert (await oper.request("POST", url, body=ask))["status"]["allowed"] is True
         async with c.client(None) as nobody:
             assert (await nobody.request("GET", "/version"))["major"] == "1"
-            assert not await may(nobody.request("GET", "/api"))
+            assert not await is_allowed(nobody.request("GET", "/api"))
 
     run(scenario)
 
@@ -149,7 +149,7 @@ def test_service_account_token_is_valid_until_the_account_is_deleted(run: Run) -
         found = await c.admin.request("POST", url, body=review)
         assert found["status"]["user"]["username"] == "system:serviceaccount:default:app"
         async with ApiClient(c.server.url, token, c.server.ca_file) as app:
-            assert not await may(app.list(PODS, "default"))
+            assert not await is_allowed(app.list(PODS, "default"))
             await c.admin.delete(SERVICE_ACCOUNTS, "app", "default")
             with pytest.raises(ApiError) as refused:
                 await app.list(PODS, "default")
@@ -168,7 +168,7 @@ def test_requests_are_counted_by_user_verb_and_resource(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
         async with c.client("oper") as oper:
             for _ in range(3):
-                assert not await may(oper.list(PODS, "default"))
+                assert not await is_allowed(oper.list(PODS, "default"))
         await c.admin.create(CONFIG_MAPS, {"metadata": {"name": "x"}}, "default")
         text = await c.admin.request("GET", "/metrics")
         counted = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))

@@ -71,7 +71,7 @@ def test_informer_tracks_changes_and_survives_compaction(run: Callable[..., None
         assert seen == [("ADDED", "a")]
         await c.admin.patch(CONFIG_MAPS, "a", "default", {"data": {"k": "2"}})
         await _until(lambda: seen[-1] == ("MODIFIED", "a"))
-        # The informer's watch breaks, and while it is away the history it would need is dropped.
+        # Close the informer's watch, and drop the history that it needs before it reconnects.
         c.server.store.close_watchers()
         for n in range(20):
             await c.admin.create(CONFIG_MAPS, _map(f"b{n}"), "default")

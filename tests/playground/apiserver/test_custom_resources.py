@@ -172,14 +172,14 @@ def test_deleting_a_crd_deletes_its_objects(run: Run) -> None:
                 break
             await asyncio.sleep(0.02)
         assert await message(c.admin.list(THINGS, "default"), 404) == "404 page not found"
-        # The same name can be defined anew, and starts empty.
+        # A CRD that is re-created with the same name has no objects.
         await establish(c, definition())
         assert (await c.admin.list(THINGS, "default"))[0] == []
 
     run(scenario)
 
 
-def _complaints(schema: dict[str, Any]) -> list[str]:
+def _schema_errors(schema: dict[str, Any]) -> list[str]:
     body = {"type": "object", "properties": {"spec": schema}}
     return [str(e) for e in validate_schema(body, "s")]
 
@@ -216,7 +216,7 @@ def _complaints(schema: dict[str, Any]) -> list[str]:
     ],
 )
 def test_bad_schemas_are_refused(schema: dict[str, Any], text: str) -> None:
-    assert any(text in complaint for complaint in _complaints(schema)), _complaints(schema)
+    assert any(text in complaint for complaint in _schema_errors(schema)), _schema_errors(schema)
 
 
 @pytest.mark.parametrize(
@@ -287,10 +287,10 @@ def _rule(rule: str) -> list[dict[str, str]]:
 @pytest.mark.parametrize(
     ("schema", "fits"),
     [
-        # A long string by itself is affordable, as on a real server.
+        # A single unbounded string is within the budget, as on a real server.
         ({"type": "string", "x-kubernetes-validations": _rule("self == oldSelf")}, True),
         ({"type": "string", "x-kubernetes-validations": _rule("self.matches('^[a-z]{1,63}(-[a-z]{1,63})*$')")}, True),
-        # A string without bound in a list without bound is not.
+        # An unbounded list of unbounded strings exceeds the budget.
         (
             {
                 "type": "array",
@@ -330,8 +330,8 @@ def _rule(rule: str) -> list[dict[str, str]]:
     ],
 )
 def test_cel_rules_above_the_cost_budget_are_refused(schema: dict[str, Any], fits: bool) -> None:
-    complaints = [c for c in _complaints(schema) if "estimated rule cost exceeds budget" in c]
-    assert bool(complaints) != fits, _complaints(schema)
+    complaints = [c for c in _schema_errors(schema) if "estimated rule cost exceeds budget" in c]
+    assert bool(complaints) != fits, _schema_errors(schema)
 
 
 def test_raftkv_crd_is_valid_and_within_the_cel_cost_budget() -> None:

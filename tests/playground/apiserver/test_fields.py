@@ -38,7 +38,7 @@ def test_items_of_keyed_lists_merge_by_their_key() -> None:
     live = _apply({}, _containers(a="1"), managers, "one")
     live = _apply(live, _containers(b="2"), managers, "two")
     assert _images(live) == {"a": "1", "b": "2"}
-    # What a manager no longer names is removed, what others named stays.
+    # Items that a manager omits are removed. The items of other managers remain.
     live = _apply(live, _containers(), managers, "two")
     assert _images(live) == {"a": "1"}
 
@@ -157,7 +157,7 @@ def test_difference_is_empty_only_for_equal_objects(old: dict[str, Any], new: di
 
 
 def _type_change(a: Any, b: Any) -> bool:
-    """True and 1 are equal to Python and different to JSON."""
+    """Returns whether any value differs in type. True and 1 are equal in Python but not in JSON."""
     if isinstance(a, dict) and isinstance(b, dict):
         return any(_type_change(a[k], b[k]) for k in a.keys() & b.keys())
     if isinstance(a, list) and isinstance(b, list):

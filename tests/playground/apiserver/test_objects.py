@@ -105,7 +105,7 @@ def test_pods_are_defaulted_and_spec_updates_are_restricted(run: Run) -> None:
         image = {"spec": {"containers": [{"name": "c", "image": "raftkv:2"}]}}
         changed = await c.admin.patch(PODS, "p", "default", image, "strategic")
         assert changed["metadata"]["generation"] == 2
-        # The spec is not the status endpoint's, nor the status the main one's.
+        # The status subresource ignores changes to the spec.
         both = {"spec": {"nodeName": "x"}, "status": {"phase": "Running"}}
         after = await c.admin.patch(PODS, "p", "default", both, subresource="status")
         assert "nodeName" not in after["spec"]
@@ -273,7 +273,7 @@ def test_no_op_and_dry_run_writes_store_nothing(run: Run) -> None:
 
 def test_patch_of_managed_fields_transfers_ownership(run: Run) -> None:
     async def scenario(c: Cluster) -> None:
-        """What kubectl does when client-side apply becomes server-side: a patch of managedFields alone is stored."""
+        """kubectl patches only managedFields when it migrates from client-side to server-side apply."""
         made = await c.admin.create(CONFIG_MAPS, {"metadata": {"name": "a"}, "data": {"k": "v"}}, "default")
         entries = [{**made["metadata"]["managedFields"][0], "manager": "kubectl", "operation": "Apply"}]
         patch = [

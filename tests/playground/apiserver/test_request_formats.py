@@ -104,7 +104,7 @@ def test_malformed_request_bodies_are_rejected(run: Run) -> None:
 
 
 def test_options_of_a_deletion_may_be_protobuf(run: Run) -> None:
-    """As Helm 4 sends them."""
+    """Helm 4 sends DeleteOptions as protobuf."""
 
     async def scenario(c: Cluster) -> None:
         await _post(c, b'{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"}}')

@@ -160,7 +160,7 @@ def a_deployment(replicas: int = 3, image: str = "i:1", **spec: Any) -> Object:
 
 
 def roll(target: Object, sets: dict[str, Object], rounds: int = 30) -> list[tuple[int, ...]]:
-    """Run the controller with ReplicaSets that become what they are told; the sizes over time, oldest set first."""
+    """Runs the controller with ReplicaSets that scale instantly. Returns their sizes per round, oldest set first."""
     history: list[tuple[int, ...]] = []
     for _ in range(rounds):
         result = deployment.plan(target, list(sets.values()))
@@ -218,7 +218,7 @@ def test_replicaset_counts_pending_pod_creations() -> None:
     assert len(replicaset.plan(owner, [a_pod("a")], expected=2)) == 0
     owner["spec"]["replicas"] = 1
     actions = replicaset.plan(owner, [a_pod("a"), a_pod("bb", ready=False)], expected=0)
-    assert [a.name for a in actions if isinstance(a, Delete)] == ["bb"], "the one that is not ready goes"
+    assert [a.name for a in actions if isinstance(a, Delete)] == ["bb"], "the unready pod is deleted"
 
 
 @pytest.mark.parametrize(
@@ -238,13 +238,13 @@ def test_disruption_budget_computes_allowed_disruptions(spec: Object, healthy: i
 
 
 def test_work_queue_deduplicates_keys_and_backs_off() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         queue, key = WorkQueue(), ("ns", "x")
         queue.add(key)
         queue.add(key)
         assert await queue.take() == key
         queue.add(key)
-        assert len(queue) == 0, "not while it is being worked on"
+        assert len(queue) == 0, "a key is not queued while it is being processed"
         queue.done(key)
         assert await queue.take() == key
         delays = []
@@ -254,11 +254,11 @@ def test_work_queue_deduplicates_keys_and_backs_off() -> None:
         queue.done(key)
         assert queue.failed(key) == delays[0]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_work_queue_has_one_timer_per_key() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         queue, key = WorkQueue(), ("ns", "x")
         for delay in (0.05, 0.02, 0.5, 0.02):
             queue.add(key, delay)
@@ -266,4 +266,4 @@ def test_work_queue_has_one_timer_per_key() -> None:
         queue.done(key)
         assert len(queue) == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())

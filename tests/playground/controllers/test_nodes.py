@@ -16,20 +16,24 @@ def a_node(ready: str, **spec: Any) -> Object:
     return {"metadata": {"name": "n"}, "spec": spec, "status": {"conditions": [{"type": "Ready", "status": ready}]}}
 
 
-def of(node: Object) -> list[tuple[str, str]]:
+def taint_effects(node: Object) -> list[tuple[str, str]]:
     return [(taint["key"].removeprefix("node.kubernetes.io/"), taint["effect"]) for taint in taints_of(node)]
 
 
 def test_node_state_sets_taints_and_preserves_custom_taints() -> None:
     own = {"key": "mine", "effect": "NoSchedule"}
-    assert of(a_node("True", taints=[own])) == [("mine", "NoSchedule")]
-    assert of(a_node("True", unschedulable=True)) == [("unschedulable", "NoSchedule")]
-    assert of(a_node("False")) == [("not-ready", "NoSchedule"), ("not-ready", "NoExecute")]
+    assert taint_effects(a_node("True", taints=[own])) == [("mine", "NoSchedule")]
+    assert taint_effects(a_node("True", unschedulable=True)) == [("unschedulable", "NoSchedule")]
+    assert taint_effects(a_node("False")) == [("not-ready", "NoSchedule"), ("not-ready", "NoExecute")]
     silent = a_node("Unknown", taints=[own])
-    assert of(silent) == [("mine", "NoSchedule"), ("unreachable", "NoSchedule"), ("unreachable", "NoExecute")]
+    assert taint_effects(silent) == [
+        ("mine", "NoSchedule"),
+        ("unreachable", "NoSchedule"),
+        ("unreachable", "NoExecute"),
+    ]
     known = taints_of(silent)
     known[2]["timeAdded"] = "2026-01-01T00:00:00Z"
-    assert taints_of(a_node("Unknown", taints=known)) == known, "the time stays that of the first sight"
+    assert taints_of(a_node("Unknown", taints=known)) == known, "timeAdded is preserved"
     assert taints_of(a_node("True", taints=known)) == [own]
 
 

@@ -32,7 +32,7 @@ def a_set(replicas: int = 3, **spec: Any) -> Object:
 
 
 class World:
-    """Applies what a plan asks for, and lets pods become ready: a cluster in a dictionary."""
+    """An in-memory cluster that applies the controller's plans and can mark pods as ready."""
 
     def __init__(self, statefulset: Object) -> None:
         self.set = statefulset
@@ -48,7 +48,7 @@ class World:
         )
 
     def step(self) -> list[str]:
-        """One sync; returns what happened to pods and claims."""
+        """Runs one sync, and returns the pods and claims that it created (+) or deleted (-)."""
         result = self.plan()
         done = []
         for action in result.actions:
@@ -85,7 +85,7 @@ class World:
             self.pods[name] = {**self.pods[name], "status": {"phase": "Running", "conditions": [condition]}}
 
     def settle(self) -> list[str]:
-        """Sync and let everything become ready until nothing happens any more."""
+        """Syncs and marks all pods as ready until the controller has nothing left to do."""
         before = len(self.log)
         for _ in range(50):
             self.step()
@@ -196,7 +196,7 @@ def test_pods_below_the_partition_keep_the_old_revision() -> None:
     assert world.settle() == ["-web-2", "+web-2"]
     del world.pods["web-0"]
     assert world.settle() == ["+web-0"]
-    assert world.revision("web-0") == old, "below the partition a pod comes back as it was"
+    assert world.revision("web-0") == old, "a pod below the partition is re-created at the old revision"
 
 
 def test_on_delete_strategy_updates_only_recreated_pods() -> None:
@@ -210,7 +210,7 @@ def test_on_delete_strategy_updates_only_recreated_pods() -> None:
     assert world.settle() == ["+web-1"]
     assert world.revision("web-1") != old
     assert world.set["status"]["updatedReplicas"] == 1
-    assert world.set["status"]["currentRevision"] == old, "as Kubernetes: only a rolling update moves it"
+    assert world.set["status"]["currentRevision"] == old, "as in Kubernetes, only a rolling update advances it"
 
 
 def test_returning_to_an_old_template_reuses_its_revision() -> None:
@@ -231,7 +231,7 @@ def test_revisions_beyond_the_history_limit_are_deleted() -> None:
     for number in range(6):
         world.change(f"i:{number}")
         world.settle()
-    assert len(world.revisions) == 3, "the used one and two more"
+    assert len(world.revisions) == 3, "the current revision and two old ones"
 
 
 def test_failed_pod_is_recreated() -> None:
@@ -301,7 +301,7 @@ def test_when_scaled_policy_makes_the_removed_pod_own_its_claim() -> None:
 
 
 def test_a_failed_pod_of_an_old_template_is_deleted_once() -> None:
-    """Once for having failed; it used to be deleted for being old as well, in the same sync."""
+    """Regression test: one sync deleted the pod twice, because it was both failed and outdated."""
     world = World(a_set(2, podManagementPolicy="Parallel"))
     world.settle()
     world.change("i:2")
@@ -336,8 +336,10 @@ def test_orphan_pods_with_a_matching_name_are_adopted() -> None:
     ),
 )
 def test_statefulset_converges_to_its_spec_after_random_changes(policy: str, changes: list[tuple[str, int]]) -> None:
-    """Scaling, new templates and lost pods in any order: every pod of the range, of the newest template, and no other;
-    and an ordered set never touches more than one pod at a time."""
+    """After any sequence of changes, exactly the desired pods exist, and all use the newest template.
+
+    An OrderedReady set never changes more than one pod at a time.
+    """
     world = World(a_set(2, podManagementPolicy=policy))
     for change, number in changes:
         pod = f"web-{number}"

@@ -39,7 +39,7 @@ def test_help_omits_empty_and_boolean_defaults() -> None:
 def test_state_directory_in_use_is_refused(playground: Playground) -> None:
     done = up(f"--state-dir={playground.state}")
     assert done.returncode == 1 and f"cannot start: another playground uses {playground.state}" in done.stdout
-    assert playground.get("nodes")["items"], "the first one goes on"
+    assert playground.get("nodes")["items"], "the first playground still runs"
 
 
 def test_failure_to_create_the_state_directory_is_reported(tmp_path: Path) -> None:

@@ -47,12 +47,12 @@ def test_powered_off_node_becomes_unreachable_and_its_pod_returns_with_it(playgr
 
     switch.touch()
     eventually("its process is gone", lambda: not Path(f"/proc/{pid}").exists())
-    assert _condition(play, "pod", "homely-0", "Ready")["status"] == "True", "nobody has noticed yet"
+    assert _condition(play, "pod", "homely-0", "Ready")["status"] == "True", "the outage is not detected yet"
     eventually("the node is missed", lambda: _condition(play, "node", node, "Ready")["status"] == "Unknown")
     eventually("its pod is not ready", lambda: _condition(play, "pod", "homely-0", "Ready")["status"] == "False")
     eventually("taints", lambda: len(play.get("node", node)["spec"]["taints"]) == 2)
 
-    # Deleted there, it hangs: nobody can say that it has ended.
+    # The deleted pod stays terminating, because no kubelet can confirm that it has stopped.
     play.kubectl("delete", "pod", "homely-0", "--wait=false")
     assert play.get("pod", "homely-0")["metadata"]["deletionTimestamp"]
     play.kubectl("delete", "pod", "homely-0", "--force", "--grace-period=0")
@@ -65,7 +65,7 @@ def test_powered_off_node_becomes_unreachable_and_its_pod_returns_with_it(playgr
     play.kubectl("wait", "pod/homely-0", "--for=condition=Ready", "--timeout=60s")
     after = play.get("pod", "homely-0")
     assert after["spec"]["nodeName"] == node
-    assert "homely-0 2" in fetch(f"http://{after['status']['podIP']}:8080/"), "with its disk"
+    assert "homely-0 2" in fetch(f"http://{after['status']['podIP']}:8080/"), "the pod kept its volume"
     eventually("no taints", lambda: not play.get("node", node)["spec"].get("taints"))
 
 

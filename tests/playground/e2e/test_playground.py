@@ -39,7 +39,7 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
     play.kubectl("rollout", "status", "sts/web", "--timeout=60s", check=False)
     eventually("two ready", lambda: play.get("sts", "web")["status"].get("readyReplicas") == 2)
 
-    # One node each, a hostPath per node, a disk per pod.
+    # Each pod has its own node, hostPath directory and volume.
     nodes = {name: play.get("pod", name)["spec"]["nodeName"] for name in ("web-0", "web-1")}
     assert len(set(nodes.values())) == 2
     assert play.state is not None
@@ -48,7 +48,7 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
         assert [entry.name for entry in ring.iterdir()] == [pod] and (ring / pod).read_text() == node
     assert not Path("/data").exists() and not Path("/ring").exists(), "the host's own root is left alone"
 
-    # The Service's address reaches both, by turns; names are in the file that pods are pointed to.
+    # The Service balances across both pods. The namespace's hosts file lists their DNS names.
     address = play.get("svc", "front")["spec"]["clusterIP"]
     eventually(
         "both answer", lambda: {fetch(f"http://{address}:8088/") for _ in range(4)} == {"web-0 1\n", "web-1 1\n"}
@@ -57,12 +57,12 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
     ip = play.get("pod", "web-1")["status"]["podIP"]
     assert f"\n{ip} web-1.web.default.svc.cluster.local web-1.web.default.svc " in hosts
 
-    # A pod that is not ready is left out, and comes back.
+    # The Service skips a pod that is not ready.
     fetch(f"http://{ip}:8080/ready/0")
     eventually("only one answers", lambda: {fetch(f"http://{address}:8088/") for _ in range(4)} == {"web-0 1\n"})
     fetch(f"http://{ip}:8080/ready/1")
 
-    # A new template touches nothing (OnDelete) until a pod is deleted; its disk comes back with it.
+    # With OnDelete, a new template applies only to a deleted pod. The new pod keeps its volume.
     uid = play.get("pod", "web-0")["metadata"]["uid"]
     play.apply(a_set("web", 2, image="app:2", **on_delete))
     play.kubectl("delete", "pod", "web-0")
@@ -72,7 +72,7 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
     status = play.get("sts", "web")["status"]
     assert status["updatedReplicas"] == 1 and status["currentRevision"] != status["updateRevision"]
 
-    # Out and in; the claims stay.
+    # Claims survive scaling up and down.
     play.kubectl("scale", "sts/web", "--replicas=3")
     eventually("three ready", lambda: play.get("sts", "web")["status"].get("readyReplicas") == 3)
     play.kubectl("scale", "sts/web", "--replicas=1")
@@ -81,11 +81,11 @@ def test_statefulset_is_created_updated_scaled_and_deleted(playground: Playgroun
     )
     assert len(play.get("pvc")["items"]) == 3
 
-    # Logs, whole and in part.
+    # Logs, with and without --tail.
     assert play.kubectl("logs", "web-0").splitlines() == ["started 2"]
     assert play.kubectl("logs", "web-0", "--tail=0") == ""
 
-    # Gone with all that it owned, and the disks with their claims.
+    # Deleting the StatefulSet deletes its dependents. Deleting the claims deletes the volumes.
     play.kubectl("delete", "sts", "web", "--timeout=60s")
     eventually("no pods", lambda: not play.get("pods", "-l", "app=web")["items"])
     eventually("no revisions", lambda: not play.get("controllerrevisions")["items"])
@@ -168,7 +168,7 @@ def test_pod_that_cannot_start_reports_the_reason(playground: Playground) -> Non
     eventually("the mount", lambda: "FailedMount" in events("mount") and "is not a directory" in events("mount"))
     eventually("the scheduler", lambda: "0/3 nodes are available" in events("nowhere"))
     eventually("the secret", lambda: waiting("secret") == "CreateContainerConfigError")
-    # What was missing may come.
+    # The pods start once the missing directory and Secret exist.
     assert play.state is not None
     node = play.get("pod", "mount")["spec"]["nodeName"]
     (play.state / "nodes" / node / "rootfs/mnt/none").mkdir()
@@ -188,7 +188,7 @@ def test_pod_and_its_volume_move_off_a_cordoned_node(playground: Playground) -> 
     eventually("it runs again", lambda: _is_new(play, "mover-0", before["metadata"]["uid"], "app:1"))
     after = play.get("pod", "mover-0")
     assert after["spec"]["nodeName"] != before["spec"]["nodeName"]
-    assert "mover-0 2" in fetch(f"http://{after['status']['podIP']}:8080/"), "the disk came along"
+    assert "mover-0 2" in fetch(f"http://{after['status']['podIP']}:8080/"), "the volume moved with the pod"
     play.kubectl("uncordon", before["spec"]["nodeName"])
     play.kubectl("delete", "sts", "mover", "--timeout=60s")
     play.kubectl("delete", "pvc", "--all", "--timeout=60s")
@@ -200,11 +200,11 @@ def test_pod_is_killed_after_its_grace_period(playground: Playground) -> None:
     play.kubectl("wait", "pod/deaf", "--for=condition=Ready", "--timeout=60s")
     pid = play.pid_of("deaf")
     play.kubectl("delete", "pod", "deaf", "--timeout=60s")
-    assert not _living(pid)
+    assert not _live_processes(pid)
 
 
-def _living(group: int) -> list[str]:
-    """Processes of a group, but those that only wait to be reaped by whoever inherited them."""
+def _live_processes(group: int) -> list[str]:
+    """Returns the processes in a process group, excluding zombies."""
     found = []
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:
@@ -302,7 +302,7 @@ def test_pod_runs_with_init_container_sidecar_volumes_probes_and_hook(playground
     stopped = play.state / "nodes/node-3/rootfs/var/disk/stopped"
     assert not stopped.exists()
     play.kubectl("delete", "pod", "all", "--timeout=60s")
-    assert stopped.read_text() == "1", "the hook ran before the end"
+    assert stopped.read_text() == "1", "the preStop hook ran"
     play.kubectl("delete", "configmap", "conf")
 
 
@@ -314,7 +314,7 @@ def test_failing_liveness_probe_restarts_the_container(playground: Playground) -
     play.kubectl("wait", "pod/alive", "--for=condition=Ready", "--timeout=60s")
     fetch(f"http://{play.get('pod', 'alive')['status']['podIP']}:8080/ready/0")
     status = eventually("a restart", lambda: _restarted(play, "alive"))
-    assert status["lastState"]["terminated"]["exitCode"] == 0, "it was asked, and ended by itself"
+    assert status["lastState"]["terminated"]["exitCode"] == 0, "the container exited on SIGTERM"
     play.kubectl("delete", "pod", "alive", "--timeout=60s")
 
 
@@ -360,7 +360,7 @@ def test_background_foreground_and_orphan_deletion_handle_dependents(playground:
     play.apply(config("below", play.get("cm", "top"), finalizers=["example.com/hold"]))
     play.kubectl("delete", "cm", "top", "--cascade=foreground", "--wait=false")
     eventually("the dependent is going", lambda: play.get("cm", "below")["metadata"].get("deletionTimestamp"))
-    assert "top" in names(), "it waits for what blocks it"
+    assert "top" in names(), "the owner waits for its blocking dependent"
     play.kubectl("patch", "cm", "below", "--type=merge", "-p", '{"metadata":{"finalizers":null}}')
     eventually("then both go", lambda: names() == {"of-both"})
     play.kubectl("delete", "cm", "of-both")

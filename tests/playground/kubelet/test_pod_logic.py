@@ -148,7 +148,7 @@ def test_variables_are_expanded_in_order_and_substituted_in_arguments() -> None:
 def test_resource_limits_become_environment_variables() -> None:
     reference = {"resource": "limits.memory", "divisor": "1Mi"}
     pod = a_pod(env=[{"name": "V", "valueFrom": {"resourceFieldRef": reference}}])
-    assert plan_of(pod).env["V"] == "8192", "without a limit: the node's"
+    assert plan_of(pod).env["V"] == "8192", "defaults to the node's memory"
     pod["spec"]["containers"][0]["resources"] = {"limits": {"memory": "64Mi"}}
     assert plan_of(pod).env["V"] == "64"
     pod["spec"]["containers"][0]["env"][0]["valueFrom"]["resourceFieldRef"] = {"resource": "limits.cpu"}

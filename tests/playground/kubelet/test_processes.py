@@ -30,24 +30,24 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     asyncio.run(asyncio.wait_for(work, 60))
 
 
-async def ending(tmp_path: Path, *argv: str) -> Exit:
+async def run_to_exit(tmp_path: Path, *argv: str) -> Exit:
     process = Process.start(argv, {"PATH": os.environ["PATH"]}, str(tmp_path), tmp_path / "log")
     return await process.wait()
 
 
 def test_exit_codes_and_output(tmp_path: Path) -> None:
-    async def story() -> None:
-        ended = await ending(
+    async def scenario() -> None:
+        ended = await run_to_exit(
             tmp_path, PYTHON, "-c", "import sys; print('out'); print('err', file=sys.stderr); sys.exit(7)"
         )
         assert (ended.code, ended.signal) == (7, None)
         assert set((tmp_path / "log").read_text().split()) == {"out", "err"}
-        killed = await ending(tmp_path, PYTHON, "-c", "import os; os.kill(os.getpid(), 9)")
+        killed = await run_to_exit(tmp_path, PYTHON, "-c", "import os; os.kill(os.getpid(), 9)")
         assert (killed.code, killed.signal) == (137, 9)
-        assert (await ending(tmp_path, "/no/such/program")).code == 127
-        assert (await ending(tmp_path, str(tmp_path))).code == 126
+        assert (await run_to_exit(tmp_path, "/no/such/program")).code == 127
+        assert (await run_to_exit(tmp_path, str(tmp_path))).code == 126
 
-    run(story())
+    run(scenario())
 
 
 def test_stop_sends_sigterm_before_sigkill(tmp_path: Path) -> None:
@@ -56,7 +56,7 @@ def test_stop_sends_sigterm_before_sigkill(tmp_path: Path) -> None:
     )
     deaf = polite.replace("lambda *a: sys.exit(3)", "signal.SIG_IGN")
 
-    async def story() -> None:
+    async def scenario() -> None:
         for program, grace, code in ((polite, 30.0, 3), (deaf, 0.3, 137)):
             log = tmp_path / f"log-{code}"
             process = Process.start([PYTHON, "-c", program], {}, str(tmp_path), log)
@@ -64,7 +64,7 @@ def test_stop_sends_sigterm_before_sigkill(tmp_path: Path) -> None:
                 await asyncio.sleep(0.01)
             assert (await process.stop(grace)).code == code
 
-    run(story())
+    run(scenario())
 
 
 PARENT = """
@@ -83,7 +83,7 @@ def test_children_die_with_their_killed_parent(tmp_path: Path) -> None:
     assert parent.stdout is not None
     child = Path("/proc") / parent.stdout.readline().strip()
     assert child.exists()
-    time.sleep(0.5)  # until the child has asked the kernel
+    time.sleep(0.5)  # wait until the child has set its parent-death signal
     parent.send_signal(signal.SIGKILL)
     parent.wait()
     deadline = time.monotonic() + 30
@@ -114,7 +114,7 @@ def test_http_and_tcp_probes(loopback: str) -> None:
             raise web.HTTPFound("http://elsewhere.invalid/")
         return web.Response(status=503 if request.path == "/no" else 200, text=request.headers.get("X-A", "why not"))
 
-    async def story() -> None:
+    async def scenario() -> None:
         app = web.Application()
         app.router.add_get("/{path:.*}", answer)
         runner = web.AppRunner(app, shutdown_timeout=0.1)
@@ -127,7 +127,7 @@ def test_http_and_tcp_probes(loopback: str) -> None:
             return await check({"httpGet": {"path": path, "port": "http", **more}}, there, limit)
 
         assert (await http("/yes"))[0]
-        assert (await http("/moved"))[0], "a redirection counts as an answer"
+        assert (await http("/moved"))[0], "a redirect counts as success"
         assert await http("/no") == (False, "HTTP probe: statuscode: 503: why not")
         assert (await http("/no", httpHeaders=[{"name": "X-A", "value": "given"}]))[1].endswith("given")
         passed, text = await http("/slow", limit=0.3)
@@ -138,24 +138,24 @@ def test_http_and_tcp_probes(loopback: str) -> None:
         assert not passed and "refused" in text
         assert not (await check({"tcpSocket": {"port": port}}, there, 30.0))[0]
 
-    run(story())
+    run(scenario())
 
 
 def test_exec_probes_run_listed_programs_only() -> None:
     async def probe(*command: str, limit: float = 30.0) -> tuple[bool, str]:
         return await check({"exec": {"command": list(command)}}, target(1), limit)
 
-    async def story() -> None:
+    async def scenario() -> None:
         assert await probe("python", "-c", "import os; print(os.environ['WORD'])") == (True, "x")
         assert not (await probe("python", "-c", "raise SystemExit(1)"))[0]
         assert "not found" in (await probe("sh", "-c", "true"))[1]
         assert "timed out" in (await probe("python", "-c", "import time; time.sleep(60)", limit=0.5))[1]
 
-    run(story())
+    run(scenario())
 
 
 def test_grpc_probes(loopback: str) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         status = {b"": b"\x08\x01", b"\x0a\x03raf": b"\x08\x02"}
 
         async def answer(request: bytes, _context: Any) -> bytes:
@@ -173,11 +173,11 @@ def test_grpc_probes(loopback: str) -> None:
         await server.stop(None)
         assert not (await check({"grpc": {"port": port}}, there, 30.0))[0]
 
-    run(story())
+    run(scenario())
 
 
 def test_logs_are_followed_to_the_end(tmp_path: Path) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         log = LogFile(tmp_path / "0.log")
         log.path.write_bytes(b"one\ntwo\n")
         blocks: list[bytes] = []
@@ -199,7 +199,7 @@ def test_logs_are_followed_to_the_end(tmp_path: Path) -> None:
         limited = [block async for block in read(log, LogOptions(limit_bytes=5))]
         assert b"".join(limited) == b"one\nt"
 
-    run(story())
+    run(scenario())
 
 
 def test_log_manager_keeps_the_current_and_the_previous_log(tmp_path: Path) -> None:
@@ -227,4 +227,4 @@ def test_a_long_log_loses_its_older_half(tmp_path: Path, monkeypatch: pytest.Mon
 
 def test_processes_run_on_a_python_without_pidfd_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, "pidfd_open", raising=False)
-    assert asyncio.run(ending(tmp_path, "sh", "-c", "exit 7")).code == 7
+    assert asyncio.run(run_to_exit(tmp_path, "sh", "-c", "exit 7")).code == 7

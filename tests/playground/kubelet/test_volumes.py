@@ -22,7 +22,7 @@ from raftkv_playground.objects import Object
 
 
 class Api:
-    """Just enough of a client: what is in ``objects``, and tokens."""
+    """A fake API client that serves ``objects`` and issues tokens."""
 
     def __init__(self) -> None:
         self.objects: dict[tuple[str, str], Object] = {}
@@ -39,7 +39,7 @@ class Api:
 
 
 class Bench:
-    """One node's mounter, and pods for it."""
+    """One node's volume mounter, with helpers that create pods for it."""
 
     def __init__(self, tmp_path: Path, node: str = "n1", attachments: Attachments | None = None) -> None:
         self.path, self.api = tmp_path, Api()
