@@ -18,6 +18,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member import member as member_module
 from raftkv_node.server.services.leases import LeaseService
+from raftkv_node.server.space.meter import Meter
 from raftkv_node.store.budget import SLICE_KEYS
 
 from tests.support.adr.faults import FaultyDisk
@@ -43,6 +44,7 @@ class Server:
     def __init__(self, lone: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
         self.lone, self.member, self.answers = lone, lone.member, lone.engine.answers
         self.jobs: list[Callable[[], None]] = []
+        monkeypatch.setattr(Meter, "tick", lambda *_: None)  # Its job would be counted with the requests' jobs.
         monkeypatch.setattr(lone.workers, "submit", self.jobs.append)
         monkeypatch.setattr(lone.frontend.scheduler.jobs, "_submit", self.jobs.append)
         lone.engine.answers_queued_bytes = lambda: 0
