@@ -10,7 +10,7 @@ from raftkv_operator.clients import members
 from raftkv_operator.observe.interfaces import MemberError
 
 
-def test_members_that_hang_keep_no_other_cluster_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_members_do_not_block_calls_to_other_clusters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(members, "READ_TIMEOUT_SECONDS", 60.0)
 
     async def run(silent: int, closed: int) -> None:

@@ -71,7 +71,7 @@ def test_scales_out_and_in_and_reuses_no_number() -> None:
     assert len(world.of(CLAIMS)) == 3
 
 
-def test_scaling_in_moves_the_leader_away_and_removes_the_newest() -> None:
+def test_scaling_in_keeps_the_leader_and_removes_the_newest_other_members() -> None:
     world = settled(5)
     loop = world.operator()
     (raft,) = world.clusters.values()
@@ -84,7 +84,7 @@ def test_scaling_in_moves_the_leader_away_and_removes_the_newest() -> None:
     assert {i.number for i, _ in raft.members.values()} == {1, 2, 5}
 
 
-def test_scaling_in_takes_the_unhealthy_first() -> None:
+def test_scaling_in_removes_unhealthy_members_first() -> None:
     world = settled(5)
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -111,7 +111,7 @@ def test_a_cancelled_scaling_out_leaves_nothing_behind() -> None:
     assert len(world.of(CLAIMS)) == 3
 
 
-def test_members_that_were_told_to_leave_go_first_even_if_the_wish_changes() -> None:
+def test_the_cluster_converges_if_replicas_is_raised_during_a_scale_in() -> None:
     world = settled(5)
     loop = world.operator()
     world.scale(3)
@@ -174,7 +174,7 @@ def test_a_replacement_that_is_lost_itself_is_replaced() -> None:
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 3, 5]
 
 
-def test_an_absent_ring_is_waited_for_and_then_replaced() -> None:
+def test_a_member_without_its_log_buffer_is_replaced_after_the_timeout() -> None:
     world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "10m"}})
     loop = world.settle()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -190,7 +190,7 @@ def test_an_absent_ring_is_waited_for_and_then_replaced() -> None:
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 3, 4]
 
 
-def test_a_member_of_a_dead_host_is_replaced_after_the_patience() -> None:
+def test_a_member_on_a_dead_host_is_replaced_after_the_timeout() -> None:
     world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "2m"}})
     loop = world.settle()
     pod = world.get(PODS, f"{NAME}-2-0")
@@ -205,7 +205,7 @@ def test_a_member_of_a_dead_host_is_replaced_after_the_patience() -> None:
     assert 2 not in {m["number"] for m in world.status["identity"]["members"]}
 
 
-def test_a_process_that_merely_fails_is_never_replaced() -> None:
+def test_a_crash_looping_member_is_not_replaced() -> None:
     world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "1s"}})
     loop = world.settle()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -271,7 +271,7 @@ def test_deletion_leaves_nothing_but_what_the_policy_keeps(policy: str) -> None:
     assert len(identities) == (0 if policy == "Delete" else 3)
 
 
-def test_deletion_in_the_middle_of_the_creation() -> None:
+def test_deletion_during_bootstrap_leaves_no_stateful_set_or_claim() -> None:
     for passes in range(0, 30, 3):
         world = World(sample(3))
         loop = world.operator()
@@ -283,7 +283,7 @@ def test_deletion_in_the_middle_of_the_creation() -> None:
         assert not world.of(CLAIMS)
 
 
-def test_a_name_that_belongs_to_someone_else_is_skipped() -> None:
+def test_a_member_number_is_skipped_if_its_stateful_set_name_is_taken() -> None:
     world = World(sample(1))
     world.store(STATEFUL_SETS, {"metadata": {"name": f"{NAME}-1"}, "spec": {"replicas": 0}})
     loop = world.operator()
@@ -313,7 +313,7 @@ def test_an_edit_restarts_members_one_by_one_and_the_leader_last() -> None:
     assert world.condition("MembersUpdated")["status"] == "True"
 
 
-def test_pause_stops_all_actions_and_says_so() -> None:
+def test_pause_stops_all_actions_and_is_reported() -> None:
     world = settled(3)
     loop = world.operator()
     world.apply({**sample(5), "paused": True})
@@ -351,7 +351,7 @@ def _before(replicas: int, then: int | None) -> World:
     ("replicas", "then"),
     [(1, 3), (3, 1), *(pytest.param(*sizes, marks=pytest.mark.long) for sizes in [(3, None), (3, 5), (5, 3)])],
 )
-def test_a_crash_at_any_side_effect_is_survived(replicas: int, then: int | None, when: str) -> None:
+def test_the_cluster_converges_after_an_operator_crash_at_any_write(replicas: int, then: int | None, when: str) -> None:
     undisturbed = _before(replicas, then)
     first = undisturbed.side_effects + 1
     undisturbed.settle()
@@ -363,7 +363,7 @@ def test_a_crash_at_any_side_effect_is_survived(replicas: int, then: int | None,
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_crash_at_any_side_effect_of_a_deletion_is_survived(when: str) -> None:
+def test_deletion_completes_after_an_operator_crash_at_any_write(when: str) -> None:
     for at in range(1, 30):
         world = settled(3)
         loop = world.operator()
@@ -378,7 +378,7 @@ def test_a_crash_at_any_side_effect_of_a_deletion_is_survived(when: str) -> None
 @pytest.mark.parametrize(
     "failure", [KubeError(0, "Unreachable", "x"), KubeError(500, "", "x"), KubeError(409, "Conflict", "x")], ids=str
 )
-def test_failing_requests_are_repeated(failure: KubeError) -> None:
+def test_failed_requests_are_retried(failure: KubeError) -> None:
     for at in range(12):
         world = World(sample(3))
         loop = world.operator()
@@ -389,7 +389,7 @@ def test_failing_requests_are_repeated(failure: KubeError) -> None:
         world.check_settled()
 
 
-def test_a_refusing_leader_is_told_only_when_it_lasts() -> None:
+def test_a_transient_rejection_by_the_leader_emits_no_event() -> None:
     world = settled(3)
     loop = world.operator()
     world.scale(5)
@@ -399,7 +399,7 @@ def test_a_refusing_leader_is_told_only_when_it_lasts() -> None:
     assert not any("unhealthy" in e["message"] for e in world.events)
 
 
-def test_the_world_itself_finds_violations() -> None:
+def test_the_in_memory_model_detects_safety_violations() -> None:
     """A watcher that cannot bark guards nothing."""
     world = World(sample(3))
     world.settle()
@@ -426,7 +426,7 @@ def _fill(cache: Cache, world: World) -> None:
             cache.feed(resource, pickle.loads(pickle.dumps(body)), deleted=False)
 
 
-def test_at_rest_the_api_is_not_asked_and_a_stale_cache_never_acts() -> None:
+def test_an_idle_cluster_uses_the_cache_and_a_stale_cache_causes_no_write() -> None:
     world = settled(3)
     dirty: list[tuple[str, str]] = []
     cache = Cache(dirty.append)
@@ -456,7 +456,7 @@ def test_at_rest_the_api_is_not_asked_and_a_stale_cache_never_acts() -> None:
 
 
 @pytest.mark.parametrize("resource", [SERVICES, DISRUPTION_BUDGETS], ids=lambda one: one.kind)
-def test_a_shared_object_that_a_watch_shows_deleted_is_made_again_at_once(resource: Resource) -> None:
+def test_a_shared_object_is_recreated_as_soon_as_the_watch_reports_its_deletion(resource: Resource) -> None:
     world = settled(3)
     cache = Cache(lambda _: None)
     loop = world.operator(cache=cache)
@@ -471,7 +471,7 @@ def test_a_shared_object_that_a_watch_shows_deleted_is_made_again_at_once(resour
     assert world.get(resource, lost["metadata"]["name"]) is not None
 
 
-def test_a_watch_that_shows_no_shared_object_costs_no_requests_at_rest() -> None:
+def test_an_idle_cluster_sends_no_requests_even_if_shared_objects_are_not_cached() -> None:
     world = settled(3)
     cache = Cache(lambda _: None)
     loop = world.operator(cache=cache)
@@ -485,7 +485,7 @@ def test_a_watch_that_shows_no_shared_object_costs_no_requests_at_rest() -> None
     assert world.requests == asked
 
 
-def test_an_hour_of_rest_costs_a_cluster_few_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_cluster_sends_few_api_requests_per_hour(monkeypatch: pytest.MonkeyPatch) -> None:
     """A full read happens every ten minutes. Its jitter is disabled, because it can add a seventh read to the hour."""
     now = [1000.0]
     monkeypatch.setattr(loop_module, "random", SimpleNamespace(uniform=lambda _low, high: high))
@@ -523,7 +523,7 @@ def hosts_of(world: World) -> dict[str, str]:
     }
 
 
-def test_m7_members_are_told_the_zones_of_their_hosts() -> None:
+def test_m7_members_receive_the_zones_of_their_hosts() -> None:
     world = settled(5)
     assert len(zones_of(world)) == 5
     assert zones_of(world) == hosts_of(world)
@@ -535,7 +535,7 @@ def test_m7_members_are_told_the_zones_of_their_hosts() -> None:
     assert zones_of(world) == hosts_of(world)
 
 
-def test_a_member_that_is_gone_keeps_its_zone_and_one_that_has_moved_gets_another() -> None:
+def test_a_members_zone_survives_pod_deletion_and_follows_the_node_label() -> None:
     world = settled(3)
     before = zones_of(world)
     node = world.get(PODS, f"{NAME}-2-0")
@@ -556,7 +556,7 @@ def hosts_by_member(world: World) -> dict[str, str]:
     return {pod["metadata"]["name"].removesuffix("-0"): pod["spec"]["nodeName"] for pod in world.of(PODS)}
 
 
-def test_hosts_without_a_zone_and_without_leave_to_read_them_are_no_reason_to_stop() -> None:
+def test_missing_zone_labels_and_forbidden_node_reads_are_tolerated() -> None:
     world = World(sample(3))
     for node in world.of(NODES):
         del node["metadata"]["labels"][LABEL_ZONE]
@@ -572,7 +572,7 @@ def test_hosts_without_a_zone_and_without_leave_to_read_them_are_no_reason_to_st
     assert asyncio.run(Zones(kube).of(["n1", "n2"])) == {}
 
 
-def test_where_the_leader_is_wished_is_told_and_changed_without_a_restart() -> None:
+def test_leader_preference_is_applied_and_changed_without_a_restart() -> None:
     spec = sample(3)
     world = World({**spec, "consensus": {**spec.get("consensus", {}), "leaderPreference": ["zone-b", "Writers"]}})
     loop = world.settle()
@@ -586,7 +586,7 @@ def test_where_the_leader_is_wished_is_told_and_changed_without_a_restart() -> N
 
 
 @pytest.mark.parametrize("way", ["paused", "waiting"])
-def test_a_cluster_that_only_waits_is_not_read_anew_in_each_pass(way: str) -> None:
+def test_a_waiting_cluster_sends_no_api_requests_until_it_changes(way: str) -> None:
     world = settled(3)
     cache = Cache(lambda _: None)
     loop = world.operator(cache=cache)
@@ -608,7 +608,7 @@ def test_a_cluster_that_only_waits_is_not_read_anew_in_each_pass(way: str) -> No
     assert world.requests > asked
 
 
-def test_what_a_user_takes_away_from_the_service_is_gone() -> None:
+def test_service_labels_and_annotations_removed_from_the_spec_are_deleted() -> None:
     world = settled(3)
     loop = world.operator()
     spec = world.cluster["spec"]

@@ -82,7 +82,7 @@ def _lease(api: Api, holder: str, clock: Callable[[], float] = time.monotonic) -
 
 
 @run
-async def test_a_lease_has_one_holder_until_it_is_silent_for_too_long() -> None:
+async def test_a_lease_has_one_holder_until_it_expires() -> None:
     api, clock = Api(), Clock()
     one, two = _lease(api, "one", clock), _lease(api, "two", clock)
     assert await one.hold()
@@ -102,7 +102,7 @@ async def test_a_lease_has_one_holder_until_it_is_silent_for_too_long() -> None:
 
 
 @run
-async def test_a_lease_that_is_given_back_is_free_at_once() -> None:
+async def test_a_released_lease_can_be_acquired_immediately() -> None:
     api, clock = Api(), Clock()
     one, two = _lease(api, "one", clock), _lease(api, "two", clock)
     assert await one.hold()
@@ -150,7 +150,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @run
-async def test_one_works_and_the_other_takes_over_at_a_clean_end(quick: None) -> None:
+async def test_the_standby_operator_takes_over_after_a_clean_shutdown(quick: None) -> None:
     api, first, second = Api(), Working(), Working()
     async with _operator(api, "one", first) as (_, _, stop):
         await _until(lambda: first.active)
@@ -165,7 +165,7 @@ async def test_one_works_and_the_other_takes_over_at_a_clean_end(quick: None) ->
 
 
 @run
-async def test_who_loses_the_lease_stops_working_and_works_again_with_it(quick: None) -> None:
+async def test_an_operator_stops_when_it_loses_the_lease_and_resumes_when_it_regains_it(quick: None) -> None:
     api, working = Api(), Working()
     async with _operator(api, "one", working) as (guard, health, _):
         await _until(lambda: working.active)
@@ -183,7 +183,7 @@ async def test_who_loses_the_lease_stops_working_and_works_again_with_it(quick: 
 
 
 @run
-async def test_who_fails_gives_the_lease_back(quick: None) -> None:
+async def test_a_failing_operator_releases_the_lease(quick: None) -> None:
     async def fail(_: asyncio.Event) -> None:
         raise OSError("out of luck")
 
@@ -194,7 +194,7 @@ async def test_who_fails_gives_the_lease_back(quick: None) -> None:
 
 
 @run
-async def test_without_permission_nothing_is_changed() -> None:
+async def test_writes_are_rejected_after_the_lease_expires() -> None:
     clock = Clock()
     guard = WriteGuard(clock)
     kube, channels = KubeClient(None, guard), Channels(guard)  # type: ignore[arg-type]

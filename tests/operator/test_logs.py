@@ -18,7 +18,7 @@ LEVELS = [(logging.INFO, "info"), (logging.WARNING, "warn"), (logging.ERROR, "er
     ("level", "name"), [(logging.INFO, "info"), (logging.WARNING, "warn"), (logging.ERROR, "error")]
 )
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_a_line_is_as_the_node_writes_it(level: int, name: str, form: str) -> None:
+def test_operator_log_lines_have_the_same_format_as_member_log_lines(level: int, name: str, form: str) -> None:
     record = logging.LogRecord("x", level, "file", 1, "member %s is away", ("demo-1",), None)
     record.created = 1_700_000_000.25
     stream = io.StringIO()
@@ -27,7 +27,7 @@ def test_a_line_is_as_the_node_writes_it(level: int, name: str, form: str) -> No
     assert Lines(as_json=form == "json").format(record) == stream.getvalue().strip()
 
 
-def test_a_trace_is_told_in_the_same_json_document() -> None:
+def test_a_traceback_is_logged_in_the_same_json_line() -> None:
     try:
         raise ValueError("a mistake\nof two lines")
     except ValueError:

@@ -33,7 +33,7 @@ def fail_for_a_week(world, kube, code, step):
         asyncio.run(run())
 
 
-def test_a_schedule_takes_its_backup_afterwards(code):
+def test_a_schedule_takes_a_backup_after_a_week_of_api_errors(code):
     world = BackupWorld()
     world.schedule()
     fail_for_a_week(world, world, code, lambda: world.keeper.step((SCHEDULES.plural, "default", "nightly")))
@@ -41,7 +41,7 @@ def test_a_schedule_takes_its_backup_afterwards(code):
     assert world.files
 
 
-def test_a_cluster_is_reconciled_afterwards(code):
+def test_a_cluster_is_reconciled_after_a_week_of_api_errors(code):
     world = settled(1)
     loop = world.operator()
 

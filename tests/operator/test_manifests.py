@@ -85,14 +85,14 @@ def test_every_string_of_the_spec_is_bounded() -> None:
             assert "maxProperties" in schema, path
 
 
-def test_rules_compile_and_use_only_what_every_server_has() -> None:
+def test_cel_rules_compile_and_avoid_functions_that_older_api_servers_lack() -> None:
     for path, _, rule in _rules():
         cel.compile(rule["rule"])
         for absent in ("sign(", "orValue", ".?", "optional", "url(", "ip("):
             assert absent not in rule["rule"], path
 
 
-def test_messages_are_the_published_ones() -> None:
+def test_cel_rule_messages_match_the_exported_constants() -> None:
     modules = (crd_messages, location)
     published = {value for one in modules for name, value in vars(one).items() if name.startswith("MESSAGE_")}
     assert {rule["message"] for _, _, rule in _rules()} == published
@@ -123,7 +123,7 @@ def test_columns_and_scale_paths_exist() -> None:
 
 
 @pytest.mark.parametrize("spec", VALID_SPECS)
-def test_good_specs(spec: dict[str, Any]) -> None:
+def test_valid_specs_are_accepted(spec: dict[str, Any]) -> None:
     assert _validate(spec) == []
     ClusterSpec.parse(_defaulted(SCHEMA["properties"]["spec"], deepcopy(spec)))
 
@@ -141,23 +141,23 @@ def test_bad_specs_break_the_schema(spec: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize(("old", "new", "message"), FORBIDDEN_CHANGES)
-def test_what_cannot_be_changed(old: dict[str, Any], new: dict[str, Any], message: str) -> None:
+def test_changes_to_immutable_fields_are_rejected(old: dict[str, Any], new: dict[str, Any], message: str) -> None:
     assert message in _validate({"replicas": 3, **new}, {"replicas": 3, **old})
     assert _validate({"replicas": 5, **old}, {"replicas": 3, **old}) == []
 
 
-def test_a_size_may_be_written_otherwise() -> None:
+def test_the_same_storage_size_in_another_unit_is_accepted() -> None:
     assert _validate({"replicas": 3, "storage": {"size": "2048Mi"}}, {"replicas": 3, "storage": {"size": "2Gi"}}) == []
 
 
-def test_disks_may_grow_and_be_of_another_class() -> None:
+def test_storage_size_may_grow_and_the_storage_class_may_change() -> None:
     old = {"replicas": 3, "storage": {"size": "2Gi"}}
     assert _validate({"replicas": 3, "storage": {"size": "2.5Gi", "storageClassName": "fast"}}, old) == []
     assert _validate(old, {"replicas": 3, "storage": {"storageClassName": "fast"}}) == []
 
 
 @pytest.mark.parametrize(("name", "good"), CLUSTER_NAMES)
-def test_names(name: str, good: bool) -> None:
+def test_cluster_names_are_validated(name: str, good: bool) -> None:
     assert _validate({"replicas": 3}, name=name) == ([] if good else [crd_messages.MESSAGE_NAME])
 
 
@@ -197,7 +197,7 @@ def test_the_status_that_is_written_is_in_the_schema() -> None:
 # --- roles ---
 
 
-def test_the_operator_may_do_what_it_does_and_no_more() -> None:
+def test_rbac_covers_the_operators_requests_without_wildcards() -> None:
     documents = list(yaml.safe_load_all((ROOT / "deploy/rbac.yaml").read_text()))
     rules = next(d for d in documents if d["kind"] == "ClusterRole")["rules"]
     for rule in rules:
@@ -228,7 +228,7 @@ def test_no_custom_resource_can_name_another_namespace() -> None:
                     assert not any("namespace" in name for name in names), f"{path.name}{place}"
 
 
-def test_chart_and_plain_manifests_say_the_same() -> None:
+def test_the_chart_and_plain_manifests_have_the_same_crd_and_rbac() -> None:
     template = (ROOT / "charts/raftkv-operator/templates/crd.yaml").read_text()
     inner = yaml.safe_load("\n".join(line for line in template.splitlines() if not line.startswith("{{")))
     annotations = inner["metadata"].pop("annotations")
@@ -244,12 +244,12 @@ def test_chart_and_plain_manifests_say_the_same() -> None:
 # --- builders ---
 
 
-def test_exit_codes_are_the_nodes() -> None:
+def test_exit_code_constants_match_those_of_the_member() -> None:
     ours = {n: v for n, v in vars(constants).items() if n.startswith("EXIT_") and n != "EXIT_USAGE"}
     assert ours == {n: getattr(adr, n) for n in ours}
 
 
-def test_writes_are_stopped_in_a_name_that_the_nodes_know() -> None:
+def test_the_write_fence_id_matches_that_of_the_member() -> None:
     assert constants.FENCE_ID == alarms.OPERATOR_FENCE
 
 
@@ -264,7 +264,7 @@ def test_a_stateful_set_reads_back_as_it_was_built() -> None:
     assert view.template == member_objects.template(spec)
 
 
-def test_the_pod_mounts_disk_ring_and_token_and_knows_its_member() -> None:
+def test_the_member_pod_has_the_expected_volumes_flags_and_image() -> None:
     spec = ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0", minimum_durability="kernel")
     pod = member_objects.stateful_set(spec, OWNER, 2)["spec"]["template"]["spec"]
     volumes = {v["name"]: v for v in pod["volumes"]}
@@ -280,7 +280,7 @@ def test_the_pod_mounts_disk_ring_and_token_and_knows_its_member() -> None:
 
 
 @pytest.mark.parametrize("address", ["10.0.0.1", "fd00::1"])
-def test_the_nodes_command_line_is_understood(address: str) -> None:
+def test_the_member_parses_the_generated_command_line(address: str) -> None:
     from raftkv_node.config import parse_arguments
 
     for spec in (ClusterSpec(), ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0")):
@@ -297,7 +297,7 @@ def test_the_nodes_command_line_is_understood(address: str) -> None:
 
 @pytest.mark.parametrize("peers", ["Both", "Required"])
 @pytest.mark.parametrize("clients", ["Both", "Required"])
-def test_a_node_takes_what_the_spec_says_of_tls(tmp_path: Path, peers: Any, clients: Any) -> None:
+def test_tls_settings_reach_the_member_config(tmp_path: Path, peers: Any, clients: Any) -> None:
     spec = ClusterSpec(stage=Stage(peers, clients, client_cert_auth=True))
     for file in ("tls.crt", "tls.key", "ca.crt"):
         (tmp_path / file).touch()
@@ -314,7 +314,7 @@ def test_a_node_takes_what_the_spec_says_of_tls(tmp_path: Path, peers: Any, clie
 @pytest.mark.parametrize(
     ("drain", "wished"), [({}, 8 << 20), ({"size": "1Mi"}, 1 << 20), ({"size": "100Mi"}, 100 << 20)]
 )
-def test_the_resources_drain_size_is_the_nodes(drain: dict[str, Any], wished: int) -> None:
+def test_the_drain_size_reaches_the_member_config(drain: dict[str, Any], wished: int) -> None:
     from raftkv_node.config import parse_arguments
 
     given = {"replicas": 3, "logBuffer": {**PMEM, "drain": drain}}
@@ -324,7 +324,7 @@ def test_the_resources_drain_size_is_the_nodes(drain: dict[str, Any], wished: in
         assert config.adr_drain_size == wished
 
 
-def test_the_quota_reaches_the_node() -> None:
+def test_the_backend_quota_reaches_the_member_config() -> None:
     for quota, wished in ({}, 0), ({"quotaBackendBytes": "8Gi"}, 8 << 30), ({"quotaBackendBytes": "1Ti"}, 1 << 40):
         spec = ClusterSpec.parse({"replicas": 3, "options": quota})
         (container,) = member_objects.stateful_set(spec, OWNER, 1)["spec"]["template"]["spec"]["containers"]
@@ -332,7 +332,7 @@ def test_the_quota_reaches_the_node() -> None:
         assert parse_arguments([], environment).quota_backend_bytes == wished
 
 
-def test_disk_mode_has_no_ring() -> None:
+def test_disk_mode_has_no_log_buffer() -> None:
     body = member_objects.stateful_set(ClusterSpec(), OWNER, 1)
     assert "ring" not in {v["name"] for v in body["spec"]["template"]["spec"]["volumes"]}
     assert not any("--adr" in a for a in member_objects.arguments(ClusterSpec(), OWNER.names, 1))
@@ -371,12 +371,12 @@ def _template(**given: Any) -> Template:
 
 
 @pytest.mark.parametrize("edit", NEEDS_NO_RESTART, ids=str)
-def test_what_needs_no_restart(edit: dict[str, Any]) -> None:
+def test_spec_edits_that_require_no_restart(edit: dict[str, Any]) -> None:
     assert not _template(**edit).outdates(_template())
 
 
 @pytest.mark.parametrize("edit", NEEDS_RESTART, ids=str)
-def test_what_needs_a_restart(edit: dict[str, Any]) -> None:
+def test_spec_edits_that_require_a_restart(edit: dict[str, Any]) -> None:
     old = _template()
     for made in (old, Template(first=old.first)):
         assert _template(**edit).outdates(made)
@@ -393,7 +393,7 @@ def test_what_needs_a_restart(edit: dict[str, Any]) -> None:
         ({"logBuffer": {**PMEM, "size": "8Mi"}}, {"logBuffer": {**PMEM, "size": "8192Ki"}}),
     ],
 )
-def test_the_same_size_written_otherwise_restarts_nobody(before: dict[str, Any], after: dict[str, Any]) -> None:
+def test_the_same_size_in_another_unit_requires_no_restart(before: dict[str, Any], after: dict[str, Any]) -> None:
     assert not _template(**after).outdates(_template(**before))
     assert _template(**after).outdates(_template())
 
@@ -438,7 +438,7 @@ def test_every_pod_carries_the_hash_of_release_0_1_0(wished: str) -> None:
         assert noted["metadata"]["annotations"]["raftkv.dev/template-hash"] == wished
 
 
-def test_a_pod_of_a_later_release_is_compared_by_what_is_known_of_it() -> None:
+def test_unknown_settings_of_a_later_release_do_not_make_a_pod_outdated() -> None:
     made = _template()
     later = replace(made, pod_hash="x", settings={**made.settings, "consensus.later": 1})
     assert Template.read(later.annotations()) == later
@@ -447,14 +447,14 @@ def test_a_pod_of_a_later_release_is_compared_by_what_is_known_of_it() -> None:
 
 
 @pytest.mark.parametrize("text", ["no JSON", "[]", '"text"'])
-def test_settings_that_a_person_has_spoiled_say_nothing(text: str) -> None:
+def test_a_malformed_settings_annotation_is_ignored(text: str) -> None:
     made = _template()
     spoiled = Template.read({**made.annotations(), constants.ANNOTATION_SETTINGS: text})
     assert spoiled.settings == {}
     assert not made.outdates(spoiled)
 
 
-def test_a_node_takes_what_the_spec_says_of_compaction() -> None:
+def test_compaction_settings_reach_the_member_config() -> None:
     for mode, retention, kept in (("Periodic", "1h", (3600, 0)), ("Revision", "1000", (0, 1000))):
         spec = ClusterSpec(compaction_mode=mode, compaction_retention=retention)
         (container,) = member_objects.stateful_set(spec, OWNER, 1)["spec"]["template"]["spec"]["containers"]
@@ -479,7 +479,7 @@ def test_user_and_groups_can_be_left_to_the_platform(given: dict[str, Any], foun
     assert pod["securityContext"]["runAsNonRoot"] is True
 
 
-def test_the_pod_has_what_its_user_adds() -> None:
+def test_custom_image_metadata_and_scheduling_settings_reach_the_pod() -> None:
     digest = f"sha256:{'a1' * 32}"
     wishes = {
         "image": {"digest": digest, "pullSecrets": [{"name": "registry"}]},
@@ -500,7 +500,7 @@ def test_the_pod_has_what_its_user_adds() -> None:
     assert view.version == "0.5.0"
 
 
-def test_the_service_for_clients_can_be_reached_from_outside() -> None:
+def test_the_client_service_can_be_a_load_balancer() -> None:
     wishes = ServiceSettings("LoadBalancer", {"team": "a"}, {"cloud": "internal"})
     plain, wished = (
         next(one for one in shared_objects(OWNER, "t", some) if one.key == "Service demo") for some in (None, wishes)
@@ -521,7 +521,7 @@ def test_services_select_by_cluster_id() -> None:
     assert peers.body["spec"]["publishNotReadyAddresses"] is True
 
 
-def test_shared_objects_are_in_place_however_much_a_server_adds() -> None:
+def test_fields_added_by_the_api_server_are_not_treated_as_drift() -> None:
     for wished in shared_objects(OWNER, "secret"):
         actual = deepcopy(wished.body)
         actual["metadata"]["annotations"] = {"x": "y"}
@@ -536,14 +536,14 @@ def test_shared_objects_are_in_place_however_much_a_server_adds() -> None:
             assert read_token(actual) == "secret"
 
 
-def test_covers() -> None:
+def test_covers_allows_extra_keys_but_not_extra_list_items() -> None:
     assert covers({"a": 1, "b": 2}, {"a": 1})
     assert not covers({"a": 1}, {"a": 2})
     assert not covers([1, 2], [1])
     assert covers([{"a": 1, "b": 2}], [{"a": 1}])
 
 
-def test_latch_reads_back_as_written() -> None:
+def test_the_cluster_identity_round_trips_through_the_status() -> None:
     cluster_identity = ClusterIdentity(
         2**64 - 1, "Opened", 5, 1, (MemberIdentity(1, 7, "aa"), MemberIdentity(4, replacement_reason="Absent"))
     )
@@ -552,17 +552,17 @@ def test_latch_reads_back_as_written() -> None:
 
 
 @pytest.mark.parametrize(("text", "value"), [("100ms", 100), ("1s", 1000), ("1m30s", 90_000), ("2h", 7_200_000)])
-def test_durations(text: str, value: int) -> None:
+def test_durations_are_parsed_into_milliseconds(text: str, value: int) -> None:
     assert milliseconds(text) == value
 
 
 @pytest.mark.parametrize("text", ["", "1", "s", "1d", "1s ", "-1s", "1.5s"])
-def test_bad_durations(text: str) -> None:
+def test_invalid_durations_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="not a duration"):
         milliseconds(text)
 
 
-def test_a_pods_last_words_are_read() -> None:
+def test_the_exit_code_and_termination_message_are_read_from_the_pod() -> None:
     pod = {
         "metadata": {"name": "demo-1-0", "uid": "u", "labels": {constants.LABEL_NUMBER: "1"}},
         "status": {

@@ -36,9 +36,7 @@ TAKEOVER_SECONDS = 20.0
 DEFINITIONS = ApiResource("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", False)
 
 
-def test_the_operator_waits_for_its_definition_serves_it_and_outlives_it(
-    api: Api, start: Callable[[Path], Operator]
-) -> None:
+def test_the_operator_waits_for_its_crd_and_survives_its_deletion(api: Api, start: Callable[[Path], Operator]) -> None:
     operator = start(api.config)
     absent = (200, "waiting: the custom resource definition is not installed")
     until("it waits, and is healthy", lambda: operator.health() == absent)
@@ -55,7 +53,9 @@ def test_the_operator_waits_for_its_definition_serves_it_and_outlives_it(
     assert "the custom resource definition is not installed" in operator.log.read_text()
 
 
-def test_of_two_operators_one_acts_and_the_other_takes_over(api: Api, start: Callable[..., Operator]) -> None:
+def test_the_standby_operator_takes_over_when_the_leader_freezes_or_exits(
+    api: Api, start: Callable[..., Operator]
+) -> None:
     api.install()
     lease = "--lease=default/raftkv-operator"
 
@@ -83,7 +83,7 @@ def test_of_two_operators_one_acts_and_the_other_takes_over(api: Api, start: Cal
     assert time.monotonic() - began < DURATION_SECONDS / 2, "a Lease that is given back is free at once"
 
 
-def test_the_operator_waits_for_an_api_server_and_ends_at_once(
+def test_the_operator_waits_for_an_unreachable_api_server_and_stops_cleanly(
     tmp_path: Path, start: Callable[[Path], Operator]
 ) -> None:
     with socket.socket() as silent:
@@ -104,7 +104,7 @@ def test_the_operator_waits_for_an_api_server_and_ends_at_once(
 
 
 @pytest.mark.parametrize("content", [None, "clusters: [", "{}"])
-def test_without_access_to_a_cluster_one_sentence_says_what_to_do(tmp_path: Path, content: str | None) -> None:
+def test_a_missing_or_invalid_kubeconfig_exits_with_a_one_line_remedy(tmp_path: Path, content: str | None) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("KUBE", "HOME"))}
     environment["HOME"] = str(tmp_path)
     if content is not None:
@@ -120,7 +120,7 @@ def test_without_access_to_a_cluster_one_sentence_says_what_to_do(tmp_path: Path
     assert "--kubeconfig" in line
 
 
-def test_the_operator_says_once_how_it_was_started(
+def test_the_operator_logs_its_version_and_settings_once_at_startup(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def run(_: object) -> None:
@@ -154,7 +154,7 @@ def _serving(world: World) -> tuple[watches.WatchSupervisor, Discovered, Cluster
     return watches.WatchSupervisor(kube, members, (), health), kube, Clusters(kube, members), health
 
 
-def test_clusters_that_are_deleted_with_their_definition_are_taken_away() -> None:
+def test_clusters_are_finalized_while_their_crd_is_being_deleted() -> None:
     """kopf does not look after a kind that cannot be created any more; it would stay for ever."""
     world = settled(3)
     found, kube, clusters, _ = _serving(world)
@@ -177,7 +177,7 @@ def test_clusters_that_are_deleted_with_their_definition_are_taken_away() -> Non
     assert world.cluster["metadata"]["finalizers"] == []
 
 
-def test_a_watch_that_does_not_show_what_there_is_ends_and_is_told_to_the_probe(
+def test_a_stale_watch_is_stopped_and_reported_by_the_health_probe(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(watches, "COMPARE_SECONDS", 0.01)

@@ -69,13 +69,15 @@ def _live(
 
 @settings(max_examples=40, **SETTINGS)
 @given(st.lists(OPERATIONS, max_size=25), st.integers(1, 5))
-def test_a_cluster_converges_whatever_happens_to_it(operations: list[tuple[str, int]], replicas: int) -> None:
+def test_a_running_cluster_converges_after_random_edits_and_faults(
+    operations: list[tuple[str, int]], replicas: int
+) -> None:
     _live(operations, replicas, created=True)
 
 
 @settings(max_examples=40, **SETTINGS)
 @given(st.lists(OPERATIONS, max_size=25), st.integers(1, 5))
-def test_a_cluster_converges_whatever_happens_while_it_is_created(
+def test_a_cluster_converges_after_random_edits_and_faults_during_bootstrap(
     operations: list[tuple[str, int]], replicas: int
 ) -> None:
     _live(operations, replicas, created=False)
@@ -83,7 +85,7 @@ def test_a_cluster_converges_whatever_happens_while_it_is_created(
 
 @settings(max_examples=60, **SETTINGS)
 @given(st.lists(HARDSHIPS, max_size=25), st.integers(1, 5), st.integers(3, 10), st.booleans())
-def test_only_what_is_lost_is_given_up(
+def test_only_members_with_lost_data_are_replaced(
     operations: list[tuple[str, int]], replicas: int, hosts: int, local_disks: bool
 ) -> None:
     _live(operations, replicas, created=True, hosts=hosts, local_disks=local_disks)
@@ -111,7 +113,7 @@ BUFFER_CHANGES = st.one_of(
 
 @settings(max_examples=25, **SETTINGS)
 @given(st.lists(st.lists(BUFFER_CHANGES, max_size=8), min_size=1, max_size=3), st.permutations(range(len(LOG_BUFFERS))))
-def test_a_cluster_reaches_its_log_buffer_unless_a_majority_loses_theirs(
+def test_a_log_buffer_change_converges_unless_a_majority_loses_its_buffers(
     rounds: list[list[tuple[str, int]]], buffers: list[int]
 ) -> None:
     world = settled(3)
@@ -136,14 +138,16 @@ def test_a_cluster_reaches_its_log_buffer_unless_a_majority_loses_theirs(
     assert places == {world.spec.log_buffer.place}
 
 
-def test_a_new_member_does_not_take_the_host_of_one_that_is_to_wake() -> None:
+def test_a_new_member_does_not_take_the_host_of_a_hibernated_member() -> None:
     losses = [("delete_claim", 2), ("delete_claim", 1), ("drain", 6), ("pass", 7)]
     _live([*losses, ("stop_by_hand", 4), ("hibernate", 1), ("pass", 2)], 5, created=True, hosts=5, local_disks=True)
 
 
 @settings(max_examples=20, **SETTINGS)
 @given(st.lists(OPERATIONS, max_size=15), st.booleans())
-def test_a_deletion_leaves_nothing_whatever_happens(operations: list[tuple[str, int]], created: bool) -> None:
+def test_deletion_leaves_no_objects_after_random_edits_and_faults(
+    operations: list[tuple[str, int]], created: bool
+) -> None:
     world = settled(3) if created else World(sample(3))
     life = Life(world, world.operator())
     for operation in operations:

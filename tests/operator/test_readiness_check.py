@@ -45,20 +45,20 @@ def _probe(answer: tuple[int, str], *, runs: bool = True) -> str:
     return asyncio.run(scenario())
 
 
-def test_an_operator_that_is_ready_is_well() -> None:
+def test_the_check_passes_for_a_ready_operator() -> None:
     assert _probe((200, "ok")) == ""
 
 
-def test_what_an_operator_waits_for_is_said() -> None:
+def test_the_check_reports_why_the_operator_is_not_ready() -> None:
     assert _probe((503, "waiting: the CRD")) == "it: waiting: the CRD"
     assert _probe((200, "ok"), runs=False) == "it: the pod is not running"
 
 
-def test_no_operator_is_no_success() -> None:
+def test_the_check_fails_if_no_operator_pod_exists() -> None:
     found = asyncio.run(readiness_check.problem(cast(KubeClient, _Kube()), "here", "a=b", timeout_seconds=0))
     assert found == "no pod in here has the labels a=b"
 
 
-def test_it_wants_one_namespace() -> None:
+def test_the_check_requires_a_namespace() -> None:
     with pytest.raises(SystemExit):
         main(["--check=a=b"])

@@ -39,7 +39,7 @@ def templates(world: World) -> list[Any]:
     return [workload["spec"]["template"] for workload in world.of(STATEFUL_SETS)]
 
 
-def test_upgrading_the_operator_restarts_nobody_and_the_next_restart_takes_the_new_pod() -> None:
+def test_upgrading_the_operator_updates_pod_templates_without_a_restart() -> None:
     world = first_cluster(FIRST)
     before = pods(world)
     world.settle()
@@ -48,7 +48,7 @@ def test_upgrading_the_operator_restarts_nobody_and_the_next_restart_takes_the_n
     assert all("raftkv.dev/settings" in one["metadata"]["annotations"] for one in templates(world))
 
 
-def test_an_edit_restarts_the_members_that_release_0_1_0_has_made() -> None:
+def test_an_edit_restarts_members_created_by_operator_0_1_0() -> None:
     for edit in (
         {"consensus": {"heartbeatInterval": "200ms", "electionTimeout": "2s"}},
         {"securityContext": {}},
@@ -75,7 +75,7 @@ def test_an_edit_restarts_the_members_that_release_0_1_0_has_made() -> None:
     ],
     ids=["ring", "securityContext", "compacted", "disk", "upgraded"],
 )
-def test_release_0_1_0_put_back_restarts_nobody_and_writes_nothing(spec: dict[str, Any]) -> None:
+def test_rolling_the_operator_back_to_0_1_0_changes_no_pod_or_template(spec: dict[str, Any]) -> None:
     world = World(spec)
     world.settle()
     before, made_from = pods(world), templates(world)
@@ -89,7 +89,7 @@ def test_release_0_1_0_put_back_restarts_nobody_and_writes_nothing(spec: dict[st
     assert {words for words in world.writes if not words.startswith(("merge RaftKVCluster", "create Event"))} == set()
 
 
-def test_operators_that_take_turns_scale_a_cluster_and_restart_nobody() -> None:
+def test_alternating_operator_releases_scale_a_cluster_without_a_restart() -> None:
     world = World(FIRST)
     world.settle()
     before = pods(world)
@@ -124,7 +124,7 @@ def test_a_cluster_keeps_its_defaults_when_release_0_1_0_has_written_its_identit
     assert world.status["identity"]["defaults"] == defaults
 
 
-def test_a_changed_constant_of_the_pod_reaches_the_stateful_sets_and_restarts_nobody(
+def test_a_changed_built_in_pod_setting_updates_templates_without_a_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = settled(3)

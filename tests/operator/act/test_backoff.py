@@ -36,7 +36,7 @@ def _steps(world: World, loop: Any, times: int) -> None:
         world.step(loop)
 
 
-def test_a_refused_stateful_set_keeps_no_other_from_being_cared_for() -> None:
+def test_a_rejected_stateful_set_update_does_not_block_scaling_in() -> None:
     world = settled(5)
     loop = world.operator()
     _with_a_typo(world)
@@ -52,7 +52,7 @@ def test_a_refused_stateful_set_keeps_no_other_from_being_cared_for() -> None:
     assert world.condition("Available")["status"] == "True"
 
 
-def test_what_is_refused_is_told_in_the_api_servers_words_until_it_succeeds() -> None:
+def test_an_api_server_rejection_is_quoted_in_the_status_until_it_is_resolved() -> None:
     world = settled(3)
     loop = world.operator()
     _with_a_typo(world)
@@ -69,7 +69,7 @@ def test_what_is_refused_is_told_in_the_api_servers_words_until_it_succeeds() ->
     assert QUANTITY not in str(world.status)
 
 
-def test_a_cause_is_not_told_again_when_the_member_that_it_was_told_of_has_left() -> None:
+def test_the_same_error_for_another_member_emits_no_second_event() -> None:
     def status(member: str, cause: str) -> dict[str, Any]:
         message = f'Updating {member}: Invalid (422): StatefulSet.apps "{member}" is invalid: {cause}'
         ready = {"type": "Ready", "status": "False", "reason": "ReconcileError", "message": message}
@@ -79,7 +79,7 @@ def test_a_cause_is_not_told_again_when_the_member_that_it_was_told_of_has_left(
     assert len(list(transitions(Report(status("demo-2", "no class fast-2")), status("demo-2", "no class fast-1")))) == 1
 
 
-def test_what_is_refused_is_tried_ever_more_rarely_and_writes_nothing_in_between() -> None:
+def test_a_rejected_write_backs_off_and_causes_no_other_writes() -> None:
     world = settled(3)
     loop = world.operator()
     _with_a_typo(world)
@@ -91,7 +91,7 @@ def test_what_is_refused_is_tried_ever_more_rarely_and_writes_nothing_in_between
     assert all(write.startswith("replace StatefulSet") for write in world.writes)
 
 
-def test_an_edit_is_tried_at_once() -> None:
+def test_a_spec_edit_resets_the_backoff() -> None:
     world = settled(3)
     loop = world.operator()
     _with_a_typo(world)
@@ -106,7 +106,7 @@ def test_an_edit_is_tried_at_once() -> None:
 
 @pytest.mark.parametrize("failure", [REFUSED, KubeError(500, "InternalError", "x"), KubeError(409, "Conflict", "x")])
 @pytest.mark.parametrize("founding", ["latch", "merge PersistentVolumeClaim"])
-def test_what_others_rest_on_stops_them(founding: str, failure: KubeError) -> None:
+def test_a_failing_prerequisite_action_blocks_the_creation_of_members(founding: str, failure: KubeError) -> None:
     """No claim, no pod and no member beyond what is written down: else a lost status could issue a number twice."""
     world = settled(3)
     loop = world.operator()
@@ -121,7 +121,7 @@ def test_what_others_rest_on_stops_them(founding: str, failure: KubeError) -> No
     world.check_settled()
 
 
-def test_a_value_that_the_crd_does_not_allow_is_no_lost_race() -> None:
+def test_a_crd_validation_error_is_reported_and_not_retried_as_a_conflict() -> None:
     """Both are code 422. An older CRD than the operator's refuses a word that it does not know, for ever."""
     world = settled(3)
     loop = world.operator()
@@ -134,7 +134,7 @@ def test_a_value_that_the_crd_does_not_allow_is_no_lost_race() -> None:
     assert world.side_effects - before < 15
 
 
-def test_a_mistake_in_one_action_is_told_and_keeps_no_other_from_being_done() -> None:
+def test_an_exception_in_one_action_is_reported_and_does_not_block_others() -> None:
     world = settled(3)
     loop = world.operator()
     world.refused = {f"create StatefulSet {NAME}-4": KeyError("spec")}  # type: ignore[dict-item]
@@ -144,7 +144,7 @@ def test_a_mistake_in_one_action_is_told_and_keeps_no_other_from_being_done() ->
     assert "KeyError" in world.status["message"]
 
 
-def test_a_cluster_that_is_deleted_does_not_go_before_what_is_refused_is_done() -> None:
+def test_cluster_deletion_waits_until_a_rejected_claim_deletion_succeeds() -> None:
     world = settled(3)
     loop = world.operator()
     world.refused = {f"delete PersistentVolumeClaim data-{NAME}-2": KubeError(403, "Forbidden", "denied by a webhook")}
@@ -158,7 +158,7 @@ def test_a_cluster_that_is_deleted_does_not_go_before_what_is_refused_is_done() 
     assert not world.of(CLAIMS)
 
 
-def test_a_removed_member_that_cannot_be_wiped_goes_without_whatever_else_fails() -> None:
+def test_scale_in_completes_although_the_wipe_and_other_actions_keep_failing() -> None:
     """The patience with it must not begin anew whenever something else is under way."""
     world = settled(5)
     loop = world.operator()
@@ -169,7 +169,7 @@ def test_a_removed_member_that_cannot_be_wiped_goes_without_whatever_else_fails(
     assert len(world.of(CLAIMS)) == 3
 
 
-def test_a_status_that_is_refused_keeps_nothing_from_being_done_and_is_not_written_again_and_again() -> None:
+def test_a_rejected_status_update_backs_off_and_does_not_block_scaling() -> None:
     """An older CRD than the operator's may not allow a word in it."""
     world = settled(3)
     loop = world.operator()
@@ -187,7 +187,7 @@ def test_a_status_that_is_refused_keeps_nothing_from_being_done_and_is_not_writt
     world.check_settled()
 
 
-def test_what_may_not_even_be_read_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_forbidden_read_is_reported_in_the_status_and_in_one_event(monkeypatch: pytest.MonkeyPatch) -> None:
     """A role of an older version, say: nothing can be decided then, and the reason stood in the log alone."""
     world = settled(3)
     loop = world.operator()
@@ -247,7 +247,7 @@ FAILURES = (
     st.integers(1, 5),
     st.dictionaries(st.sampled_from(SIDE_EFFECTS), st.sampled_from(FAILURES), min_size=1, max_size=3),
 )
-def test_no_rule_is_unsafe_while_actions_of_others_fail_for_ever(
+def test_safety_invariants_hold_while_some_actions_keep_failing(
     operations: list[tuple[str, int]], replicas: int, refused: dict[str, Exception]
 ) -> None:
     """Safety rests on the conditions of the single rules: whatever is passed over, the world finds no violation."""

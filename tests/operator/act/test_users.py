@@ -47,11 +47,11 @@ def declared(group: Object) -> Auth:
         ({"key": "a", "rangeEnd": "c"}, b"a", b"c"),
     ],
 )
-def test_permissions(group: Object, key: bytes, end: bytes) -> None:
+def test_permissions_are_parsed_into_key_ranges(group: Object, key: bytes, end: bytes) -> None:
     assert Permission.parse(group) == Permission(key, end, "ReadWrite")
 
 
-def test_logging_in_is_asked_for_last_and_users_made_by_hand_stay() -> None:
+def test_auth_is_enabled_last_and_manually_created_users_are_kept() -> None:
     by_hand = AuthState(False, {"old": frozenset({MARKER_ROLE}), "other": frozenset({"x"})}, {"x": frozenset()})
     found = list(steps(declared(SHOP), by_hand))
     assert found[-1] == Step("Enable")
@@ -68,7 +68,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
-def test_a_real_node_gets_them_and_the_secret_lets_an_application_in(node: Cluster) -> None:
+def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(node: Cluster) -> None:
     world, address = World(), node.members[0].endpoint
     keeper, said = UserReconciler(world.kube), list[str]()
 
@@ -119,7 +119,7 @@ def test_a_real_node_gets_them_and_the_secret_lets_an_application_in(node: Clust
     assert said[-1] == "Disable"
 
 
-def test_the_operator_does_it_once_and_rests() -> None:
+def test_declared_users_are_created_once_and_only_drift_is_corrected() -> None:
     world = settled(3)
     spec, loop = world.cluster["spec"], world.operator()
     world.apply({**spec, "auth": SHOP})
@@ -139,7 +139,7 @@ def test_the_operator_does_it_once_and_rests() -> None:
     assert "aiting for Secret missing" in world.status["message"]
 
 
-def test_what_is_refused_keeps_nobody_else_waiting() -> None:
+def test_an_invalid_user_or_permission_does_not_block_the_valid_ones() -> None:
     world = settled(3)
     spec, loop, accounts = world.cluster["spec"], world.operator(), world.accounts
     wrong = {"key": "z", "rangeEnd": "a"}
@@ -164,7 +164,7 @@ def test_what_is_refused_keeps_nobody_else_waiting() -> None:
     assert accounts.passwords["shop"] != "changed by hand"
 
 
-def test_a_role_gets_new_keys_before_it_loses_old_ones() -> None:
+def test_new_permissions_are_granted_before_old_ones_are_revoked() -> None:
     old = Permission.parse({"prefix": "old/"})
     found = [
         one.kind for one in steps(declared(SHOP), AuthState(roles={"shop": frozenset({old})})) if one.name == "shop"
@@ -184,7 +184,7 @@ class _Node:
         return self.accounts.call(rpc, request, token)
 
 
-def test_a_password_that_somebody_has_changed_is_put_right() -> None:
+def test_a_manually_changed_password_is_reset() -> None:
     world, node, now = World(), _Node(), [0.0]
     keeper, members = UserReconciler(world.kube, clock=lambda: now[0]), cast(Members, node)
     names = [f"u{number:02}" for number in range(MAX_PASSWORD_RECHECKS + 5)]
@@ -213,7 +213,7 @@ def test_a_password_that_somebody_has_changed_is_put_right() -> None:
     ]
 
 
-def test_a_password_that_is_not_there_is_waited_for() -> None:
+def test_a_missing_root_password_secret_is_reported() -> None:
     world, keeper = World(), None
     keeper = UserReconciler(world.kube)
     group = {"rootPasswordSecretName": "missing"}

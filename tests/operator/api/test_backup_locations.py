@@ -24,7 +24,7 @@ def _env(location: BackupLocation) -> dict[str, Any]:
     return {one["name"]: one.get("value") or one["valueFrom"]["secretKeyRef"] for one in location.env()}
 
 
-def test_a_folder_of_a_volume() -> None:
+def test_a_volume_location_yields_its_path_and_mount() -> None:
     found = BackupLocation.parse({"volume": {"claimName": "backups", "path": "demo"}})
     assert found.place("one.db") == "/backups/demo/one.db"
     assert found.shown("one.db") == "backups:demo/one.db"
@@ -34,7 +34,7 @@ def test_a_folder_of_a_volume() -> None:
     assert BackupLocation.parse({"volume": {"claimName": "backups"}}).place() == "/backups"
 
 
-def test_s3_storage_is_a_place_that_the_node_takes_and_shows_no_secret() -> None:
+def test_an_s3_location_yields_a_valid_url_without_credentials() -> None:
     found = BackupLocation.parse({"s3": {**S3, "secretName": "keys", "caSecretName": "own-ca", "style": "path"}})
     place = found.place("one.db")
     assert place == (
@@ -51,7 +51,7 @@ def test_s3_storage_is_a_place_that_the_node_takes_and_shows_no_secret() -> None
 @pytest.mark.parametrize(
     ("path", "beside"), [("raftkv/demo/one.db", "raftkv"), ("raftkv/one.db", "raftkv"), ("demo/one.db", ""), ("a", "")]
 )
-def test_a_clusters_next_backup_lies_beside_one_that_it_has(path: str, beside: str) -> None:
+def test_a_backup_destination_is_derived_from_an_existing_backup_location(path: str, beside: str) -> None:
     for spec in ({"s3": {**S3, "secretName": "keys", "path": path}}, {"volume": {"claimName": "c", "path": path}}):
         to = BackupLocation.parse(spec).beside("demo")
         assert BackupLocation.parse(to.to_spec()) == to
@@ -82,11 +82,11 @@ def _refused(value: dict[str, Any]) -> bool:
         {"s3": {**S3, "bucket": "No/Bucket"}},
     ],
 )
-def test_what_is_no_place_is_refused_by_the_api_server(value: dict[str, Any]) -> None:
+def test_the_crd_rejects_an_invalid_location(value: dict[str, Any]) -> None:
     assert _refused(value)
 
 
-def test_what_was_never_validated_is_refused_as_well() -> None:
+def test_the_parser_rejects_invalid_locations_without_relying_on_the_crd() -> None:
     assert not _refused({"s3": S3})
     with pytest.raises(ValueError, match=MESSAGE_ONE_PLACE):
         BackupLocation.parse({})
@@ -94,7 +94,7 @@ def test_what_was_never_validated_is_refused_as_well() -> None:
         BackupLocation.parse({"volume": {"claimName": "backups", "path": "a/.."}})
 
 
-def test_the_leader_is_asked_last_and_who_is_not_ready_never() -> None:
+def test_endpoints_list_followers_before_the_leader_and_omit_unready_members() -> None:
     members = [
         {"number": 1, "role": "Leader", "ready": True},
         {"number": 2, "role": "Voter", "ready": True},
@@ -108,7 +108,7 @@ def test_the_leader_is_asked_last_and_who_is_not_ready_never() -> None:
     assert not found.volumes
 
 
-def test_by_tls_once_every_member_that_is_ready_takes_it() -> None:
+def test_backup_clients_use_tls_once_every_ready_member_accepts_it() -> None:
     names, spec = Names("prod", "demo"), ClusterSpec(tls=Tls())
     ready = {"role": "Voter", "ready": True}
     moving = [{"number": 1, **ready, "tls": True}, {"number": 2, **ready}]
@@ -123,7 +123,7 @@ def test_by_tls_once_every_member_that_is_ready_takes_it() -> None:
     assert (client_certificate(spec, names), client_certificate(ClusterSpec(), names)) == ("demo-tls-client", "")
 
 
-def test_where_users_have_to_log_in_root_does() -> None:
+def test_backup_clients_log_in_as_root_if_auth_is_enabled() -> None:
     for enabled in (True, False):
         spec = ClusterSpec.parse({"replicas": 3, "auth": {"enabled": enabled}})
         found = client_settings(spec, Names("prod", "demo"), [])
@@ -132,7 +132,7 @@ def test_where_users_have_to_log_in_root_does() -> None:
         assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-user-root"] * enabled
 
 
-def test_with_the_administration_token_its_secret_is_mounted() -> None:
+def test_admin_access_mounts_the_admin_token_secret() -> None:
     found = client_settings(ClusterSpec(), Names("prod", "demo"), [], admin=True)
     assert found.arguments == ("--endpoints=demo.prod.svc:2379", "--token-file=/etc/raftkv/admin/token")
     assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-admin"]

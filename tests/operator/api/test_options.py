@@ -73,7 +73,7 @@ WRONG = {
 """Others: what no flag takes that is a number, a time or a word."""
 
 
-def test_a_node_takes_what_the_operator_lets_through_and_nothing_else() -> None:
+def test_the_operator_and_members_accept_the_same_extra_args_values() -> None:
     assert GOOD.keys() == options.EXTRA.keys()
     for name, values in GOOD.items():
         for value in values:
@@ -85,14 +85,14 @@ def test_a_node_takes_what_the_operator_lets_through_and_nothing_else() -> None:
                 parse_arguments([f"--{name}={value}"], {})
 
 
-def test_every_flag_with_a_field_is_one() -> None:
+def test_every_flag_that_the_operator_passes_is_a_member_flag() -> None:
     assert ClusterSpec.version == options.RELEASE
     known = {flag.name: flag for flag in FLAGS}
     assert options.FIELDS.keys() | options.EXTRA.keys() <= known.keys()
     assert {name for name in options.EXTRA if known[name].switch} == options.SWITCHES
 
 
-def test_every_flag_of_a_node_is_taken_or_has_a_field_or_is_the_operators() -> None:
+def test_every_member_flag_is_an_extra_arg_a_spec_field_or_reserved() -> None:
     crd = (Path(__file__).parents[3] / "deploy" / "crd.yaml").read_text()
     (own,) = re.findall(r"!self\.exists\(one, one\.matches\('(\^--.*)'\)\)", crd)
     free = {flag.name for flag in FLAGS if not re.match(own, f"--{flag.name}")}
@@ -100,7 +100,7 @@ def test_every_flag_of_a_node_is_taken_or_has_a_field_or_is_the_operators() -> N
     assert free == options.EXTRA.keys() | options.FIELDS.keys()
 
 
-def test_flags_are_taken_as_people_have_them_for_etcd() -> None:
+def test_former_etcd_flag_names_are_accepted() -> None:
     for flag in FLAGS:
         if flag.former and flag.name in GOOD:
             value = GOOD[flag.name][0]
@@ -144,13 +144,13 @@ def test_settings_for_directories_identity_and_certificates_are_refused_for_ever
         (["--peer-tls=both"], "0.6.0", "--peer-tls is not allowed. Set tls"),
     ],
 )
-def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:
+def test_extra_args_validation_messages(given: list[str], version: str, words: str) -> None:
     validation_error = parsed({"extraArgs": given}, version).validation_error
     assert words in validation_error
     assert bool(words) == bool(validation_error)
 
 
-def test_a_request_fits_into_the_log_buffer() -> None:
+def test_max_request_bytes_must_fit_in_the_log_buffer() -> None:
     assert "three eighths of the log buffer (64Mi)" in parsed({"maxRequestBytes": "25Mi"}, "0.2.0").validation_error
     assert options.MAX_REQUEST_BYTES == MAX_REQUEST_BYTES
     assert parsed({"maxRequestBytes": "48Mi"}).validation_error == ""
@@ -160,7 +160,7 @@ def test_a_request_fits_into_the_log_buffer() -> None:
     assert parsed({"maxRequestBytes": "3Mi"}, logBuffer=ring).validation_error == ""
 
 
-def test_fields_reach_the_node() -> None:
+def test_option_fields_reach_the_member_config() -> None:
     given = {
         "maxRequestBytes": "2Mi",
         "maxTxnOperations": 500,
@@ -180,7 +180,7 @@ def pods(world: World) -> set[str]:
     return {pod["metadata"]["uid"] for pod in world.of(PODS)}
 
 
-def test_a_flag_that_no_node_knows_restarts_nobody_and_is_said() -> None:
+def test_an_unknown_flag_is_reported_and_restarts_no_member() -> None:
     world = settled(3)
     loop, before = world.operator(), pods(world)
     spec = world.cluster["spec"]
@@ -212,16 +212,14 @@ def test_a_flag_that_no_node_knows_restarts_nobody_and_is_said() -> None:
         ({"storage": {"size": "1Gi"}, "options": {"autoCompaction": {"retention": "0"}}}, "1Gi", ("Periodic", "0")),
     ],
 )
-def test_what_a_new_cluster_has_where_its_user_says_nothing(
-    spec: Object, size: str, compaction: tuple[str, str]
-) -> None:
+def test_a_new_cluster_gets_defaults_for_unset_fields(spec: Object, size: str, compaction: tuple[str, str]) -> None:
     whole = ClusterSpec.parse(complete({"replicas": 3, **spec}, initial_defaults(spec, "mirror/raftkv")))
     assert (whole.storage_size, whole.compaction_mode, whole.compaction_retention) == (size, *compaction)
     assert whole.image == "mirror/raftkv:0.5.0"
     assert complete(spec, {}) == spec
 
 
-def test_it_holds_for_ever_whatever_a_later_operator_or_chart_gives(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recorded_defaults_survive_a_change_of_the_operators_default_image(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(os.environ, "RAFTKV_NODE_IMAGE", "mirror/raftkv")
     world = World({"replicas": 1})
     loop = world.settle()
@@ -238,7 +236,7 @@ def test_it_holds_for_ever_whatever_a_later_operator_or_chart_gives(monkeypatch:
     assert pods(world) == before
 
 
-def test_a_cluster_that_was_made_before_has_none_of_it() -> None:
+def test_a_cluster_without_recorded_defaults_gets_no_auto_compaction() -> None:
     world = World({"replicas": 1})
     loop = world.settle()
     del world.cluster["status"]["identity"]["defaults"]

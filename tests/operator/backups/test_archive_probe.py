@@ -42,6 +42,6 @@ def test_the_metrics_of_release_0_2_0_are_parsed(age, expected):
     [("", 200), ("{}", 200), ("<html>", 200), ("{" + " " * MAX_RESPONSE_BYTES + "}", 200), ("no upstream", 503)],
     ids=["empty", "no fields", "html", "too long", "proxy error"],
 )
-def test_any_other_response_is_an_error(body, status):
+def test_an_unrecognized_archiver_response_is_an_error(body, status):
     with pytest.raises(ProbeError):
         _probe(body, status)

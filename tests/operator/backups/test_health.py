@@ -143,7 +143,7 @@ def test_a_pinned_backup_is_kept_and_not_counted():
     assert [name[-4:] for name in world.of(BACKUPS)] == ["1400", "1700", "1800"]
 
 
-def test_a_schedule_ignores_the_backups_that_an_earlier_one_of_its_name_took_of_another_cluster():
+def test_a_recreated_schedule_ignores_old_backups_of_another_cluster():
     world = BackupWorld()
     world.schedule(schedule="@hourly")
     world.run(3 * HOUR + 60)

@@ -35,7 +35,7 @@ def _condition(status: Object, kind: str) -> Object:
 # --- one backup ---
 
 
-def test_it_is_saved_once_and_its_pod_goes() -> None:
+def test_a_backup_is_saved_once_and_its_pod_is_deleted() -> None:
     world = BackupWorld()
     world.backup()
     world.run(60)
@@ -48,7 +48,7 @@ def test_it_is_saved_once_and_its_pod_goes() -> None:
     assert world.writes == writes, "at rest nothing is written"
 
 
-def test_a_watch_that_begins_anew_asks_only_for_what_has_not_ended() -> None:
+def test_a_restarted_watch_does_not_requeue_completed_backups() -> None:
     """Thousands of old backups would else be read whenever the operator starts."""
     world = BackupWorld()
     world.backup("done")
@@ -65,7 +65,7 @@ def test_a_watch_that_begins_anew_asks_only_for_what_has_not_ended() -> None:
     assert len(keeper._due) == 2
 
 
-def test_it_is_tried_again_with_longer_pauses_and_gives_up_in_the_end() -> None:
+def test_a_failing_backup_is_retried_with_backoff_up_to_the_attempt_limit() -> None:
     world = BackupWorld()
     tries: list[Any] = []
 
@@ -83,7 +83,7 @@ def test_it_is_tried_again_with_longer_pauses_and_gives_up_in_the_end() -> None:
     assert pauses == sorted(pauses) and pauses[0] >= 10 and pauses[-1] >= 160
 
 
-def test_one_that_fails_at_first_is_good_in_the_end() -> None:
+def test_a_backup_completes_on_retry_after_one_failure() -> None:
     world = BackupWorld()
     fates = iter(["nobody answers", ""])
     world.fate = lambda _pod: next(fates)
@@ -92,7 +92,7 @@ def test_one_that_fails_at_first_is_good_in_the_end() -> None:
     assert _status(world)["phase"] == "Completed" and _status(world)["failures"] == 1
 
 
-def test_it_waits_for_its_cluster_no_longer_than_it_may() -> None:
+def test_a_backup_waits_for_its_cluster_only_until_the_deadline() -> None:
     world = BackupWorld()
     cluster = world.of(CLUSTERS)["demo"]
     cluster["spec"]["replicas"] = 0
@@ -105,7 +105,7 @@ def test_it_waits_for_its_cluster_no_longer_than_it_may() -> None:
     assert "RaftKVCluster none does not exist" in _status(world, "other")["message"]
 
 
-def test_a_pod_that_hangs_ends_with_the_deadline() -> None:
+def test_a_hung_backup_pod_is_deleted_at_the_deadline() -> None:
     world = BackupWorld()
     world.fate = lambda _pod: "stay"
     world.backup(deadline="1h")
@@ -115,7 +115,7 @@ def test_a_pod_that_hangs_ends_with_the_deadline() -> None:
     assert _status(world)["phase"] == "Failed" and not world.of(PODS)
 
 
-def test_its_file_stays_unless_it_is_to_go_with_it() -> None:
+def test_the_deletion_policy_decides_whether_the_backup_file_is_deleted() -> None:
     for policy, left in (("Retain", 1), ("Delete", 0)):
         world = BackupWorld()
         world.backup(deletionPolicy=policy)
@@ -139,7 +139,7 @@ def test_retain_releases_a_backup_whose_file_cannot_be_deleted() -> None:
     assert not world.of(BACKUPS) and not world.of(PODS)
 
 
-def test_what_is_deleted_before_it_begins_goes_at_once() -> None:
+def test_a_backup_that_has_not_started_can_be_deleted_immediately() -> None:
     world = BackupWorld()
     world.of(CLUSTERS)["demo"]["spec"]["replicas"] = 0
     world.backup(deletionPolicy="Delete")
@@ -150,7 +150,7 @@ def test_what_is_deleted_before_it_begins_goes_at_once() -> None:
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_an_operator_that_is_killed_at_any_write_counts_each_try_once(after: bool) -> None:
+def test_each_attempt_is_counted_once_if_the_operator_crashes_at_any_write(after: bool) -> None:
     for crash_at in range(1, 30):
         world = BackupWorld()
         world.crash_at, world.crash_after = crash_at, after
@@ -168,7 +168,7 @@ def test_an_operator_that_is_killed_at_any_write_counts_each_try_once(after: boo
     raise AssertionError("a life has more writes than were tried")
 
 
-def test_a_pod_of_somebody_else_is_left_alone() -> None:
+def test_a_pod_with_another_owner_is_reported_and_not_deleted() -> None:
     world = BackupWorld()
     world.put(PODS, "one-backup", {"spec": {}, "status": {"phase": "Succeeded"}})
     world.backup(deadline="1h")
@@ -181,7 +181,7 @@ def test_a_pod_of_somebody_else_is_left_alone() -> None:
 # --- schedules ---
 
 
-def test_a_schedule_makes_one_each_night_and_keeps_as_many_as_it_may() -> None:
+def test_a_schedule_creates_nightly_backups_and_keeps_max_count() -> None:
     world = BackupWorld()
     world.schedule(timeZone="Europe/Berlin", retention={"maxCount": 3})
     world.run(5 * DAY)
@@ -192,7 +192,7 @@ def test_a_schedule_makes_one_each_night_and_keeps_as_many_as_it_may() -> None:
     assert status["nextScheduleTime"] == "2026-12-07T01:00:00Z" and _condition(status, "Ready")["status"] == "True"
 
 
-def test_the_last_good_backup_stays_however_old_it_is() -> None:
+def test_retention_keeps_the_last_completed_backup_beyond_max_age() -> None:
     world = BackupWorld()
     world.schedule(immediate=True, retention={"maxAge": "2d", "maxCount": 9})
     world.run(DAY)
@@ -206,7 +206,7 @@ def test_the_last_good_backup_stays_however_old_it_is() -> None:
 
 
 @pytest.mark.parametrize("retention", [{"maxCount": 1}, {"maxAge": "1d"}])
-def test_a_cluster_made_again_under_the_name_takes_no_last_backup_of_the_old_one(retention: Object) -> None:
+def test_retention_keeps_the_last_backup_of_a_previous_cluster_of_the_same_name(retention: Object) -> None:
     world = BackupWorld()
     world.schedule(retention=retention)
     world.run(3 * DAY)
@@ -218,7 +218,7 @@ def test_a_cluster_made_again_under_the_name_takes_no_last_backup_of_the_old_one
     assert set(found.values()) == {"00000000cafe0000"} and len(found) == len(world.files) - 1 <= 2
 
 
-def test_of_all_that_were_missed_the_latest_is_made_up_for() -> None:
+def test_only_the_latest_missed_run_of_a_schedule_is_started() -> None:
     world = BackupWorld()
     world.schedule(schedule="@hourly")
     world.now = START + timedelta(days=3)
@@ -226,7 +226,7 @@ def test_of_all_that_were_missed_the_latest_is_made_up_for() -> None:
     assert list(world.of(BACKUPS)) == ["nightly-20261204-1200"]
 
 
-def test_one_that_would_begin_too_late_is_left_out() -> None:
+def test_a_run_past_its_starting_deadline_is_skipped() -> None:
     world = BackupWorld()
     world.schedule(schedule="0 2 * * *", startingDeadline="1h")
     world.now = START + timedelta(days=3)
@@ -234,7 +234,7 @@ def test_one_that_would_begin_too_late_is_left_out() -> None:
     assert not world.of(BACKUPS)
 
 
-def test_two_are_never_under_way() -> None:
+def test_a_schedule_never_runs_two_backups_concurrently() -> None:
     world = BackupWorld()
     world.schedule(schedule="@hourly")
     world.fate = lambda _pod: "stay"
@@ -245,7 +245,7 @@ def test_two_are_never_under_way() -> None:
     assert list(world.of(BACKUPS)) == ["nightly-20261201-1300", "nightly-20261201-1500"]
 
 
-def test_a_schedule_that_is_suspended_or_whose_cluster_sleeps_makes_up_for_it_later() -> None:
+def test_a_schedule_catches_up_after_suspension_or_hibernation() -> None:
     world = BackupWorld()
     schedule = world.schedule(schedule="@hourly", suspend=True)
     world.run(3 * HOUR)
@@ -263,7 +263,7 @@ def test_a_schedule_that_is_suspended_or_whose_cluster_sleeps_makes_up_for_it_la
 @pytest.mark.parametrize(
     ("spec", "words"), [({"schedule": "99 * * * *"}, "bad minute"), ({"timeZone": "Mars"}, "unknown time zone Mars")]
 )
-def test_a_schedule_that_cannot_be_read_says_why(spec: dict[str, str], words: str) -> None:
+def test_an_invalid_schedule_is_reported_with_the_cause(spec: dict[str, str], words: str) -> None:
     world = BackupWorld()
     world.schedule(**spec)
     world.run(DAY)
@@ -271,7 +271,7 @@ def test_a_schedule_that_cannot_be_read_says_why(spec: dict[str, str], words: st
     assert ready["reason"] == "InvalidSchedule" and words in ready["message"] and not world.of(BACKUPS)
 
 
-def test_an_archive_follows_its_schedule() -> None:
+def test_the_archiver_deployment_is_created_updated_and_deleted_with_the_spec() -> None:
     world = BackupWorld()
     schedule = world.schedule(archive={"keep": "30d"})
     world.run(60)
@@ -286,7 +286,7 @@ def test_an_archive_follows_its_schedule() -> None:
     assert not world.of(DEPLOYMENTS)
 
 
-def test_an_archive_comes_by_tls_once_all_members_take_it() -> None:
+def test_the_archiver_uses_tls_once_all_members_accept_it() -> None:
     world = BackupWorld()
     world.schedule(archive={})
     cluster = world.of(CLUSTERS)["demo"]
@@ -312,7 +312,7 @@ def test_an_archive_comes_by_tls_once_all_members_take_it() -> None:
     assert asked() == by_tls, "while no member is ready, nobody knows better"
 
 
-def test_a_schedule_that_goes_takes_no_backup_with_it() -> None:
+def test_deleting_a_schedule_keeps_its_backups() -> None:
     world = BackupWorld()
     world.schedule(immediate=True)
     world.run(60)
@@ -336,7 +336,7 @@ def _last(goal: str) -> BackupWorld:
     return world
 
 
-def test_the_last_backup_first_opens_what_is_gone_back_to() -> None:
+def test_the_final_backup_before_a_restore_first_verifies_the_restore_source() -> None:
     back_to = Restore(BackupLocation(bucket="backups", path="prod/old", secret_name="keys"), at="2026-12-22T10:00:00Z")
     world = _last(goal(back_to))
     (pod,) = world.of(PODS).values()
@@ -361,7 +361,7 @@ def test_the_last_backup_first_opens_what_is_gone_back_to() -> None:
 
 
 @pytest.mark.parametrize("goal", ["", "[]", '{"path": "../etc"}'])
-def test_what_to_open_is_taken_from_the_operator_only(goal: str) -> None:
+def test_a_malformed_restore_source_annotation_fails_the_backup(goal: str) -> None:
     world = _last(goal)
     assert _status(world)["phase"] == "Failed" and not world.of(PODS)
     assert f"the annotation {OPENS} cannot be read" in _status(world)["message"]

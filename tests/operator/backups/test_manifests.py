@@ -61,7 +61,7 @@ def test_every_location_has_the_same_schema() -> None:
         assert other["x-kubernetes-validations"][0] == first["x-kubernetes-validations"][0]
 
 
-def test_an_object_without_defaults_means_what_one_with_them_does() -> None:
+def test_crd_defaults_match_the_parser_defaults() -> None:
     backup, schedule = {"cluster": "demo", "to": TO}, {"cluster": "demo", "to": TO, "schedule": "@daily"}
     whole = _defaulted(_schema(BACKUPS)["properties"]["spec"], dict(backup))
     assert whole.keys() > backup.keys() and BackupSpec.parse(whole) == BackupSpec.parse(backup)
@@ -71,7 +71,7 @@ def test_an_object_without_defaults_means_what_one_with_them_does() -> None:
     assert (found.archive, found.max_count, found.time_zone) == (plain.archive, plain.max_count, plain.time_zone)
 
 
-def test_what_makes_no_sense_is_refused_with_a_sentence() -> None:
+def test_invalid_backup_and_schedule_specs_are_rejected_with_a_message() -> None:
     spec = {"cluster": "demo", "to": TO}
     assert _said(BACKUPS, spec) == "" == _said(SCHEDULES, {**spec, "schedule": "*/5 0-4 * * MON"})
     assert "at least one of schedule and archive" in _said(SCHEDULES, spec)
@@ -82,7 +82,7 @@ def test_what_makes_no_sense_is_refused_with_a_sentence() -> None:
     assert _said(BACKUPS, {**spec, "deadline": "tomorrow"})
 
 
-def test_what_the_operator_writes_is_in_the_schemas() -> None:
+def test_objects_written_by_the_operator_match_the_schemas() -> None:
     world = BackupWorld()
     world.schedule(immediate=True, archive={"drillEvery": "30s"})
     world.result = {**world.result, "quorum": False}
@@ -99,7 +99,7 @@ def test_what_the_operator_writes_is_in_the_schemas() -> None:
     assert world.of(BACKUPS) and world.of(DEPLOYMENTS)
 
 
-def test_the_pods_show_no_secret_and_are_no_members() -> None:
+def test_backup_pods_have_no_secrets_in_args_and_no_member_label() -> None:
     world = BackupWorld()
     world.fate = lambda _pod: "stay"
     world.backup(to={"s3": {"bucket": "prod", "secretName": "keys"}})
@@ -111,7 +111,7 @@ def test_the_pods_show_no_secret_and_are_no_members() -> None:
     assert pod["spec"]["securityContext"]["runAsNonRoot"] and container["securityContext"]["readOnlyRootFilesystem"]
 
 
-def test_pods_are_pulled_as_the_members_are() -> None:
+def test_backup_pods_use_the_registry_and_pull_secrets_of_the_members() -> None:
     """A private registry: its name is the operator's, noted when the cluster was made, and the spec has the Secret."""
     world = BackupWorld()
     cluster = world.of(CLUSTERS)["demo"]
@@ -138,7 +138,7 @@ def test_pods_are_pulled_as_the_members_are() -> None:
         assert spec["imagePullSecrets"] == [{"name": "registry"}]
 
 
-def test_the_chart_has_them_too() -> None:
+def test_the_chart_contains_the_same_backup_crds() -> None:
     template = (ROOT / "charts/raftkv-operator/templates/crd-backups.yaml").read_text()
     documents = yaml.safe_load_all("\n".join(line for line in template.splitlines() if not line.startswith("{{")))
     for one in documents:
@@ -146,7 +146,7 @@ def test_the_chart_has_them_too() -> None:
         assert one == CRDS[one["spec"]["names"]["plural"]]
 
 
-def test_the_operator_may_do_what_backups_need() -> None:
+def test_rbac_grants_the_permissions_that_backups_require() -> None:
     documents = yaml.safe_load_all((ROOT / "deploy/rbac.yaml").read_text())
     rules = next(one for one in documents if one["kind"] == "ClusterRole")["rules"]
     granted = {(name, verb) for rule in rules for name in rule["resources"] for verb in rule["verbs"]}

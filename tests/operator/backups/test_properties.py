@@ -240,7 +240,7 @@ def _live(seed):
 
 
 @pytest.mark.parametrize("runs", [8, pytest.param(100, marks=pytest.mark.long)])
-def test_what_is_reported_as_restorable_is_a_state_that_the_cluster_had(runs):
+def test_every_reported_restore_point_is_a_past_state_of_the_cluster(runs):
     first = choose_seed()
     for seed in range(first, first + runs):
         _live(seed)

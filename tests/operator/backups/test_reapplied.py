@@ -52,7 +52,7 @@ def test_a_backup_without_its_status_finds_its_file(cluster, new_uid):
 
 
 @pytest.mark.parametrize(("damage", "reason"), [("deleted", "FileMissing"), ("replaced", "FileChanged")])
-def test_it_fails_if_its_file_is_gone_or_has_other_contents(damage, reason):
+def test_a_reapplied_backup_fails_if_its_file_is_missing_or_changed(damage, reason):
     world, original = _with_old_backup()
     world.files = {} if damage == "deleted" else dict.fromkeys(world.files, world.result)
     before = dict(world.files)

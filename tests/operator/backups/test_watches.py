@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 __all__ = ["api", "start"]
 
 
-def test_backups_are_looked_after_on_an_api_server(api: Api, start: Callable[..., Operator]) -> None:
+def test_the_operator_process_reconciles_backups_and_schedules(api: Api, start: Callable[..., Operator]) -> None:
     api.install()
     for item in documents([ROOT / "deploy" / "crd-backups.yaml"]):
         api.ask(lambda client, item=item: apply(client, item))

@@ -13,7 +13,7 @@ from tests.support.operator.certificates import MEMBERS, annotate, created, secr
 from tests.support.operator.world import NAME
 
 
-def test_members_with_old_and_new_secrets_hear_each_other(tmp_path: Path) -> None:
+def test_members_connect_with_certificates_from_before_and_after_a_ca_rotation(tmp_path: Path) -> None:
     world = created()
     world.settle()
     ages = [secrets(world)[MEMBERS]]

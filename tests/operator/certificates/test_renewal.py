@@ -30,7 +30,7 @@ from tests.support.operator.certificates import (
 from tests.support.operator.world import NAME, World, sample
 
 
-def test_a_new_cluster_has_tls_by_a_word(tmp_path: Path) -> None:
+def test_spec_tls_gives_a_new_cluster_working_certificates(tmp_path: Path) -> None:
     world = created()
     world.settle()
     world.check_settled()
@@ -48,7 +48,7 @@ def test_a_new_cluster_has_tls_by_a_word(tmp_path: Path) -> None:
     assert any(volume.get("secret", {}).get("secretName") == MEMBERS for volume in pod["volumes"])
 
 
-def test_certificates_are_renewed_long_before_they_expire_and_nobody_restarts() -> None:
+def test_certificates_are_renewed_early_without_restarting_members() -> None:
     world = created()
     loop = world.settle()
     pods, before = [world.pod_of(n)["metadata"]["uid"] for n in (1, 2, 3)], part(world, MEMBERS)
@@ -62,7 +62,7 @@ def test_certificates_are_renewed_long_before_they_expire_and_nobody_restarts() 
     assert loop is not None
 
 
-def test_another_authority_cuts_off_nobody_who_lags_behind(tmp_path: Path) -> None:
+def test_old_certificates_keep_working_for_a_grace_period_after_ca_rotation(tmp_path: Path) -> None:
     """Each of the old and new Secrets works with each other one, for as long as the old authority is trusted."""
     world = created()
     world.settle()
@@ -84,7 +84,7 @@ def test_another_authority_cuts_off_nobody_who_lags_behind(tmp_path: Path) -> No
     handshake(secrets(world)[MEMBERS], ages[2][CLIENTS], tmp_path, f"{NAME}.default.svc")
 
 
-def test_what_a_person_has_spoiled_is_put_right(tmp_path: Path) -> None:
+def test_secrets_with_a_corrupted_key_are_regenerated(tmp_path: Path) -> None:
     world = created()
     world.settle()
     for name in (AUTHORITY, MEMBERS, CLIENTS):
@@ -99,7 +99,7 @@ def test_what_a_person_has_spoiled_is_put_right(tmp_path: Path) -> None:
     handshake(found[MEMBERS], found[CLIENTS], tmp_path, f"{NAME}.default.svc")
 
 
-def test_another_name_is_there_at_once_even_after_another_authority() -> None:
+def test_a_new_san_is_issued_immediately_even_during_a_ca_rotation() -> None:
     world = created()
     world.settle()
     annotate(world, constants.ANNOTATION_ROTATE, "now")
@@ -111,7 +111,7 @@ def test_another_name_is_there_at_once_even_after_another_authority() -> None:
     assert len(pem.read(part(world, MEMBERS, "ca.crt"))) == 2
 
 
-def test_a_word_to_renew_counts_once() -> None:
+def test_the_renew_annotation_triggers_exactly_one_renewal() -> None:
     world = created()
     world.settle()
     before, authority = part(world, MEMBERS), part(world, AUTHORITY)
@@ -124,7 +124,7 @@ def test_a_word_to_renew_counts_once() -> None:
     assert part(world, MEMBERS) == renewed
 
 
-def test_given_secrets_are_looked_at_before_a_member_shows_them(tmp_path: Path) -> None:
+def test_user_supplied_certificates_are_validated_before_members_use_them(tmp_path: Path) -> None:
     world = created(sample(3))
     world.settle()
     world.apply(secure({"secretName": "mine", "clientSecretName": "mine-too"}))
@@ -163,7 +163,7 @@ def test_given_secrets_are_looked_at_before_a_member_shows_them(tmp_path: Path) 
         handshake(one[MEMBERS], other[MEMBERS], tmp_path, f"{NAME}.default.svc")
 
 
-def test_cert_manager_is_asked() -> None:
+def test_issuer_ref_requests_certificates_from_cert_manager_and_reports_failures() -> None:
     world = created(secure({"issuerRef": {"name": "company"}, "names": ["db.example.com", "10.0.0.9"]}))
     loop = world.operator()
     for _ in range(10):
@@ -193,7 +193,7 @@ def test_cert_manager_is_asked() -> None:
     assert world.condition("Ready")["status"] == "True", "the cluster goes on"
 
 
-def test_somebody_elses_secret_is_left_alone() -> None:
+def test_a_secret_with_another_owner_is_reported_and_not_modified() -> None:
     world = World()
     world.store(SECRETS, {"metadata": {"name": MEMBERS}, "data": {"tls.crt": ""}})
     world.apply(secure())
@@ -206,7 +206,7 @@ def test_somebody_elses_secret_is_left_alone() -> None:
     assert found["data"] == {"tls.crt": ""}
 
 
-def test_a_channel_shows_the_clusters_certificate(tmp_path: Path) -> None:
+def test_the_operator_presents_the_client_certificate_to_members(tmp_path: Path) -> None:
     """The operator's own client against a server that asks for a certificate, at an address that the certificate does
     not name."""
     import grpc

@@ -53,7 +53,7 @@ def guarded() -> tuple[World, ClusterLoop, dict[str, str]]:
     return world, loop, known
 
 
-def test_a_deleted_secret_is_made_again_with_the_token_that_the_members_know(
+def test_a_deleted_secret_is_recreated_with_the_current_token(
     guarded: tuple[World, ClusterLoop, dict[str, str]],
 ) -> None:
     world, loop, known = guarded
@@ -63,7 +63,7 @@ def test_a_deleted_secret_is_made_again_with_the_token_that_the_members_know(
     assert read_token(world.of(SECRETS)[0]) in known.values()
 
 
-def test_a_renewed_token_is_no_lost_quorum(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
+def test_token_rotation_is_not_reported_as_quorum_loss(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
     world, loop, known = guarded
     (secret,) = world.of(SECRETS)
     secret["data"]["token"] = NEW
@@ -84,7 +84,7 @@ def test_a_renewed_token_is_no_lost_quorum(guarded: tuple[World, ClusterLoop, di
 
 @pytest.mark.parametrize("leader_first", [False, True])
 @pytest.mark.parametrize("deleted", [False, True], ids=["renewed", "deleted"])
-def test_an_operator_that_never_knew_the_old_token_says_who_has_yet_to_read_the_new_one(
+def test_a_restarted_operator_reports_members_that_lack_the_new_token(
     guarded: tuple[World, ClusterLoop, dict[str, str]], deleted: bool, leader_first: bool
 ) -> None:
     world, _, known = guarded
@@ -113,7 +113,7 @@ def test_an_operator_that_never_knew_the_old_token_says_who_has_yet_to_read_the_
     assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
 
 
-def test_a_quorum_that_is_lost_meanwhile_is_told(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
+def test_quorum_loss_during_token_rotation_is_reported(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
     world, _, known = guarded
     world.of(SECRETS)[0]["data"]["token"] = NEW
     world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}

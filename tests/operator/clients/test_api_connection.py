@@ -197,7 +197,7 @@ def test_in_a_pod_the_service_account_is_used_and_its_rotated_token_is_read(serv
     assert len(server.served) == 2
 
 
-def test_kopf_accepts_that_ca_and_renews_the_plugins_token(server):
+def test_kopf_accepts_a_ca_without_key_usage_and_renews_the_exec_plugin_token(server):
     async def watch(kube):
         server.accepted = "second"
         server.issue(token="second")

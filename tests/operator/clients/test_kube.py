@@ -39,7 +39,7 @@ def _with_server(
 
 
 @pytest.mark.parametrize("code", [500, 503, 429])
-def test_a_request_that_fails_is_made_once(tmp_path: Path, code: int) -> None:
+def test_the_client_does_not_retry_a_failed_request(tmp_path: Path, code: int) -> None:
     """The loop repeats, after a pause that it knows of, and tells the cause; the client does neither."""
     asked: list[str] = []
 
@@ -62,7 +62,7 @@ def test_a_request_that_fails_is_made_once(tmp_path: Path, code: int) -> None:
     assert asked == ["GET", "PUT", "DELETE"]
 
 
-def test_an_object_that_has_changed_is_not_deleted_for_what_it_was(tmp_path: Path) -> None:
+def test_delete_sends_uid_and_resource_version_preconditions(tmp_path: Path) -> None:
     asked: list[object] = []
 
     async def answer(request: web.Request) -> web.Response:
@@ -78,7 +78,7 @@ def test_an_object_that_has_changed_is_not_deleted_for_what_it_was(tmp_path: Pat
     assert asked == [{"uid": "uid"}, {"uid": "uid", "resourceVersion": "7"}]
 
 
-def test_a_stateful_set_outlives_its_pod(tmp_path: Path) -> None:
+def test_stateful_sets_are_deleted_with_foreground_propagation(tmp_path: Path) -> None:
     """The disruption controller reports an error for a pod whose controller is gone."""
     policies: list[str] = []
 

@@ -34,7 +34,7 @@ def test_no_proxy_accepts_networks_addresses_domains_and_ports(host, no_proxy, d
 
 
 @pytest.mark.parametrize("direct", [True, False])
-def test_the_client_applies_the_choice(server, direct, monkeypatch):
+def test_the_kube_client_uses_the_proxy_unless_the_host_is_exempt(server, direct, monkeypatch):
     """The server also acts as the proxy. A request to a proxy has an absolute URL."""
     address, targets, handle = f"http://127.0.0.1:{server.server_address[1]}", [], server.RequestHandlerClass.do_GET
     monkeypatch.setattr(server.RequestHandlerClass, "do_GET", lambda self: (targets.append(self.path), handle(self)))

@@ -84,7 +84,7 @@ def test_a_protected_cluster_replaces_members_scales_in_and_removes_users(protec
     assert len(protected.of(CLAIMS)) == 2 and protected.get(SECRETS, "demo-user-app") is None
 
 
-def test_an_exemption_is_kept(protected):
+def test_a_label_that_exempts_a_claim_from_deletion_protection_is_kept(protected):
     protected.of(CLAIMS)[0]["metadata"]["labels"][LABEL] = "disabled"
     run(protected, 3)
     assert labels(protected) == {ENABLED, "disabled"}

@@ -19,7 +19,7 @@ def hibernated(replicas: int) -> World:
     return world
 
 
-def test_m17_sleep_stops_every_member_and_removes_nothing() -> None:
+def test_m17_hibernation_stops_every_member_and_keeps_claims_and_membership() -> None:
     world = settled(5)
     (raft,) = world.clusters.values()
     before = (dict(raft.members), set(raft.removed), world.status["identity"]["members"])
@@ -40,7 +40,7 @@ def test_m17_sleep_stops_every_member_and_removes_nothing() -> None:
     assert world.condition("Degraded")["status"] == "False"
 
 
-def test_m17_a_cluster_at_rest_in_its_sleep_causes_no_write() -> None:
+def test_m17_a_hibernated_cluster_causes_no_writes() -> None:
     world = hibernated(3)
     loop = world.operator()
     world.step(loop)
@@ -73,7 +73,7 @@ def test_m17_waking_wakes_all_members_first_and_then_scales(replicas: int) -> No
     world.check_settled()
 
 
-def test_m17_a_member_that_does_not_wake_is_missed_from_the_waking_on() -> None:
+def test_m17_the_replacement_timeout_excludes_the_time_spent_in_hibernation() -> None:
     """The patience with a missing member is not used up by the sleep, and it ends the waiting."""
     world = hibernated(3)
     world.now += timedelta(days=30)
@@ -90,7 +90,7 @@ def test_m17_a_member_that_does_not_wake_is_missed_from_the_waking_on() -> None:
     assert {m["number"] for m in world.status["identity"]["members"]} == {1, 2, 4}
 
 
-def test_m17_a_cluster_created_asleep_is_nothing_yet() -> None:
+def test_m17_a_cluster_created_with_zero_replicas_bootstraps_only_when_scaled_up() -> None:
     world = World(sample(0))
     world.settle()
     assert not world.of(STATEFUL_SETS) and not world.of(CLAIMS) and "identity" not in world.status
@@ -100,7 +100,7 @@ def test_m17_a_cluster_created_asleep_is_nothing_yet() -> None:
     world.check_settled()
 
 
-def test_m17_a_cluster_put_to_sleep_while_it_is_created_goes_on_when_it_wakes() -> None:
+def test_m17_a_bootstrap_interrupted_by_hibernation_resumes_on_waking() -> None:
     for passes in range(0, 60, 4):
         world = World(sample(3))
         loop = world.operator()
@@ -114,14 +114,14 @@ def test_m17_a_cluster_put_to_sleep_while_it_is_created_goes_on_when_it_wakes() 
         world.check_settled()
 
 
-def test_m17_a_cluster_can_be_deleted_in_its_sleep() -> None:
+def test_m17_a_hibernated_cluster_can_be_deleted() -> None:
     world = hibernated(3)
     world.delete_cluster()
     world.settle()
     assert not world.of(CLAIMS) and not world.of(STATEFUL_SETS)
 
 
-def test_m17_planted_waking_without_the_mark_scales_among_the_sleeping(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m17_an_injected_bug_that_scales_before_all_members_wake_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the mark the members that wake last look unhealthy, and go first."""
     monkeypatch.setattr(hibernation, "HIBERNATED_RULES", (hibernation.stop,))
     with pytest.raises(AssertionError):

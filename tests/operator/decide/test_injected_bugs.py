@@ -38,7 +38,7 @@ def _scale_in() -> World:
     return world
 
 
-def test_m10_a_member_destroyed_before_its_id_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m10_deleting_a_stateful_set_before_member_removal_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     def eager(view: ClusterView) -> Action | None:
         for m in view.leaving:
             if m.set is not None:
@@ -50,7 +50,7 @@ def test_m10_a_member_destroyed_before_its_id_is_removed(monkeypatch: pytest.Mon
         _scale_in().settle()
 
 
-def test_m10_a_disk_wiped_before_its_id_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m10_wiping_a_disk_before_member_removal_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     def eager(view: ClusterView) -> Action | None:
         for m in view.leaving:
             retirement = Retirement(view.cluster_identity.cluster_id, m.entry.member_id, m.entry.disk_uuid)
@@ -62,7 +62,7 @@ def test_m10_a_disk_wiped_before_its_id_is_removed(monkeypatch: pytest.MonkeyPat
         _scale_in().settle()
 
 
-def test_m7_a_voter_removed_by_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m7_removing_a_member_that_still_votes_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     def eager(view: ClusterView) -> Action | None:
         conf = view.configuration
         for m in view.leaving:
@@ -75,7 +75,7 @@ def test_m7_a_voter_removed_by_the_operator(monkeypatch: pytest.MonkeyPatch) -> 
         _scale_in().settle()
 
 
-def test_m2_a_latch_written_by_merge_patch(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m2_writing_the_cluster_identity_by_merge_patch_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     async def careless(self: Executor, cluster_identity: ClusterIdentity) -> None:
         patch = {"status": {"identity": cluster_identity.to_status()}}
         await self.kube.merge(CLUSTERS, self.observed.namespace, self.observed.name, patch, "status")
@@ -85,7 +85,7 @@ def test_m2_a_latch_written_by_merge_patch(monkeypatch: pytest.MonkeyPatch) -> N
         World(sample(3)).settle()
 
 
-def test_m2_a_latch_replaced_after_the_cluster_was_opened(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m2_replacing_the_cluster_identity_after_bootstrap_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers: what was promised to clients is still on the disks, and a new cluster would forget it."""
 
     def anew(view: ClusterView) -> Action | None:
@@ -107,7 +107,7 @@ def test_m2_a_latch_replaced_after_the_cluster_was_opened(monkeypatch: pytest.Mo
         world.settle()
 
 
-def test_m10_a_member_destroyed_by_a_decision_that_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m10_deleting_a_member_on_a_stale_decision_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator decides while fewer members are wished, is stopped, and acts when more are wished again."""
     decided: list[Action] = []
     scaled_back = False
@@ -130,7 +130,7 @@ def test_m10_a_member_destroyed_by_a_decision_that_is_stale(monkeypatch: pytest.
         world.settle()
 
 
-def test_m3_a_second_identity_after_the_status_was_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m3_a_second_bootstrap_after_status_loss_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(identity, "_identity_holders", lambda observed: ())
     world = settled(3)
     world.cluster.pop("status")
@@ -138,13 +138,13 @@ def test_m3_a_second_identity_after_the_status_was_lost(monkeypatch: pytest.Monk
         world.settle()
 
 
-def test_m3_an_identity_given_before_it_stands_on_the_claim(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m3_assigning_an_identity_before_recording_it_on_the_claim_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MemberView, "annotated", property(lambda self: True))
     with pytest.raises(ViolationError, match="before it stood on the claim"):
         World(sample(3)).settle()
 
 
-def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m1_reusing_a_member_number_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     right = new_cluster.numbers
 
     def reuse(view: ClusterView) -> Any:
@@ -173,7 +173,7 @@ def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
         world.settle(loop)
 
 
-def test_m11_a_restart_that_costs_the_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m11_a_restart_that_loses_the_quorum_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restarts, "_is_healthy", lambda member: True)
     monkeypatch.setattr(restarts, "_is_down", lambda member, known: known)
     world = settled(3)
@@ -186,7 +186,7 @@ def test_m11_a_restart_that_costs_the_quorum(monkeypatch: pytest.MonkeyPatch) ->
         world.settle()
 
 
-def test_without_a_mistake_the_same_lives_pass() -> None:
+def test_scale_in_violates_no_rule_without_an_injected_bug() -> None:
     assert callable(decide)
     assert reconfiguration.remove in rules.RULES
     world = _scale_in()

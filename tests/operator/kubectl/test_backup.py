@@ -21,7 +21,7 @@ from tests.support.operator.backup_world import BackupWorld
         ("s3://prod/demo?endpoint=https://s3.example.com:9000", "s3://prod/demo"),
     ],
 )
-def test_places_in_words(text: str, shown: str) -> None:
+def test_destination_arguments_are_parsed(text: str, shown: str) -> None:
     to = backups.place(text, None)
     assert BackupSpec.parse({"cluster": "demo", "to": to}).to.shown() == shown
 
@@ -35,7 +35,7 @@ def test_places_in_words(text: str, shown: str) -> None:
         ("s3://prod?password=x", None, "unknown option password"),
     ],
 )
-def test_what_is_no_place_is_refused(text: str, secret: str | None, told: str) -> None:
+def test_an_invalid_destination_is_rejected(text: str, secret: str | None, told: str) -> None:
     with pytest.raises(backups.DestinationError, match=told):
         backups.place(text, secret)
 
@@ -65,7 +65,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> _Access:
     return found
 
 
-def test_it_goes_to_where_the_schedule_saves(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_destination_defaults_to_that_of_the_schedule(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.backup(["demo"]) == 1
     assert "Specify one with --to" in capsys.readouterr().err
     world.schedule(to={"volume": {"claimName": "backups"}})
@@ -76,7 +76,7 @@ def test_it_goes_to_where_the_schedule_saves(world: _Access, capsys: pytest.Capt
     assert said[-1].startswith("backups:demo/demo-") and said[-1].endswith("at revision 51847, 12034 keys, verified")
 
 
-def test_one_that_fails_is_told_by_the_exit_code(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failed_backup_exits_with_code_1(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
     world.fate = lambda _pod: "the storage is full"
     assert cli.backup(["demo", "--to=backups", "--wait"]) == 1
     assert "the storage is full (attempt 6 of 6)" in capsys.readouterr().err
@@ -84,7 +84,7 @@ def test_one_that_fails_is_told_by_the_exit_code(world: _Access, capsys: pytest.
 
 
 @pytest.mark.parametrize(("flags", "phase"), [([], None), (["--wait"], "Completed"), (["--wait"], "Failed")])
-def test_programs_get_one_object(
+def test_json_output_is_one_object_with_the_backup_name_and_status(
     world: _Access, capsys: pytest.CaptureFixture[str], flags: list[str], phase: str | None
 ) -> None:
     if phase == "Failed":

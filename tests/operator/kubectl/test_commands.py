@@ -34,7 +34,7 @@ def test_status_shows_one_cluster_and_all(server: Server, capsys: pytest.Capture
 
 
 @pytest.mark.parametrize("forbidden", ["/proxy/", "/pods", "/events", "/persistentvolumeclaims"])
-def test_what_may_not_be_read_is_said_and_the_rest_shown(
+def test_status_reports_forbidden_reads_and_shows_the_rest(
     server: Server, capsys: pytest.CaptureFixture[str], forbidden: str
 ) -> None:
     server.forbidden = forbidden
@@ -53,7 +53,7 @@ def test_what_may_not_be_read_is_said_and_the_rest_shown(
         (cli.replace, ["--after=5m"], {"spec": {"nodeLossPolicy": {"replaceAfter": "5m"}}}),
     ],
 )
-def test_an_edit_is_tried_and_made(
+def test_edit_commands_send_the_same_patch_with_and_without_dry_run(
     server: Server,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -83,7 +83,7 @@ def test_an_edit_is_tried_and_made(
         "certificates --renew",
     ],
 )
-def test_an_edit_is_told_to_programs(
+def test_edit_commands_support_json_output(
     server: Server, capsys: pytest.CaptureFixture[str], words: str, dry_run: bool
 ) -> None:
     command, *more = words.split()
@@ -96,7 +96,7 @@ def test_an_edit_is_told_to_programs(
     assert told["outlook"] and "spec.paused" in told["remark"] and told["command"].startswith("kubectl patch")
 
 
-def test_logs_and_reports_are_told_to_programs(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_logs_and_report_support_json_output(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.logs(["demo", "-o", "json"]) == 0
     lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert len(lines) == 4 and lines[2] == {"member": "demo-2", "line": "demo-2 has begun"}
@@ -105,7 +105,7 @@ def test_logs_and_reports_are_told_to_programs(server: Server, capsys: pytest.Ca
     assert Path(told["file"]).is_file() and any("the log of demo-3-0" in one for one in told["missing"])
 
 
-def test_members_are_named_and_the_edit_has_their_ids(server: Server) -> None:
+def test_member_names_are_resolved_to_ids_in_the_patch(server: Server) -> None:
     cluster = server.record["cluster"]
     first = cluster["status"]["members"][0]["id"]
     assert cli.replace(["demo", "1"]) == cli.move_leader(["demo", "demo-1"]) == 0
@@ -119,14 +119,16 @@ def test_members_are_named_and_the_edit_has_their_ids(server: Server) -> None:
     ]
 
 
-def test_what_needs_no_edit_makes_none(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_command_with_nothing_to_change_fails_and_sends_no_patch(
+    server: Server, capsys: pytest.CaptureFixture[str]
+) -> None:
     for command in (cli.wake, cli.replace):
         assert command(["demo"]) == cli.EXIT_FAILED
         assert capsys.readouterr().err.startswith("kubectl raftkv ")
     assert not server.edits
 
 
-def test_certificates_are_shown_and_made_anew(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_certificates_command_lists_renews_and_rotates(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = server.record["cluster"]
     assert cli.certificates(["demo"]) == 0
     assert "kubectl patch -n shop rkv/demo" in capsys.readouterr().out, "how to switch TLS on"
@@ -149,7 +151,9 @@ def test_certificates_are_shown_and_made_anew(server: Server, capsys: pytest.Cap
     assert "managed by cert-manager" in capsys.readouterr().err
 
 
-def test_logs_say_whose_they_are(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_log_lines_of_several_members_are_prefixed_with_the_member_name(
+    server: Server, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert cli.logs(["demo"]) == 0
     said = capsys.readouterr()
     assert said.out.splitlines()[:3] == ["demo-1: demo-1 has begun", "demo-1: and serves", "demo-2: demo-2 has begun"]
@@ -158,7 +162,7 @@ def test_logs_say_whose_they_are(server: Server, capsys: pytest.CaptureFixture[s
     assert cli.logs(["demo", "3"]) == cli.logs(["demo", "x"]) == cli.EXIT_FAILED
 
 
-def test_logs_that_nobody_reads_any_more_end_quietly(
+def test_logs_stops_without_warnings_on_a_broken_pipe(
     server: Server, monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
 ) -> None:
     class Closed(io.StringIO):
@@ -172,7 +176,9 @@ def test_logs_that_nobody_reads_any_more_end_quietly(
     assert not [str(one.message) for one in recwarn]
 
 
-def test_a_report_is_whole_and_its_writers_own(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_report_is_complete_has_mode_0600_and_overwrites_no_file(
+    server: Server, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert cli.report(["demo", "bug.tar.gz"]) == 0
     path = Path("bug.tar.gz")
     assert path.stat().st_mode & 0o777 == 0o600
@@ -207,7 +213,7 @@ def test_each_command_is_an_entry_point() -> None:
         assert name.replace("-", "_") == function and callable(getattr(cli, function))
 
 
-def test_wrong_use_reaches_nobody(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+def test_usage_errors_send_no_api_request(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.hibernate([]) == cli.move_leader(["demo"]) == constants.EXIT_USAGE
     assert cli.wake(["demo", "--replicas=0"]) == cli.status(["-x"]) == constants.EXIT_USAGE
     assert cli.status(["--help"]) == 0

@@ -56,7 +56,7 @@ def cells(found: str) -> list[list[str]]:
     return [line.split("   ") for line in lines[first : lines.index("", first) if "" in lines[first:] else None]]
 
 
-def test_a_recorded_cluster_in_trouble_is_shown_with_the_operators_words() -> None:
+def test_status_shows_a_degraded_cluster_with_the_operators_messages() -> None:
     found = shown(pictured(recorded()))
     assert found.startswith(TROUBLE)
     assert "demo-2   Leader   yes     node-2   -     0% of 64Mi   1Gi    0" in found
@@ -65,7 +65,7 @@ def test_a_recorded_cluster_in_trouble_is_shown_with_the_operators_words() -> No
     assert "Unschedulable: demo-3: 0/3 nodes" in found
 
 
-def test_events_of_one_second_stand_in_the_order_in_which_they_came() -> None:
+def test_events_in_the_same_second_are_ordered_by_resource_version() -> None:
     record = recorded()
     times = {"lastTimestamp": "2026-12-22T22:53:00Z"}
     record["events"] = [
@@ -75,7 +75,7 @@ def test_events_of_one_second_stand_in_the_order_in_which_they_came() -> None:
     assert [one["reason"] for one in pictured(record)["events"]] == ["MembersNotReady", "AsWished"]
 
 
-def test_an_alarm_is_named_once_and_the_later_leader_is_believed() -> None:
+def test_alarms_are_deduplicated_and_lag_comes_from_the_newest_leader() -> None:
     record = recorded()
     ids = {one["name"]: one["id"].lstrip("0") for one in record["cluster"]["status"]["members"]}
     alarm = f'raftkv_alarm{{Alarm="NOSPACE",Member="{ids["demo-3"]}"}} 1.0\n'
@@ -90,7 +90,7 @@ def test_an_alarm_is_named_once_and_the_later_leader_is_believed() -> None:
     assert shown(found).count("demo-3: alarm NOSPACE") == 1
 
 
-def test_a_narrow_terminal_loses_columns_and_no_member() -> None:
+def test_a_narrow_terminal_drops_columns_but_shows_every_member() -> None:
     for width in (20, 40, 60, 80):
         table = cells(shown(pictured(recorded()), width))
         assert [row[0] for row in table] == ["MEMBER", "demo-1", "demo-2", "demo-3"]
@@ -98,20 +98,20 @@ def test_a_narrow_terminal_loses_columns_and_no_member() -> None:
     assert all(len(line) <= 60 for line in shown(pictured(recorded()), 60).splitlines())
 
 
-def test_colours_are_there_only_where_they_are_wanted() -> None:
+def test_color_is_used_only_when_enabled() -> None:
     assert "\x1b[" not in shown(pictured(recorded()))
     coloured = shown(pictured(recorded()), colours=True)
     assert "\x1b[33mCritical\x1b[0m" in coloured and "\x1b[31mno\x1b[0m" in coloured
 
 
-def test_words_of_others_do_not_steer_the_terminal() -> None:
+def test_control_characters_in_messages_are_not_printed() -> None:
     record = recorded()
     record["cluster"]["status"]["message"] = "one\x1b]0;title\x07 two\r\nthree"
     record["events"][-1]["message"] = "\x1b[2J"
     assert not set(shown(pictured(record))) & {"\x1b", "\x07", "\r"}
 
 
-def test_very_long_names_are_cut_where_they_must_be() -> None:
+def test_long_host_names_are_truncated_to_fit_the_terminal() -> None:
     record, name = recorded(), "a" * 39 + "b"
     record = json.loads(json.dumps(record).replace("demo", name))
     for member in record["cluster"]["status"]["members"]:
@@ -123,14 +123,14 @@ def test_very_long_names_are_cut_where_they_must_be() -> None:
     assert "x" * 240 in shown(pictured(record), 0), "a file has room for all of it"
 
 
-def test_fifteen_members_stand_in_the_order_of_their_numbers() -> None:
+def test_members_are_sorted_numerically() -> None:
     record = recorded()
     one = record["cluster"]["status"]["members"][0]
     record["cluster"]["status"]["members"] = [{**one, "name": f"demo-{n}", "number": n} for n in range(15, 0, -1)]
     assert [row[0] for row in cells(shown(pictured(record)))[1:]] == [f"demo-{n}" for n in range(1, 16)]
 
 
-def test_a_cluster_that_nobody_looks_after_says_so() -> None:
+def test_a_cluster_without_a_status_suggests_checking_the_operator() -> None:
     record = recorded()
     new = {"metadata": record["cluster"]["metadata"], "spec": {"replicas": 3}}
     found = shown(build_document(new))
@@ -188,7 +188,7 @@ def quorum_lost() -> World:
 
 
 @pytest.mark.parametrize("make", [lambda: settled(1), blocked, hibernated, quorum_lost, lambda: World(sample(3))])
-def test_the_operators_own_sentence_stands_above_all(make: Callable[[], World]) -> None:
+def test_the_output_always_includes_the_status_message(make: Callable[[], World]) -> None:
     world = make()
     found = seen(world)
     words = " ".join(shown(found).split())
@@ -196,7 +196,7 @@ def test_the_operators_own_sentence_stands_above_all(make: Callable[[], World]) 
     assert json.loads(json.dumps(found)) == found
 
 
-def test_hibernating_and_waking_do_what_they_say() -> None:
+def test_hibernate_and_wake_validate_the_state_and_describe_their_effect() -> None:
     world = hibernated()
     assert not world.of(PODS)
     with pytest.raises(edits.EditRejectedError, match="already hibernated"):
@@ -212,7 +212,7 @@ def test_hibernating_and_waking_do_what_they_say() -> None:
         edits.wake(world.cluster)
 
 
-def test_the_word_for_a_restart_is_the_one_that_the_operator_waits_for() -> None:
+def test_restart_approves_a_blocked_restart_with_the_expected_annotation() -> None:
     world = blocked().fork()
     edit = edits.restart(world.cluster, world.now)
     assert edit.effect.startswith("demo-2 now restarts")
@@ -224,7 +224,7 @@ def test_the_word_for_a_restart_is_the_one_that_the_operator_waits_for() -> None
     assert world.condition("Ready")["status"] == "True"
 
 
-def test_a_restart_is_one_of_all_members() -> None:
+def test_restart_recreates_every_member_pod() -> None:
     world = settled(3)
     edit = edits.restart(world.cluster, world.now)
     before = {pod["metadata"]["uid"] for pod in world.of(PODS)}
@@ -234,7 +234,7 @@ def test_a_restart_is_one_of_all_members() -> None:
     assert len(after) == 3 and not after & before
 
 
-def test_members_are_replaced_sooner_where_one_is_missing() -> None:
+def test_replace_shortens_replace_after_only_if_a_member_is_missing() -> None:
     cluster = deepcopy(settled(3).cluster)
     with pytest.raises(edits.EditRejectedError, match="so none would be replaced"):
         edits.replace(cluster, None)
@@ -248,7 +248,7 @@ def test_members_are_replaced_sooner_where_one_is_missing() -> None:
             edits.replace(cluster, wrong)
 
 
-def test_the_leader_is_wished_in_a_place() -> None:
+def test_move_leader_to_a_zone_sets_the_leader_preference() -> None:
     cluster, zones = settled(3).cluster, {"demo-1": "a", "demo-2": "b", "demo-3": "b"}
     edit = edits.move_leader(cluster, ["b", "Writers"], zones)
     assert edit.patch == {"spec": {"consensus": {"leaderPreference": ["b", "Writers"]}}}
@@ -257,7 +257,7 @@ def test_the_leader_is_wished_in_a_place() -> None:
     assert "caught-up voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without the right to read hosts"
 
 
-def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
+def test_leave_hosts_patches_the_spec_and_lists_the_members_that_move() -> None:
     cluster = deepcopy(settled(3).cluster)
     host = cluster["status"]["members"][1]["host"]
     edit = edits.leave_hosts(cluster, [host, host])
@@ -272,7 +272,7 @@ def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
     assert edits.leave_hosts(cluster, []).patch == {"spec": {"scheduling": {"leaveHosts": []}}}
 
 
-def test_a_host_that_is_to_be_left_stays_so_when_another_one_is_named() -> None:
+def test_leave_hosts_keeps_previously_listed_hosts() -> None:
     """Members would go back to it."""
     cluster = deepcopy(settled(3).cluster)
     cluster["spec"]["scheduling"] = {"leaveHosts": ["n97", "n98"]}
@@ -287,7 +287,7 @@ def test_a_host_that_is_to_be_left_stays_so_when_another_one_is_named() -> None:
             edits.leave_hosts(cluster, hosts, back)
 
 
-def test_members_are_named_as_people_name_them() -> None:
+def test_a_member_can_be_selected_by_number_name_or_pod_name() -> None:
     names = Names("default", "demo-1")
     assert {pod_of(names, one) for one in ("2", "demo-1-2", "demo-1-2-0")} == {"demo-1-2-0"}
     for wrong in ("", "demo-2", "2-0", "-1", "../2"):
@@ -295,7 +295,7 @@ def test_members_are_named_as_people_name_them() -> None:
             pod_of(names, wrong)
 
 
-def test_a_report_has_no_value_of_a_variable_and_nothing_of_other_peoples_containers() -> None:
+def test_a_report_redacts_env_values_sidecar_args_and_foreign_annotations() -> None:
     pod = deepcopy(settled(3).of(PODS)[0])
     pod["metadata"]["annotations"] = {"vault/token": "SECRET", f"{constants.GROUP}/pod-hash": "kept"}
     pod["spec"]["containers"][0]["env"] = [{"name": "PASSWORD", "value": "SECRET"}]

@@ -34,7 +34,7 @@ adr_ring_used_bytes 250
 """
 
 
-def test_rates_are_of_the_time_between() -> None:
+def test_rates_are_computed_between_two_samples() -> None:
     before = rates.read(TEXT.format(puts=1000, ranges=50, fast=900, cpu=10), 100.0)
     after = rates.read(TEXT.format(puts=1200, ranges=150, fast=1000, cpu=10.5), 102.0)
     found = rates.between(before, after)
@@ -70,18 +70,18 @@ def test_a_leader_without_clients_shows_the_latency_of_forwarded_writes() -> Non
     assert measured(forwarded) == measured(TEXT)
 
 
-def test_a_member_that_was_started_anew_has_no_rates_yet() -> None:
+def test_a_restarted_member_has_no_rates_yet() -> None:
     before = rates.read(TEXT.format(puts=1000, ranges=50, fast=900, cpu=10), 100.0)
     after = rates.read(TEXT.format(puts=1, ranges=0, fast=1, cpu=0.5), 102.0)
     assert "writesPerSecond" not in rates.between(before, after)
 
 
-def test_nothing_committed_has_no_latency() -> None:
+def test_no_latency_is_shown_without_commits() -> None:
     idle = rates.read(TEXT.format(puts=1000, ranges=50, fast=900, cpu=10), 100.0)
     assert "commitP50Seconds" not in rates.between(idle, rates.Counts(101.0, idle.single, 1000, 50, idle.commits))
 
 
-def test_the_command_shows_members_once_where_nobody_looks_on(
+def test_top_prints_once_if_stdout_is_not_a_terminal(
     server: Server,
     capsys: pytest.CaptureFixture[str],
 ) -> None:

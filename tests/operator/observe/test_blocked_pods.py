@@ -51,11 +51,11 @@ def _waiting(reason: str, message: str = "") -> dict[str, Any]:
         ({}, ""),
     ],
 )
-def test_what_keeps_a_pod_from_running(status: dict[str, Any], words: str) -> None:
+def test_the_blocking_reason_is_read_from_the_pod_status(status: dict[str, Any], words: str) -> None:
     assert _held_up(status) == words
 
 
-def test_a_long_sentence_is_cut_and_a_ready_pod_is_not_held_up() -> None:
+def test_long_messages_are_truncated_and_a_ready_pod_is_not_blocked() -> None:
     assert len(_held_up(_waiting("ErrImagePull", "x" * 5000))) == MESSAGE_LIMIT_CHARACTERS
     ready = {"type": "Ready", "status": "True"}
     assert _held_up({**_waiting("ErrImagePull", PULL), "conditions": [ready]}) == ""

@@ -28,7 +28,7 @@ def looked(world: World, hosts: Hosts) -> dict[str, HostView]:
     return dict(asyncio.run(observe()).hosts)
 
 
-def test_a_hiccup_of_the_api_server_is_no_news_and_a_refusal_is_the_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_error_keeps_the_cached_node_state_and_a_403_clears_it(monkeypatch: pytest.MonkeyPatch) -> None:
     world = settled(3)
     host = world.host_of(f"{NAME}-2")
     loop = world.operator()
@@ -53,7 +53,7 @@ def test_a_hiccup_of_the_api_server_is_no_news_and_a_refusal_is_the_unknown(monk
     assert looked(world, hosts) == {}
 
 
-def test_the_hosts_of_members_that_run_are_not_looked_at() -> None:
+def test_the_hosts_of_running_members_are_not_read() -> None:
     world = settled(3)
     hosts = Hosts(world.kube, lambda: world.now)
     assert looked(world, hosts) == {}

@@ -99,7 +99,7 @@ def test_node_selector_operators(operator, values, matching):
     assert [one for one in (None, "4", "8", "x") if selects(terms, {"cpus": one} if one else {})] == matching
 
 
-def test_a_host_outside_the_node_affinity_is_closed_to_members():
+def test_a_host_outside_the_node_affinity_is_ineligible_for_members():
     affinity = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [_term({POOL: "ssd"})]}}
     spec = ClusterSpec.completed({**sample(), "scheduling": {"nodeAffinity": affinity}}, {})
     assert HostView(labels=NODES["a"]).closed(spec) == ""

@@ -107,7 +107,7 @@ def test_the_archive_gets_the_helper_settings(backups):
     check_customized(archive["spec"]["template"])
 
 
-def test_the_backup_pod_gets_them_and_so_does_the_delete_pod_after_the_cluster_is_gone(backups):
+def test_backup_and_delete_pods_get_helper_settings_even_after_cluster_deletion(backups):
     ran = {}
 
     def succeed(pod):

@@ -48,7 +48,7 @@ def test_members_that_could_not_start_again_keep_their_pods(replicas: int, versi
     assert user.reach_ready() == ["CancelHibernation", step]
 
 
-def test_a_member_that_misses_a_call_stays_protected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_damaged_member_stays_protected_from_eviction_when_a_call_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     async def time_out(*_: object) -> None:
         raise MemberError("DEADLINE_EXCEEDED", "no response")
 
@@ -145,7 +145,7 @@ def test_a_damaged_log_buffer_leaves_the_disk_fit_for_a_recovery() -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_deleted_claims_are_named_and_saved(replicas: int) -> None:
+def test_deleted_claims_are_reported_and_the_remedies_retain_their_volumes(replicas: int) -> None:
     world = running(replicas)
     user, labels = AdvisedUser(world), {"namespace": NAMESPACE, "cluster": NAME}
     world.delete_claims()

@@ -46,7 +46,7 @@ def _assert_told(world: World, words: str, reason: str, number: int) -> None:
     assert [event["type"] for event in events] == ["Warning"]
 
 
-def test_a_member_that_finds_no_host_is_told_in_the_schedulers_words() -> None:
+def test_an_unschedulable_member_is_reported_with_the_scheduler_message() -> None:
     world = settled(3)
     world.keep_hosts(*HOSTS[:3])
     loop = world.operator()
@@ -55,7 +55,7 @@ def test_a_member_that_finds_no_host_is_told_in_the_schedulers_words() -> None:
     _assert_told(world, "1 node(s) were unschedulable", "Unschedulable", 2)
 
 
-def test_an_image_that_cannot_be_pulled_is_told_in_the_kubelets_words() -> None:
+def test_an_image_pull_failure_is_reported_with_the_kubelet_message() -> None:
     world = settled(3)
     loop = world.operator()
     world.bad_versions.add("0.5.9")
@@ -65,7 +65,7 @@ def test_an_image_that_cannot_be_pulled_is_told_in_the_kubelets_words() -> None:
     _assert_told(world, "ErrImagePull: manifest unknown", "ErrImagePull", 3)
 
 
-def test_a_pod_that_is_forbidden_is_told_in_the_words_of_the_events_about_its_stateful_set() -> None:
+def test_a_forbidden_pod_is_reported_with_the_stateful_set_event_message() -> None:
     """Pod Security ``baseline`` forbids hostPath; so may a quota: nothing else than these Events says so."""
     world = World(sample(3))
     world.forbidden = BASELINE
@@ -78,7 +78,7 @@ def test_a_pod_that_is_forbidden_is_told_in_the_words_of_the_events_about_its_st
     assert BASELINE not in str(world.status)
 
 
-def test_events_are_looked_up_for_what_is_held_up_and_rarely() -> None:
+def test_events_are_read_only_for_blocked_members_and_are_cached() -> None:
     world = settled(3)
     loop = world.operator()
     asked = []
@@ -116,7 +116,9 @@ CLASS = 'storageclass.storage.k8s.io "fast" not found'
         (None, "set", BASELINE),
     ],
 )
-def test_the_latest_warning_about_what_is_held_up(pod: PodView | None, about: str, words: str) -> None:
+def test_the_latest_warning_event_of_the_blocked_object_is_selected(
+    pod: PodView | None, about: str, words: str
+) -> None:
     """A mount that fails, or a disk that cannot be made, stands in no status."""
     asked: list[str] = []
 
@@ -147,7 +149,7 @@ def test_the_latest_warning_about_what_is_held_up(pod: PodView | None, about: st
     assert (asked, found) == (([about], {1: words}) if about else ([], {}))
 
 
-def test_a_killed_node_is_told_by_what_was_done_to_it() -> None:
+def test_an_oom_killed_member_is_reported() -> None:
     world = settled(3)
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -157,7 +159,7 @@ def test_a_killed_node_is_told_by_what_was_done_to_it() -> None:
     _assert_told(world, "OOMKilled", "OOMKilled", 2)
 
 
-def test_phases_tell_what_happens() -> None:
+def test_the_phase_reflects_bootstrap_scaling_updates_and_recovery() -> None:
     world = World(sample(3))
     loop = world.operator()
     assert _phases(world, loop) == ["", "Bootstrapping", "Running"], "a new cluster does not recover"
@@ -176,7 +178,7 @@ def test_phases_tell_what_happens() -> None:
 
 
 @pytest.mark.parametrize("policy", ["Delete", "Retain"])
-def test_a_cluster_that_is_deleted_is_not_called_ready(policy: str) -> None:
+def test_a_cluster_that_is_being_deleted_is_not_reported_as_ready(policy: str) -> None:
     world = World(sample(3, whenDeleted=policy))
     loop = world.settle()
     world.delete_cluster()
@@ -190,7 +192,7 @@ def test_a_cluster_that_is_deleted_is_not_called_ready(policy: str) -> None:
 
 
 @pytest.mark.parametrize(("patience", "said"), [("0s", True), ("1s", True), ("1m", False), ("10m", False)])
-def test_a_patience_below_a_minute_is_said_to_be_one(patience: str, said: bool) -> None:
+def test_a_replace_after_below_the_minimum_is_reported(patience: str, said: bool) -> None:
     world = settled(3)
     world.apply({**sample(3), "nodeLossPolicy": {"replaceAfter": patience}})
     world.settle()

@@ -172,7 +172,7 @@ def test_a_member_can_be_replaced_while_a_corrupt_alarm_keeps_all_pods_unready()
 
 
 @pytest.mark.parametrize("fence", FENCES)
-def test_a_write_fence_is_no_alarm(fence):
+def test_a_write_fence_is_not_reported_as_an_alarm(fence):
     world = settled(3)
     world.alarms = {("CORRUPT", fence)}
     _run(world)

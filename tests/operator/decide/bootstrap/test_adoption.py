@@ -43,7 +43,7 @@ def only_cluster(world: World) -> int:
 
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])
-def test_m3_a_cluster_created_again_over_kept_claims_is_adopted(replicas: int) -> None:
+def test_m3_a_cluster_recreated_over_retained_claims_is_adopted(replicas: int) -> None:
     world = created_again(replicas)
     before = {claim: (disk.uuid, disk.identity) for claim, disk in world.disks.items()}
     world.settle()
@@ -71,7 +71,7 @@ def test_m3_a_majority_of_the_disks_is_enough_and_the_rest_is_replaced() -> None
     assert {m["number"] for m in world.status["identity"]["members"]} == {1, 2, 4}, "number 3 was issued before"
 
 
-def test_m3_a_member_that_was_about_to_be_added_is_not_left_behind() -> None:
+def test_m3_scale_out_completes_if_the_status_is_lost_while_adding_a_member() -> None:
     world = settled(1)
     loop = world.operator()
     world.scale(2)
@@ -82,7 +82,7 @@ def test_m3_a_member_that_was_about_to_be_added_is_not_left_behind() -> None:
     world.check_settled()
 
 
-def test_m3_fewer_disks_than_a_quorum_wait_for_a_person() -> None:
+def test_m3_adoption_stalls_with_fewer_disks_than_a_quorum() -> None:
     world = created_again(3, keep=1)
     message = stalled(world)
     assert "only 1 of its 3 voters' disks exist, and a quorum requires 2" in message
@@ -90,20 +90,20 @@ def test_m3_fewer_disks_than_a_quorum_wait_for_a_person() -> None:
     assert not world.of(STATEFUL_SETS)
 
 
-def test_m3_claims_that_say_nothing_of_a_quorum_wait_for_a_person() -> None:
+def test_m3_adoption_stalls_if_no_claim_records_the_voters() -> None:
     world = created_again(3)
     for claim in world.of(CLAIMS):
         claim["metadata"]["annotations"].pop(constants.ANNOTATION_CONFIGURATION)
     assert "no claim records the voters" in stalled(world)
 
 
-def test_m3_claims_of_two_clusters_wait_for_a_person() -> None:
+def test_m3_adoption_stalls_if_claims_have_different_cluster_ids() -> None:
     world = created_again(3)
     world.of(CLAIMS)[0]["metadata"]["annotations"][constants.ANNOTATION_CLUSTER_ID] = f"{0xABC:016x}"
     assert "do not all have the same cluster ID" in stalled(world)
 
 
-def test_m3_a_person_says_adopt() -> None:
+def test_m3_bootstrap_identity_adopt_resolves_a_stalled_adoption() -> None:
     world = created_again(3)
     for claim in world.of(CLAIMS):
         claim["metadata"]["annotations"].pop(constants.ANNOTATION_CONFIGURATION)
@@ -113,12 +113,12 @@ def test_m3_a_person_says_adopt() -> None:
     world.check_settled()
 
 
-def test_m3_a_person_wants_adopted_what_is_not_there() -> None:
+def test_m3_adopting_an_unknown_cluster_id_stalls() -> None:
     world = created_again(3, "Adopt 00000000000000ff")
     assert "no claim has that cluster ID" in stalled(world)
 
 
-def test_m3_a_person_says_new_and_the_old_disks_are_left_alone() -> None:
+def test_m3_bootstrap_identity_new_creates_a_cluster_and_keeps_the_old_claims() -> None:
     world = created_again(3, "New")
     old = only_cluster(world)
     kept = {claim["metadata"]["uid"] for claim in world.of(CLAIMS)}
@@ -132,7 +132,7 @@ def test_m3_a_person_says_new_and_the_old_disks_are_left_alone() -> None:
     assert world.condition("Ready")["status"] == "True", "the word may be taken back"
 
 
-def test_m3_new_is_obeyed_once() -> None:
+def test_m3_bootstrap_identity_new_is_not_repeated_after_status_loss() -> None:
     """``New`` stays in the spec, as it does under GitOps; a status that is lost later makes no third cluster of it."""
     world = created_again(3, "New")
     world.settle()
@@ -143,7 +143,7 @@ def test_m3_new_is_obeyed_once() -> None:
     assert len(world.clusters) == 2
 
 
-def test_m3_new_begins_nothing_while_the_old_cluster_runs() -> None:
+def test_m3_bootstrap_identity_new_is_ignored_while_the_old_cluster_runs() -> None:
     world = settled(3)
     world.apply({**sample(3), "bootstrap": {"identity": "New"}})
     world.cluster.pop("status")
@@ -151,7 +151,7 @@ def test_m3_new_begins_nothing_while_the_old_cluster_runs() -> None:
     assert world.status["clusterID"] == hex_id(only_cluster(world))
 
 
-def test_m3_a_claim_that_was_kept_of_a_removed_member_is_not_adopted() -> None:
+def test_m3_the_retained_claim_of_a_removed_member_is_not_adopted() -> None:
     world = World(sample(5, whenDeleted="Retain", whenScaled="Retain"))
     loop = world.settle()
     world.scale(3)
@@ -165,7 +165,7 @@ def test_m3_a_claim_that_was_kept_of_a_removed_member_is_not_adopted() -> None:
     assert len(world.of(CLAIMS)) == 5
 
 
-def test_m3_planted_a_word_obeyed_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m3_an_injected_bug_that_bootstraps_twice_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     world = created_again(3, "New")
     world.settle()
     world.cluster.pop("status")
@@ -184,18 +184,18 @@ def test_m3_planted_a_word_obeyed_twice_is_found(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("others", [frozenset[int](), frozenset({4, 1 << 63})])
-def test_what_is_noted_on_a_claim_reads_back(others: frozenset[int]) -> None:
+def test_the_configuration_annotation_round_trips(others: frozenset[int]) -> None:
     voters = frozenset({1, 2, 3})
     noted = RecordedConfiguration(6, 17, voters, voters | others)
     assert RecordedConfiguration.parse(noted.encode()) == noted
 
 
 @pytest.mark.parametrize("text", ["", "6 17", "6 17 x -", "6 x 1 -", "6 17 1,2 3 4"])
-def test_what_a_person_wrote_on_a_claim_is_no_configuration(text: str) -> None:
+def test_a_malformed_configuration_annotation_is_ignored(text: str) -> None:
     assert RecordedConfiguration.parse(text) is None
 
 
-def test_m3_a_cluster_that_a_person_took_back_is_not_left_for_the_one_that_had_superseded_it() -> None:
+def test_m3_a_readopted_superseded_cluster_keeps_its_id_after_status_loss() -> None:
     """The claims of the other one still say that this one was given up, and the status is lost."""
     world = created_again(3, "New")
     old = only_cluster(world)

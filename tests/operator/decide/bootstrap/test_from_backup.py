@@ -48,7 +48,7 @@ def check(world: World) -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 3, 4])
-def test_a_cluster_begins_with_a_backup(replicas: int) -> None:
+def test_a_cluster_bootstraps_from_a_backup(replicas: int) -> None:
     world = restorable(wish(replicas=replicas))
     world.settle()
     check(world)
@@ -59,7 +59,7 @@ def test_a_cluster_begins_with_a_backup(replicas: int) -> None:
 
 
 @pytest.mark.parametrize("moment", ["before", "after"])
-def test_a_crash_at_any_side_effect_founds_one_cluster(moment: str) -> None:
+def test_exactly_one_cluster_is_restored_if_the_operator_crashes_at_any_write(moment: str) -> None:
     whole = restorable(wish(replicas=1))
     whole.settle()
     for number in range(1, whole.side_effects + 1):
@@ -78,7 +78,7 @@ def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
     raise AssertionError(f"it does not stall: {world.status}")
 
 
-def test_what_is_wrong_is_told_and_mended_by_an_edit() -> None:
+def test_a_wrong_backup_path_is_reported_and_can_be_corrected() -> None:
     world = restorable(wish("dmeo.db"))
     loop = stuck(world)
     stalled = world.condition("Stalled")
@@ -92,7 +92,7 @@ def test_what_is_wrong_is_told_and_mended_by_an_edit() -> None:
     check(world)
 
 
-def test_the_volume_of_a_backup_is_given_back_before_the_cluster_is_opened() -> None:
+def test_the_backup_volume_is_unmounted_before_other_members_are_added() -> None:
     """Nobody else could use it until the next restart, and a claim that is deleted would stay."""
     place = {"volume": {"claimName": "backups", "path": "demo.db"}}
     world = World({**sample(3), "bootstrap": {"restore": {"from": place}}})
@@ -109,7 +109,7 @@ def test_the_volume_of_a_backup_is_given_back_before_the_cluster_is_opened() -> 
     assert ended[-1] < next(number for number, words in enumerate(world.writes) if words.startswith("add "))
 
 
-def test_a_wish_that_is_taken_back_leaves_an_empty_cluster() -> None:
+def test_removing_a_failing_restore_from_the_spec_bootstraps_an_empty_cluster() -> None:
     world = World(wish("dmeo.db"))
     loop = stuck(world)
     world.apply(sample(3))
@@ -119,7 +119,7 @@ def test_a_wish_that_is_taken_back_leaves_an_empty_cluster() -> None:
     assert "origin" not in world.status["identity"]
 
 
-def test_it_is_read_once_and_may_stay_or_go() -> None:
+def test_changing_bootstrap_restore_after_the_restore_has_no_effect() -> None:
     world = restorable(wish())
     loop = world.settle()
     before = list(world.writes)
@@ -135,7 +135,7 @@ def test_it_is_read_once_and_may_stay_or_go() -> None:
     assert [event["reason"] for event in world.events].count("BootstrapIgnored") == 1
 
 
-def test_an_adopted_cluster_says_nothing_of_what_it_began_with() -> None:
+def test_an_adopted_cluster_reports_no_origin_and_is_not_restored_again() -> None:
     world = restorable(wish())
     loop = world.settle()
     world.cluster.pop("status")
@@ -145,7 +145,7 @@ def test_an_adopted_cluster_says_nothing_of_what_it_began_with() -> None:
     assert world.backups.tries == 1
 
 
-def test_a_cluster_made_again_over_old_disks_says_that_it_has_no_backup_in_it() -> None:
+def test_a_restore_is_reported_as_ignored_if_retained_disks_are_adopted() -> None:
     """Its name and its disks are those of one that was deleted with policy Retain."""
     world = World(sample(3, whenDeleted="Retain"))
     world.settle()
@@ -163,7 +163,7 @@ def test_a_cluster_made_again_over_old_disks_says_that_it_has_no_backup_in_it() 
     assert "restore has no effect" not in world.status["message"]
 
 
-def test_a_cluster_that_began_without_data_is_not_made_of_a_backup_later() -> None:
+def test_bootstrap_restore_is_ignored_on_an_existing_cluster() -> None:
     world = World(sample(1))
     loop = world.settle()
     world.backups.places.add(PLACE)
@@ -176,7 +176,7 @@ def test_a_cluster_that_began_without_data_is_not_made_of_a_backup_later() -> No
 @pytest.mark.parametrize(
     "to", [{"s3": {"bucket": "b", "path": "prod", "region": "eu-1"}}, {"volume": {"claimName": "c"}}]
 )
-def test_the_file_of_a_backup_is_found_where_its_status_says(to: Object) -> None:
+def test_the_file_of_a_named_backup_is_resolved_from_its_status(to: Object) -> None:
     saved = BackupLocation.parse(to)
     status = {"phase": "Completed", "place": saved.shown("demo/nightly.db")}
     restore = Restore(backup="nightly").located({"spec": {"to": to}, "status": status})
@@ -184,7 +184,7 @@ def test_the_file_of_a_backup_is_found_where_its_status_says(to: Object) -> None
     assert restore.location.place() == saved.place("demo/nightly.db")
 
 
-def test_a_cluster_waits_for_the_backup_that_it_is_to_begin_with() -> None:
+def test_bootstrap_waits_for_the_named_backup_to_complete() -> None:
     world = restorable({**sample(3), "bootstrap": {"restore": {"backup": "nightly"}}})
     loop = world.operator()
     for _ in range(30):
@@ -207,7 +207,7 @@ def test_a_cluster_waits_for_the_backup_that_it_is_to_begin_with() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_however_a_cluster_begins_it_has_one_origin(seed: int) -> None:
+def test_the_reported_origin_matches_the_data_after_random_bootstrap_faults(seed: int) -> None:
     """Edits, crashes, failing requests and lost pods while it begins: what it says it was made of is what it has."""
     chance = random.Random(seed)
     wishes = [wish(), wish("other.db"), wish("missing.db"), sample(3)]
@@ -238,7 +238,7 @@ def test_however_a_cluster_begins_it_has_one_origin(seed: int) -> None:
     assert origin.partition(",")[0] == "".join(made)
 
 
-def test_the_request_is_the_one_that_bootstrap_would_have_had() -> None:
+def test_a_restore_uses_the_same_bootstrap_request_as_an_empty_cluster() -> None:
     identity = NodeIdentity(1 << 63, (1 << 64) - 1, 1, "00ff" * 8, "demo-1", "http://a:2380", ("http://a:2379",))
     settings = Settings(3, 5, 30_000, finalize_after_seconds=86_400)
     made = json_format.Parse(bootstrap_request(identity, settings), admin_pb2.BootstrapRequest())

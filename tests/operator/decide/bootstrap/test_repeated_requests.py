@@ -77,7 +77,7 @@ def test_a_repeated_request_stalls_and_adopt_keeps_the_newer_data(first, again):
 
 
 @pytest.mark.parametrize("earlier", [manifest("", ""), manifest(path=""), manifest(path="tuesday.db")])
-def test_a_first_use_restores_even_if_the_running_cluster_already_had_the_request_in_its_spec(earlier):
+def test_a_previously_ignored_restore_request_runs_when_the_cluster_is_recreated(earlier):
     world = running(earlier)
     world.apply(manifest())
     world.settle()

@@ -48,7 +48,7 @@ def word(world: World) -> str:
     return str((world.status.get("follow") or {}).get("phase", ""))
 
 
-def test_a_living_cluster_is_followed_and_replaced() -> None:
+def test_a_replica_cluster_follows_its_source_and_completes_a_cutover() -> None:
     world = World(moving())
     loop = world.settle()
     follow = world.status["follow"]
@@ -74,7 +74,7 @@ def test_a_living_cluster_is_followed_and_replaced() -> None:
         assert reasons.count(reason) == 1
 
 
-def test_the_field_may_stay_for_ever() -> None:
+def test_bootstrap_follow_has_no_effect_after_the_cutover() -> None:
     world = World(moving(cutover=True))
     world.move.closed = True
     loop = world.settle()
@@ -92,7 +92,7 @@ def test_the_field_may_stay_for_ever() -> None:
     assert not any("Deployment" in one for one in world.writes[before:])
 
 
-def test_members_that_take_a_snapshot_in_are_left_alone() -> None:
+def test_members_that_load_a_snapshot_are_not_restarted_or_replaced() -> None:
     world = World(moving())
     world.move.slow = True
     loop = world.operator()
@@ -114,7 +114,7 @@ def test_members_that_take_a_snapshot_in_are_left_alone() -> None:
     world.check_settled()
 
 
-def test_a_cutover_that_fails_is_tried_three_times_and_again_when_asked() -> None:
+def test_a_failing_cutover_stops_at_the_attempt_limit_until_requested_again() -> None:
     world = World(moving(cutover=True))
     world.move.fails = "the source has 3 members"
     loop = world.operator()
@@ -136,7 +136,7 @@ def test_a_cutover_that_fails_is_tried_three_times_and_again_when_asked() -> Non
     until(world, loop, lambda: word(world) == "TakingOver")
 
 
-def test_a_cluster_with_data_of_its_own_follows_nobody() -> None:
+def test_a_non_empty_cluster_does_not_follow_a_source() -> None:
     world = settled(3)
     world.move.revision = 7
     world.apply(moving())
@@ -147,7 +147,7 @@ def test_a_cluster_with_data_of_its_own_follows_nobody() -> None:
     assert world.get(DEPLOYMENTS, "demo-follow") is None
 
 
-def test_without_the_field_it_says_why_it_refuses_writes() -> None:
+def test_removing_bootstrap_follow_stops_replication_and_is_reported() -> None:
     world = World(moving())
     loop = world.settle()
     world.apply(sample())
@@ -159,7 +159,7 @@ def test_without_the_field_it_says_why_it_refuses_writes() -> None:
     assert world.get(DEPLOYMENTS, "demo-follow") is not None
 
 
-def test_no_follower_runs_beside_a_cluster_that_sleeps() -> None:
+def test_hibernation_deletes_the_follow_deployment_and_waking_recreates_it() -> None:
     world = World(moving())
     loop = world.settle()
     world.apply(moving(0))
@@ -170,7 +170,7 @@ def test_no_follower_runs_beside_a_cluster_that_sleeps() -> None:
     assert world.get(DEPLOYMENTS, "demo-follow") is not None
 
 
-def test_a_deployment_of_another_owner_is_left_alone_and_said() -> None:
+def test_a_follow_deployment_with_another_owner_is_reported() -> None:
     world = World(moving())
     other = {"metadata": {"name": "demo-follow", "ownerReferences": [{"uid": "x", "controller": True}]}, "spec": {}}
     world.store(DEPLOYMENTS, other)
@@ -180,7 +180,7 @@ def test_a_deployment_of_another_owner_is_left_alone_and_said() -> None:
 
 
 @pytest.mark.parametrize("after", ["before", "after"])
-def test_an_operator_that_dies_anywhere_goes_on(after: str) -> None:
+def test_a_cutover_survives_an_operator_crash_at_any_write(after: str) -> None:
     begun = World(moving())
     begun.settle()
     begun.apply(moving(cutover=True))
@@ -217,7 +217,7 @@ def _following() -> World:
 
 @settings(max_examples=12, deadline=None)
 @given(st.lists(OPERATIONS, max_size=12))
-def test_whatever_is_wished_on_the_way_it_gets_there_once(operations: list[tuple[str, int]]) -> None:
+def test_exactly_one_cutover_completes_after_random_edits_and_faults(operations: list[tuple[str, int]]) -> None:
     """The world raises at each step that nobody has asked for, and at a follower that goes too early."""
     world = _following().fork()
     loop, wish, has_field = world.operator(), {"cutover": False}, True
@@ -253,7 +253,7 @@ def test_whatever_is_wished_on_the_way_it_gets_there_once(operations: list[tuple
     assert world.get(DEPLOYMENTS, "demo-follow") is None
 
 
-def test_the_pod_reaches_both_clusters_and_may_do_nothing_else() -> None:
+def test_the_follow_pod_has_credentials_for_both_clusters_and_no_api_token() -> None:
     wish = Follow(("https://a:2379", "https://b:2379"), "ca", "client", "user", 50, cutover=True, source_is_closed=True)
     owner = Owner(Names("shop", "demo"), "uid", 1)
     body = follower(ClusterSpec(), wish, owner, FollowerPlan(True, (1, 3)), by_tls=True)
@@ -279,7 +279,7 @@ def test_the_pod_reaches_both_clusters_and_may_do_nothing_else() -> None:
     assert "raftkv.dev/cluster" not in body["spec"]["template"]["metadata"]["labels"], "it is no member"
 
 
-def test_a_real_node_says_how_far_it_is_and_is_alive_but_not_ready_meanwhile(tmp_path: Path) -> None:
+def test_a_real_member_reports_progress_and_is_live_but_unready_while_loading(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("admin")
     with cluster(tmp_path, 1, "disk", ("--admin-token-file", str(tmp_path / "token"))) as made:
         (node,) = made.members

@@ -164,7 +164,7 @@ def test_a_disk_that_binds_immediately_to_another_host_is_passed_over():
     ImmediateBindingWorld("n3", ["n1", "n2", "n3"]).check_restored()
 
 
-def test_the_attempts_are_limited_and_end_with_a_remedy():
+def test_placement_attempts_are_limited_and_the_volume_conflict_is_reported():
     world = ImmediateBindingWorld("n4", ["n1", "n2", "n3"])
     world.run(120)
     assert "o host can mount both the disk of demo-3 and the backup's volume" in world.status["message"]

@@ -76,7 +76,7 @@ def test_adopt_without_any_claim_creates_no_cluster():
     assert "no claim" in stall(World({**sample(3), "bootstrap": {"identity": f"Adopt {hex_id(255)}"}}))
 
 
-def test_a_wrong_id_is_answered_with_the_right_one():
+def test_adopting_a_wrong_cluster_id_stalls_until_it_is_corrected():
     world = recreated(settled(3))
     edit(world, bootstrap={"identity": f"Adopt {hex_id(255)}"})
     assert f"no readable disk belongs to cluster {hex_id(255)}" in stall(world)
@@ -84,7 +84,7 @@ def test_a_wrong_id_is_answered_with_the_right_one():
     check_recovered(world)
 
 
-def test_new_leaves_the_claims_untouched():
+def test_bootstrap_identity_new_leaves_the_claims_untouched():
     world = recreated(settled(3))
     claims = copy_of(world.of(CLAIMS))
     stall(world)

@@ -38,7 +38,7 @@ def member(found: ClusterView, number: int) -> MemberView:
 
 
 @pytest.mark.parametrize("code", [constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT])
-def test_j4_the_earlier_word_of_a_node_that_runs_again_is_no_ground(code: int) -> None:
+def test_j4_an_old_exit_code_is_no_reason_to_replace_a_running_member(code: int) -> None:
     """Its files were repaired, and it recovers: what is final must not rest on how the process before it ended."""
     found = picture(settled(3))
     one = member(found, 3)
@@ -51,7 +51,7 @@ def test_j4_the_earlier_word_of_a_node_that_runs_again_is_no_ground(code: int) -
 
 
 @pytest.mark.parametrize("way", ["no claim", "no volume"])
-def test_j8_a_disk_whose_claim_or_volume_is_gone_is_there_as_long_as_its_pod(way: str) -> None:
+def test_j8_a_running_member_without_its_claim_or_volume_must_not_be_stopped(way: str) -> None:
     found = picture(settled(1))
     one = member(found, 1)
     assert one.claim is not None and not disk_being_deleted(one) and not stop_objection(found, one, pause=True)
@@ -62,7 +62,7 @@ def test_j8_a_disk_whose_claim_or_volume_is_gone_is_there_as_long_as_its_pod(way
     assert not disk_being_deleted(replace(gone, node=None)), "without its node there is nothing left to keep"
 
 
-def test_j7_without_a_leader_and_a_node_that_tells_who_votes_everybody_may() -> None:
+def test_j7_every_member_counts_as_a_possible_voter_if_the_voters_are_unknown() -> None:
     """The leader moves votes while no operator looks, so that claims may name a voter of yesterday."""
     found = picture(settled(3))
     nodes = {number: replace(node, voters=frozenset()) for number, node in found.observed.nodes.items()}
@@ -70,7 +70,7 @@ def test_j7_without_a_leader_and_a_node_that_tells_who_votes_everybody_may() -> 
     assert all(blind.may_vote(m) for m in blind.present)
 
 
-def test_members_are_restarted_although_an_earlier_operator_has_left_no_eviction_allowed() -> None:
+def test_a_rollout_completes_despite_a_leftover_budget_that_blocks_evictions() -> None:
     world = settled(3)
     (budget,) = world.of(DISRUPTION_BUDGETS)
     budget["spec"] = {"maxUnavailable": 0, "selector": budget["spec"]["selector"]}

@@ -154,7 +154,7 @@ def live(world: World) -> None:
 
 
 @pytest.mark.parametrize("rule", MISTAKES)
-def test_a_planted_mistake_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_injected_bug_violates_its_safety_rule(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     scenario, plants = MISTAKES[rule]
     world = scenario()
     for owner, name, mistake in plants:
@@ -164,7 +164,7 @@ def test_a_planted_mistake_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("rule", MISTAKES)
-def test_without_the_mistake_nothing_is_found(rule: str) -> None:
+def test_the_scenarios_violate_no_rule_without_the_injected_bug(rule: str) -> None:
     world = MISTAKES[rule][0]()
     try:
         live(world)

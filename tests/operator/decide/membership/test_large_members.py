@@ -56,7 +56,7 @@ def test_no_recovery_is_suggested_while_the_voters_load(replicas: int) -> None:
 
 
 @pytest.mark.parametrize(("lost", "suggested"), [((3,), False), ((2, 3), True)])
-def test_a_loading_voter_delays_the_suggestion_only_if_it_completes_a_quorum(
+def test_a_loading_voter_delays_recovery_advice_only_if_it_completes_a_quorum(
     lost: tuple[int, ...], suggested: bool
 ) -> None:
     world = _large()
@@ -67,7 +67,7 @@ def test_a_loading_voter_delays_the_suggestion_only_if_it_completes_a_quorum(
     assert bool(world.status.get("recovery")) == suggested
 
 
-def test_a_crash_loop_does_not_postpone_the_suggestion() -> None:
+def test_a_crash_loop_does_not_postpone_recovery_advice() -> None:
     world = _large()
     for _ in range(2):
         _load(world, world.of(PODS), {"terminated": {"exitCode": KILLED}})

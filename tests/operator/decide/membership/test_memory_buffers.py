@@ -18,7 +18,7 @@ from tests.support.operator.world import NAME, World, raft_voters, sample
 MORE_MEMORY = {"limits": {"memory": "4Gi"}}
 
 
-def test_a_drained_host_costs_no_member() -> None:
+def test_draining_a_host_moves_its_member_without_replacing_it() -> None:
     world = settled_on("memory")
     host = world.host_of(f"{NAME}-2")
     world.drain(host)

@@ -41,7 +41,7 @@ def crashes(world: World, name: str) -> None:
 
 
 @pytest.mark.parametrize(("size", "leads"), [(1, True), (3, True), (3, False), (5, False)])
-def test_a_running_member_is_replaced_and_no_vote_is_missing_meanwhile(size: int, leads: bool) -> None:
+def test_a_running_member_is_replaced_without_reducing_the_live_voters(size: int, leads: bool) -> None:
     world = settled(size)
     name, before = world.status["leader"] if leads else follower(world), ids(world)
     edit(world, edits.replace_members(world.cluster, [name]))
@@ -58,7 +58,7 @@ def test_a_running_member_is_replaced_and_no_vote_is_missing_meanwhile(size: int
     assert f"{name}: it is listed in spec.replaceMembers" in told and "Updating" in said
 
 
-def test_all_are_replaced_one_after_the_other() -> None:
+def test_all_listed_members_are_replaced_one_at_a_time() -> None:
     world = settled(3)
     edit(world, edits.replace_members(world.cluster, ["1", "2", "3"]))
     loop, (raft,) = world.operator(), world.clusters.values()
@@ -68,7 +68,7 @@ def test_all_are_replaced_one_after_the_other() -> None:
     assert {*ids(world)} == {f"{NAME}-{number}" for number in (4, 5, 6)}
 
 
-def test_one_that_does_not_run_is_replaced_first_and_without_patience() -> None:
+def test_a_listed_member_that_is_down_is_replaced_first() -> None:
     world = settled(3)
     loop = world.operator()
     crashes(world, f"{NAME}-3")
@@ -80,7 +80,7 @@ def test_one_that_does_not_run_is_replaced_first_and_without_patience() -> None:
     assert {*ids(world)} == {f"{NAME}-{number}" for number in (1, 4, 5)}
 
 
-def test_nobody_is_replaced_by_a_word_while_another_member_is_down() -> None:
+def test_a_requested_replacement_waits_while_another_member_is_down() -> None:
     world = settled(3)
     loop, before = world.operator(), ids(world)
     down = world.host_of(f"{NAME}-3")
@@ -95,7 +95,7 @@ def test_nobody_is_replaced_by_a_word_while_another_member_is_down() -> None:
     assert f"{NAME}-2" not in ids(world)
 
 
-def test_the_status_says_that_a_replacement_waits_for_the_others() -> None:
+def test_the_status_reports_that_a_replacement_waits_for_healthy_members() -> None:
     world = settled(3)
     loop = world.operator()
     world.bad_versions.add(world.spec.version)  # its image cannot be pulled any more
@@ -106,7 +106,7 @@ def test_the_status_says_that_a_replacement_waits_for_the_others() -> None:
     assert f"all other members to be healthy before replacing {world.status['leader']}" in world.status["message"]
 
 
-def test_a_word_that_is_taken_back_keeps_the_member() -> None:
+def test_cancelling_a_replacement_keeps_the_member() -> None:
     world = settled(3)
     loop, before = world.operator(), ids(world)
     edit(world, edits.replace_members(world.cluster, ["2"]))
@@ -118,7 +118,7 @@ def test_a_word_that_is_taken_back_keeps_the_member() -> None:
     assert ids(world) == before
 
 
-def test_wishes_that_stay_in_git_mean_nobody_of_a_cluster_that_is_made_anew() -> None:
+def test_stale_member_ids_in_the_spec_do_not_affect_a_recreated_cluster() -> None:
     world = settled(3)
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Delete"
     edit(world, edits.replace_members(world.cluster, ["2"]))
@@ -134,7 +134,7 @@ def test_wishes_that_stay_in_git_mean_nobody_of_a_cluster_that_is_made_anew() ->
     assert not [event for event in world.events if event["reason"] in ("ReplacingMember", "LeaderMoved")]
 
 
-def test_the_edit_keeps_who_was_named_before_and_drops_who_is_gone() -> None:
+def test_the_replace_command_keeps_listed_members_and_drops_stale_ids() -> None:
     cluster = deepcopy(settled(3).cluster)
     first, second, _ = (one["id"] for one in cluster["status"]["members"])
     cluster["spec"]["replaceMembers"] = ["0123456789abcdef", first]
@@ -151,7 +151,7 @@ def test_the_edit_keeps_who_was_named_before_and_drops_who_is_gone() -> None:
             edits.replace_members(cluster, members, kept)
 
 
-def test_the_lead_moves_to_a_member_once() -> None:
+def test_move_leader_transfers_leadership_only_once() -> None:
     world = settled(3)
     first, name, (raft,) = world.status["leader"], follower(world), world.clusters.values()
     edit(world, edits.move_leader(world.cluster, [name], {}))
@@ -163,7 +163,7 @@ def test_the_lead_moves_to_a_member_once() -> None:
     assert len([event for event in world.events if event["reason"] == "LeaderMoved"]) == 1
 
 
-def test_the_lead_waits_for_a_member_that_is_down() -> None:
+def test_a_leadership_transfer_waits_for_a_target_that_is_down() -> None:
     world = settled(3)
     first, name, loop = world.status["leader"], follower(world), world.operator()
     made, down = edits.move_leader(world.cluster, [name], {}), world.host_of(name)
@@ -177,7 +177,7 @@ def test_the_lead_waits_for_a_member_that_is_down() -> None:
     assert world.status["leader"] == name
 
 
-def test_the_lead_does_not_move_to_a_member_that_is_to_go() -> None:
+def test_leadership_is_not_transferred_to_a_member_listed_for_replacement() -> None:
     world = settled(3)
     name = follower(world)
     edit(world, edits.move_leader(world.cluster, [name], {}))
@@ -186,7 +186,7 @@ def test_the_lead_does_not_move_to_a_member_that_is_to_go() -> None:
     assert not [event for event in world.events if event["reason"] == "LeaderMoved"]
 
 
-def test_who_cannot_take_the_lead_is_refused_with_the_reason() -> None:
+def test_move_leader_rejects_an_ineligible_target_with_the_reason() -> None:
     cluster = deepcopy(settled(3).cluster)
     cluster["status"]["members"].append({"name": f"{NAME}-4", "id": "0123456789abcdef", "role": "Standby"})
     by_role = {one["role"]: one["name"] for one in cluster["status"]["members"]}

@@ -39,7 +39,7 @@ def pods(world: World) -> dict[str, str]:
     return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in world.of(PODS)}
 
 
-def test_a_member_of_a_drained_host_goes_on_elsewhere_with_its_disk() -> None:
+def test_a_member_on_a_drained_host_moves_and_keeps_its_disk() -> None:
     world = settled(3)
     loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
     world.drain(home)
@@ -87,7 +87,7 @@ def test_a_member_whose_buffer_is_lost_is_replaced_when_its_claim_is_deleted() -
 
 
 @pytest.mark.parametrize("local_disks", [False, True])
-def test_without_a_leader_nobody_is_told_to_give_up_a_disk(local_disks: bool) -> None:
+def test_replacement_is_not_suggested_while_the_quorum_is_lost(local_disks: bool) -> None:
     """Nobody could take its place, and the quorum needs it."""
     world = settled(3, local_disks)
     loop, before = world.operator(), disks(world)
@@ -121,7 +121,7 @@ def test_a_drain_puts_no_two_members_on_one_host() -> None:
     assert world.host_of(f"{NAME}-2") == home
 
 
-def test_a_named_host_is_left_by_one_restart_and_with_the_same_disk() -> None:
+def test_leave_hosts_moves_a_member_with_one_restart_and_the_same_disk() -> None:
     world = settled(3)
     loop, before, home, running = world.operator(), disks(world), world.host_of(f"{NAME}-1"), pods(world)
     leave(world, home)
@@ -137,7 +137,7 @@ def test_a_named_host_is_left_by_one_restart_and_with_the_same_disk() -> None:
     assert not world.pods_on(home), "nor does a new one go there"
 
 
-def test_a_cluster_goes_to_other_hosts_by_their_label() -> None:
+def test_a_new_node_selector_moves_all_members_with_their_disks() -> None:
     world = settled(3)
     loop, before = world.operator(), disks(world)
     for host in ("m1", "m2", "m3"):
@@ -149,7 +149,7 @@ def test_a_cluster_goes_to_other_hosts_by_their_label() -> None:
     assert disks(world) == before
 
 
-def test_of_several_named_hosts_one_is_left_at_a_time() -> None:
+def test_leave_hosts_moves_one_member_at_a_time() -> None:
     world = settled(3)
     loop, before, homes = world.operator(), disks(world), [world.host_of(f"{NAME}-{n}") for n in (1, 2, 3)]
     leave(world, *homes)
@@ -163,7 +163,7 @@ def test_of_several_named_hosts_one_is_left_at_a_time() -> None:
     assert not any(world.pods_on(home) for home in homes)
 
 
-def test_nobody_is_stopped_for_a_host_that_is_not_there() -> None:
+def test_a_member_is_not_stopped_until_another_host_can_run_it() -> None:
     world = settled(3)
     world.keep_hosts(*HOSTS[:3])
     loop, running = world.operator(), pods(world)
@@ -176,7 +176,7 @@ def test_nobody_is_stopped_for_a_host_that_is_not_there() -> None:
     assert world.host_of(f"{NAME}-2") == "n11"
 
 
-def test_who_may_not_read_volumes_moves_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_member_moves_without_permission_to_read_persistent_volumes(monkeypatch: pytest.MonkeyPatch) -> None:
     right = FakeKube.get
 
     async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:
@@ -196,7 +196,7 @@ def test_who_may_not_read_volumes_moves_nobody(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("drained", [False, True])
-def test_a_member_whose_disk_lies_on_the_host_is_replaced(drained: bool) -> None:
+def test_leave_hosts_replaces_a_member_with_a_node_local_disk(drained: bool) -> None:
     world = settled(3, local_disks=True)
     loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
     if drained:
@@ -211,7 +211,7 @@ def test_a_member_whose_disk_lies_on_the_host_is_replaced(drained: bool) -> None
     assert not world.pods_on(home)
 
 
-def test_a_member_that_does_not_end_cleanly_goes_back_for_what_its_buffer_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_killed_during_a_move_returns_to_drain_its_log_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
     world = settled(3)
     loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
     right, hosts = World.end_pod, []
@@ -228,7 +228,7 @@ def test_a_member_that_does_not_end_cleanly_goes_back_for_what_its_buffer_has(mo
     assert disks(world) == before and world.host_of(f"{NAME}-2") != home
 
 
-def test_a_wish_that_is_taken_back_lets_a_waiting_member_go_home() -> None:
+def test_clearing_leave_hosts_lets_a_pending_member_return_to_its_host() -> None:
     world = World({"replicas": 3, "storage": sample()["storage"]})
     loop = world.settle()
     home = world.host_of(f"{NAME}-2")
@@ -253,7 +253,7 @@ def test_a_wish_that_is_taken_back_lets_a_waiting_member_go_home() -> None:
         ({"operator": "Exists"}, ""),
     ],
 )
-def test_a_taint_closes_a_host_to_who_does_not_bear_it(toleration: Object | None, closed: str) -> None:
+def test_a_taint_excludes_a_host_unless_it_is_tolerated(toleration: Object | None, closed: str) -> None:
     host = HostView(taints=({"key": "pool", "value": "db", "effect": "NoSchedule"},))
     assert host.closed(ClusterSpec(tolerations=(toleration,) if toleration else ())) == closed
 
@@ -268,7 +268,9 @@ def test_a_taint_closes_a_host_to_who_does_not_bear_it(toleration: Object | None
         ([], False),
     ],
 )
-def test_a_disk_reaches_the_hosts_of_its_node_affinity(affinity: list[Any] | None, reached: bool) -> None:
+def test_a_volume_is_usable_only_on_hosts_that_match_its_node_affinity(
+    affinity: list[Any] | None, reached: bool
+) -> None:
     terms = {"required": {"nodeSelectorTerms": [{"matchExpressions": affinity}]}} if affinity is not None else None
     host = {"metadata": {"name": "n1", "labels": {"zone": "a"}}}
     assert reaches({"spec": {"nodeAffinity": terms}}, host) == reached

@@ -79,7 +79,7 @@ def test_j1_a_member_whose_host_is_cordoned_waits_for_it(medium: str) -> None:
     assert disk_uuids(world) == before
 
 
-def test_j1_an_image_that_cannot_be_pulled_is_no_fault_of_the_disk() -> None:
+def test_j1_an_image_pull_failure_causes_no_replacement() -> None:
     world = settled(3)
     loop, before = world.operator(), disk_uuids(world)
     world.bad_versions.add("0.5.9")
@@ -92,7 +92,7 @@ def test_j1_an_image_that_cannot_be_pulled_is_no_fault_of_the_disk() -> None:
     assert disk_uuids(world) == before
 
 
-def test_j1_a_member_that_was_halted_is_kept_when_the_setting_is_put_right() -> None:
+def test_j1_a_halted_member_keeps_its_disk_when_the_spec_is_corrected() -> None:
     world = settled(3)
     loop, before = world.operator(), disk_uuids(world)
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -107,7 +107,7 @@ def test_j1_a_member_that_was_halted_is_kept_when_the_setting_is_put_right() -> 
     assert disk_uuids(world) == before
 
 
-def test_j6_maintenance_under_pause_costs_no_disk() -> None:
+def test_j6_a_member_stopped_while_the_cluster_is_paused_is_not_replaced() -> None:
     world = settled(3)
     loop, before = world.operator(), disk_uuids(world)
     world.apply({**sample(3), "paused": True})
@@ -122,7 +122,7 @@ def test_j6_maintenance_under_pause_costs_no_disk() -> None:
 
 
 @pytest.mark.parametrize("way", ["not ready", "removed"])
-def test_j2_a_disk_on_a_host_that_is_lost_is_replaced_after_the_patience(way: str) -> None:
+def test_j2_a_member_with_a_disk_on_a_lost_host_is_replaced_after_the_timeout(way: str) -> None:
     world = World({"replicas": 3, "storage": sample()["storage"]})
     world.local_disks = True
     loop = world.settle()
@@ -137,7 +137,7 @@ def test_j2_a_disk_on_a_host_that_is_lost_is_replaced_after_the_patience(way: st
     assert 4 in numbers(world)
 
 
-def test_j2_what_the_operator_may_not_read_is_no_evidence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_j2_a_node_that_the_operator_cannot_read_is_not_assumed_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """A Role for one namespace reads no Node: then only a pod that hangs says that its host is lost."""
     right = FakeKube.get
 
@@ -160,7 +160,7 @@ def test_j2_what_the_operator_may_not_read_is_no_evidence(monkeypatch: pytest.Mo
     assert 4 in numbers(world)
 
 
-def test_j6_a_blink_of_a_host_costs_no_disk_however_short_the_patience() -> None:
+def test_j6_a_brief_host_outage_causes_no_replacement_even_with_a_zero_timeout() -> None:
     world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "0s"}})
     loop = world.settle()
     world.dead_hosts.add(world.host_of(f"{NAME}-2"))
@@ -173,7 +173,7 @@ def test_j6_a_blink_of_a_host_costs_no_disk_however_short_the_patience() -> None
 
 
 @pytest.mark.parametrize("early", [False, True])
-def test_j6_patience_begins_when_there_is_a_quorum_again(early: bool) -> None:
+def test_j6_the_replacement_timeout_restarts_when_the_quorum_returns(early: bool) -> None:
     """All hosts are off for the night, the operator's too. In the morning two members lead before the third is back,
     and the operator looks only then, or before there is a leader."""
     world = settled(3)
@@ -196,7 +196,7 @@ def test_j6_patience_begins_when_there_is_a_quorum_again(early: bool) -> None:
     world.check_settled()
 
 
-def test_j6_an_older_crd_that_prunes_the_patience_is_not_written_to_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_j6_an_older_crd_that_prunes_missing_since_causes_no_write_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     right = FakeKube.merge
 
     async def pruning(self: FakeKube, resource: Resource, namespace: str, name: str, *rest: Any) -> Object:
@@ -242,7 +242,7 @@ def condemned_by_an_older_operator(world: World, number: int, word: str) -> None
     world.touch(world.cluster)
 
 
-def test_j5_a_host_that_comes_back_gives_the_quorum_back_whatever_was_decided() -> None:
+def test_j5_a_returning_member_restores_the_quorum_even_if_marked_for_replacement() -> None:
     """One member was condemned while its host was away, then a second host is lost for good, then the first is back:
     two of three healthy disks are there. The empty replacement that competes for the host gives way."""
     world = three_hosts()
@@ -266,7 +266,7 @@ def test_j5_a_host_that_comes_back_gives_the_quorum_back_whatever_was_decided() 
 
 
 @pytest.mark.parametrize("word", ["Gone", "Absent"])
-def test_j7_a_voter_that_was_started_by_hand_is_not_stopped_again(word: str) -> None:
+def test_j7_a_manually_started_voter_is_not_stopped_again(word: str) -> None:
     world = three_hosts()
     loop = world.operator()
     condemned_by_an_older_operator(world, 2, word)
@@ -284,7 +284,7 @@ def test_j7_a_voter_that_was_started_by_hand_is_not_stopped_again(word: str) -> 
     assert world.status["quorum"] == "Critical"
 
 
-def test_j5_a_member_runs_until_another_has_its_vote() -> None:
+def test_j5_replacing_a_member_without_its_log_buffer_keeps_three_voters() -> None:
     world = settled(3)
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -299,7 +299,7 @@ def test_j5_a_member_runs_until_another_has_its_vote() -> None:
     assert any(e["reason"] == "ReplacingMember" and e["type"] == "Warning" for e in world.events)
 
 
-def test_j5_a_member_gives_way_to_its_replacement_where_there_is_no_other_host() -> None:
+def test_j5_a_failed_member_frees_its_host_if_the_replacement_has_no_other() -> None:
     world = three_hosts()
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
@@ -310,7 +310,7 @@ def test_j5_a_member_gives_way_to_its_replacement_where_there_is_no_other_host()
     assert numbers(world) == [1, 3, 4]
 
 
-def test_j5_a_member_that_comes_back_stays_and_its_replacement_leaves() -> None:
+def test_j5_a_pending_replacement_is_cancelled_when_the_member_returns() -> None:
     world = three_hosts()
     loop, before = world.operator(), disk_uuids(world)
     world.dead_hosts.add(HOSTS[1])
@@ -324,7 +324,7 @@ def test_j5_a_member_that_comes_back_stays_and_its_replacement_leaves() -> None:
     assert disk_uuids(world) == before
 
 
-def test_j2_a_drained_ring_lets_its_member_run_elsewhere_when_the_host_is_gone() -> None:
+def test_j2_a_member_with_a_drained_log_buffer_moves_when_its_host_is_deleted() -> None:
     world = settled(3)
     loop, before, host = world.operator(), disk_uuids(world), world.host_of(f"{NAME}-2")
     world.drain(host)
@@ -336,7 +336,7 @@ def test_j2_a_drained_ring_lets_its_member_run_elsewhere_when_the_host_is_gone()
     assert world.host_of(f"{NAME}-2") not in ("", host)
 
 
-def test_j3_a_ring_that_was_not_drained_makes_the_node_say_so_and_is_waited_for() -> None:
+def test_j3_a_member_with_an_undrained_log_buffer_waits_for_its_host() -> None:
     world = settled(3)
     loop, before, host = world.operator(), disk_uuids(world), world.host_of(f"{NAME}-2")
     world.remove_host(host)
@@ -372,7 +372,7 @@ def test_j8_the_only_member_is_not_restarted_while_its_claim_is_being_deleted() 
     assert "its claim is being deleted" in event["message"]
 
 
-def test_j8_no_drain_takes_a_pod_whose_claim_is_being_deleted() -> None:
+def test_j8_evictions_are_blocked_while_a_claim_is_being_deleted() -> None:
     world = three_hosts()
     loop = world.operator()
     delete_claim(world, 2)
@@ -382,7 +382,7 @@ def test_j8_no_drain_takes_a_pod_whose_claim_is_being_deleted() -> None:
     assert f"Add a Kubernetes node with storage for {NAME}-4" in world.status["message"]
 
 
-def test_j8_a_member_is_not_put_to_sleep_while_its_claim_is_being_deleted() -> None:
+def test_j8_a_member_is_not_hibernated_while_its_claim_is_being_deleted() -> None:
     world = settled(1)
     loop = world.operator()
     delete_claim(world, 1)
@@ -411,7 +411,7 @@ def test_j8_a_member_is_not_halted_while_its_claim_is_being_deleted() -> None:
 
 
 @pytest.mark.parametrize("joined", [False, True])
-def test_j9_members_whose_disks_are_about_to_vanish_go_first(joined: bool) -> None:
+def test_j9_scale_in_first_removes_members_whose_claims_are_being_deleted(joined: bool) -> None:
     world = settled(3)
     loop = world.operator()
     for number in (1, 2, 3):
@@ -440,7 +440,7 @@ def blocked() -> World:
     return world
 
 
-def test_j10_a_member_that_blocks_another_is_named_and_restarted_when_a_person_asks() -> None:
+def test_j10_a_blocked_restart_is_reported_and_runs_once_approved_by_annotation() -> None:
     world = blocked()
     loop = world.operator()
     live(world, loop, timedelta(minutes=2))
@@ -463,7 +463,7 @@ def test_j10_a_member_that_blocks_another_is_named_and_restarted_when_a_person_a
 
 
 @pytest.mark.parametrize("word", ["demo-2-0000000000000000", "demo-2", "2", ""])
-def test_j10_any_other_word_restarts_nothing(word: str) -> None:
+def test_j10_a_restart_annotation_with_the_wrong_value_restarts_no_member(word: str) -> None:
     world = blocked()
     world.cluster["metadata"]["annotations"] = {"raftkv.dev/restart": word}
     loop, pods = world.operator(), {world.get(PODS, f"{NAME}-{n}-0")["metadata"]["uid"] for n in (1, 2)}

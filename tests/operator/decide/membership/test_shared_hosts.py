@@ -56,7 +56,7 @@ def test_a_scale_out_that_lacks_hosts_completes_once_hosts_may_be_shared(spec, l
     assert sum(write.startswith("ticket") for write in world.writes) == 3
 
 
-def test_j10_applies_to_a_scale_out_while_a_voter_is_down():
+def test_j10_a_restart_for_a_scale_out_is_blocked_while_a_voter_is_down():
     world = _on_hosts(sample(), 3)
     world.scale(5)
     world.dead_hosts.add(world.host_of("demo-3"))
@@ -69,13 +69,13 @@ def test_j10_applies_to_a_scale_out_while_a_voter_is_down():
     assert [world.pod_of(number)["metadata"]["uid"] for number in (1, 2)] == before
 
 
-def test_j10_applies_to_the_only_voter():
+def test_j10_a_restart_of_the_only_voter_for_a_scale_out_is_blocked():
     world = _on_hosts(sample(1), 1)
     world.apply({**sample(3), **PREFERRED})
     assert _run(world, 20) == {"RestartBlocked"}
 
 
-def test_j10_announces_no_pause_if_the_quorum_survives_the_restart():
+def test_j10_no_outage_is_announced_if_the_quorum_survives_the_restart():
     world = _on_hosts({"replicas": 5}, 5)
     world.drain(world.host_of("demo-5"))
     world.apply({"replicas": 5, **PREFERRED})

@@ -80,7 +80,7 @@ def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
     raise AssertionError(f"it does not stall: {world.status}")
 
 
-def test_m2_a_new_cluster_goes_on_with_what_one_member_has() -> None:
+def test_m2_recovery_creates_a_new_cluster_from_one_surviving_member() -> None:
     world, old = abandoned()
     loop = world.settle()
     check(world, old)
@@ -145,7 +145,7 @@ def test_a_member_on_a_dead_host_is_not_reported_as_catching_up() -> None:
     assert world.status["message"].startswith(f"Waiting for {NAME}-2 to respond to the leader")
 
 
-def test_the_status_says_what_is_left_and_the_way_on() -> None:
+def test_the_status_lists_the_surviving_disks_and_a_working_recovery_command() -> None:
     world = without_quorum()
     loop = world.operator()
     for _ in range(60):
@@ -170,7 +170,7 @@ def test_the_status_says_what_is_left_and_the_way_on() -> None:
 
 
 @pytest.mark.parametrize("moment", ["before", "after"])
-def test_m2_a_crash_at_any_side_effect_makes_one_new_cluster(moment: str) -> None:
+def test_m2_recovery_creates_one_cluster_if_the_operator_crashes_at_any_write(moment: str) -> None:
     start, old = abandoned()
     start.scale(1)  # what follows is scaling out, which has tests of its own
     whole = start.fork()
@@ -183,7 +183,7 @@ def test_m2_a_crash_at_any_side_effect_makes_one_new_cluster(moment: str) -> Non
         check(world, old, 1)
 
 
-def test_m2_a_new_cluster_goes_on_with_a_backup() -> None:
+def test_m2_recovery_creates_a_new_cluster_from_a_backup() -> None:
     world = without_quorum()
     old, place = int(world.status["clusterID"], 16), "s3://backups/demo.db"
     world.backups.places.add(place)
@@ -234,7 +234,7 @@ def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(n
     check(world, old)
 
 
-def test_m2_a_host_that_nobody_has_named_is_waited_for() -> None:
+def test_m2_recovery_waits_until_unreachable_hosts_are_listed_as_switched_off() -> None:
     world, old = abandoned(switched_off=False)
     loop = world.operator()
     for _ in range(60):
@@ -246,7 +246,7 @@ def test_m2_a_host_that_nobody_has_named_is_waited_for() -> None:
     check(world, old)
 
 
-def test_m2_a_host_that_is_named_and_answers_is_not_believed_to_be_off() -> None:
+def test_m2_a_responding_host_is_not_treated_as_switched_off() -> None:
     world, old = abandoned()
     loop = world.operator()
     world.dead_hosts.pop()
@@ -255,7 +255,7 @@ def test_m2_a_host_that_is_named_and_answers_is_not_believed_to_be_off() -> None
     assert world.status["clusterID"] == hex_id(old) or not world.of(PODS)
 
 
-def test_m2_a_word_that_was_not_needed_is_declined_for_good() -> None:
+def test_m2_a_declined_recovery_request_does_not_run_in_a_later_outage() -> None:
     """It stays in Git, and the quorum is away for a while next year."""
     world = settled(3)
     old = world.status["clusterID"]
@@ -275,7 +275,7 @@ def test_m2_a_word_that_was_not_needed_is_declined_for_good() -> None:
     assert "declined" not in world.status["identity"]
 
 
-def test_m2_a_word_about_another_cluster_is_none() -> None:
+def test_m2_a_recovery_request_for_another_cluster_id_stops_no_member() -> None:
     world = without_quorum()
     world.apply({**world.cluster["spec"], "recovery": {"clusterID": "0" * 15 + "1", "member": f"{NAME}-3"}})
     loop = world.operator()
@@ -288,7 +288,7 @@ def test_m2_a_word_about_another_cluster_is_none() -> None:
     ("member", "said"),
     [(f"{NAME}-9", "names demo-9, which has no disk"), (f"{NAME}-1", "that have a disk: demo-2, demo-3")],
 )
-def test_m2_what_cannot_be_is_told_before_anything_is_stopped(member: str, said: str) -> None:
+def test_m2_an_impossible_recovery_is_reported_before_any_member_is_stopped(member: str, said: str) -> None:
     world = without_quorum()
     world.objects.pop((CLAIMS.plural, f"data-{NAME}-1"))
     word(world, member=member)
@@ -313,7 +313,7 @@ def test_m2_a_stale_operator_starts_no_old_member_into_the_new_cluster() -> None
         check(world, old)
 
 
-def test_m2_planted_a_cluster_given_up_before_its_members_are_stopped_is_found(
+def test_m2_an_injected_bug_that_recovers_before_members_stop_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world, _ = abandoned(switched_off=False)
@@ -344,7 +344,7 @@ def test_m2_another_member_can_be_named_when_the_disk_of_the_first_cannot_be_rea
 
 
 @pytest.mark.parametrize("created_again", [False, True])
-def test_m3_a_cluster_that_was_given_up_is_never_taken_for_the_new_one(created_again: bool) -> None:
+def test_m3_adoption_chooses_the_recovered_cluster_over_the_abandoned_one(created_again: bool) -> None:
     """The word is in Git for ever, and the old disks lie beside the new ones: then the status is lost."""
     world, old = abandoned()
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
@@ -380,7 +380,7 @@ def copied(**recovery: Any) -> tuple[World, int]:
     return world, old
 
 
-def test_m5_a_copy_in_another_namespace_becomes_a_cluster_of_its_own() -> None:
+def test_m5_a_copy_in_another_namespace_can_be_recovered_as_a_separate_cluster() -> None:
     world, old = copied()
     loop = world.operator()
     for _ in range(100):
@@ -392,7 +392,7 @@ def test_m5_a_copy_in_another_namespace_becomes_a_cluster_of_its_own() -> None:
     check(world, old)
 
 
-def test_m5_a_copy_that_brings_the_word_with_it_is_given_up_once_a_node_refuses_the_place() -> None:
+def test_m5_a_copy_created_with_a_recovery_request_becomes_a_separate_cluster() -> None:
     world, old = copied(member=f"{NAME}-3")
     world.settle()
     check(world, old)
@@ -408,7 +408,7 @@ def created_again(world: World, spec: Any) -> ClusterLoop:
 
 
 @pytest.mark.parametrize("noted", [True, False])
-def test_m2_a_declined_word_gives_up_no_cluster_that_is_created_again(noted: bool) -> None:
+def test_m2_a_declined_recovery_request_does_not_run_on_a_recreated_cluster(noted: bool) -> None:
     """Its members do not run yet, and so no leader answers: also where no claim says that the word was declined."""
     world = settled(3)
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
@@ -423,7 +423,7 @@ def test_m2_a_declined_word_gives_up_no_cluster_that_is_created_again(noted: boo
     world.check_settled()
 
 
-def test_m2_a_cluster_without_status_and_quorum_is_given_up_when_its_members_have_run() -> None:
+def test_m2_recovery_after_status_loss_first_lets_members_try_to_form_a_quorum() -> None:
     world, old = abandoned()
     world.cluster.pop("status")
     loop, survivor = world.operator(), world.pod_of(3)["metadata"]["uid"]
@@ -434,7 +434,7 @@ def test_m2_a_cluster_without_status_and_quorum_is_given_up_when_its_members_hav
     check(world, old)
 
 
-def test_m3_a_cluster_that_was_given_up_comes_back_by_a_persons_word_only() -> None:
+def test_m3_an_abandoned_cluster_is_adopted_only_on_explicit_request() -> None:
     """The new one's disks went with it, and the old ones, two of three, are there."""
     world, old = abandoned()
     loop = world.settle()
@@ -448,7 +448,7 @@ def test_m3_a_cluster_that_was_given_up_comes_back_by_a_persons_word_only() -> N
     assert (world.status["clusterID"], world.condition("Ready")["status"]) == (hex_id(old), "True")
 
 
-def test_the_way_on_begins_with_taking_a_declined_word_away() -> None:
+def test_the_suggested_command_first_removes_a_declined_recovery_request() -> None:
     world = settled(3)
     old = int(world.status["clusterID"], 16)
     word(world, switchedOff=["some-host"])
@@ -466,7 +466,7 @@ def test_the_way_on_begins_with_taking_a_declined_word_away() -> None:
     check(world, old)
 
 
-def test_m3_a_cluster_put_to_sleep_while_it_is_given_up_has_its_new_identity_on_the_claim() -> None:
+def test_m3_hibernation_during_recovery_still_records_the_new_id_on_the_claim() -> None:
     world, old = abandoned()
     loop = world.operator()
     while world.status["clusterID"] == hex_id(old):

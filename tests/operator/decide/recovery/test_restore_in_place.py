@@ -72,7 +72,7 @@ def serves(world: World, old: int) -> None:
     assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
 
 
-def test_a_healthy_cluster_goes_back_once_all_that_it_has_is_saved() -> None:
+def test_a_healthy_cluster_is_restored_only_after_a_final_backup() -> None:
     world, old = healthy()
     word(world)
     loop = world.settle()
@@ -92,7 +92,7 @@ def test_a_healthy_cluster_goes_back_once_all_that_it_has_is_saved() -> None:
     assert "previous data of cluster" not in world.status["message"]
 
 
-def test_a_crash_at_any_side_effect_makes_one_new_cluster() -> None:
+def test_a_restore_creates_one_cluster_if_the_operator_crashes_at_any_write() -> None:
     start, old = healthy(1)
     word(start)
     whole = start.fork()
@@ -106,7 +106,7 @@ def test_a_crash_at_any_side_effect_makes_one_new_cluster() -> None:
 
 
 @pytest.mark.parametrize("member", [f"{NAME}-3", ""])
-def test_the_word_for_a_lost_quorum_never_takes_a_healthy_cluster_back(member: str) -> None:
+def test_a_quorum_loss_recovery_request_is_declined_on_a_healthy_cluster(member: str) -> None:
     world, old = healthy()
     restore = {"restore": {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}}
     group = {"clusterID": hex_id(old), **({"member": member} if member else {})}
@@ -116,7 +116,7 @@ def test_the_word_for_a_lost_quorum_never_takes_a_healthy_cluster_back(member: s
     assert world.status["identity"]["declined"] == (member or "bootstrap.restore")
 
 
-def test_as_long_as_the_last_backup_fails_nothing_happens_and_the_status_says_what_to_do() -> None:
+def test_a_failed_final_backup_blocks_the_restore_and_reports_a_remedy() -> None:
     world, old = healthy()
     world.backups.trouble = "s3://backups: access denied"
     word(world)
@@ -152,7 +152,7 @@ def test_clients_write_again_when_the_second_backup_fails() -> None:
     assert list(world.backups.made_of.values()) == [f"{PLACE}?region=eu-2"], "another place needs no deletion"
 
 
-def test_a_backup_that_is_not_there_is_told_before_anything_is_done() -> None:
+def test_a_missing_backup_is_reported_before_the_restore_starts() -> None:
     world, old = healthy()
     word(world, to={"backup": "nihgtly"})
     loop = stuck(world)
@@ -166,7 +166,7 @@ def test_a_backup_that_is_not_there_is_told_before_anything_is_done() -> None:
     check(world, old)
 
 
-def test_the_word_can_be_taken_away_until_the_cluster_is_given_up() -> None:
+def test_a_restore_can_be_cancelled_until_the_old_cluster_is_abandoned() -> None:
     """At each step: then it is served again, and clients write."""
     start, old = healthy(1)
     word(start)
@@ -185,7 +185,7 @@ def test_the_word_can_be_taken_away_until_the_cluster_is_given_up() -> None:
     assert passes > 5
 
 
-def test_who_lets_clients_write_meanwhile_has_it_saved_again() -> None:
+def test_a_restore_completes_safely_if_writes_are_unblocked_at_any_step() -> None:
     """`etcdctl alarm disarm`, at any step."""
     start, old = healthy(1)
     word(start)
@@ -202,7 +202,7 @@ def test_who_lets_clients_write_meanwhile_has_it_saved_again() -> None:
         assert "givenUp" in world.status["identity"]
 
 
-def test_it_is_not_saved_for_ever() -> None:
+def test_the_number_of_final_backups_is_limited() -> None:
     """Where something lets clients write again each time, as a script that disarms all alarms."""
     world, old = healthy()
     word(world)
@@ -215,7 +215,7 @@ def test_it_is_not_saved_for_ever() -> None:
     assert list(world.clusters) == [old]
 
 
-def test_planted_a_cluster_that_goes_back_unsaved_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_injected_bug_that_skips_the_final_backup_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     world, _ = healthy()
     word(world)
     monkeypatch.setattr(restore_in_place, "_next", lambda picture, *_: _rewind(picture))
@@ -229,7 +229,7 @@ def _rewind(picture: Any) -> Any:
     return WriteIdentity("Rewind", cluster_identity, "going back")
 
 
-def test_what_cannot_be_restored_is_told_before_anything_is_stopped() -> None:
+def test_an_unusable_source_is_reported_before_writes_are_blocked() -> None:
     world, old = healthy()
     word(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/odl.db"}}})
     loop = stuck(world)
@@ -244,7 +244,7 @@ def test_what_cannot_be_restored_is_told_before_anything_is_stopped() -> None:
     assert [OPENS in one for one in opened] == [True, True, False], "clients do not wait for that"
 
 
-def test_what_can_be_restored_no_more_leaves_a_way_to_all_that_there_was() -> None:
+def test_the_final_backup_can_be_restored_if_the_source_disappears() -> None:
     world, old = healthy()
     word(world)
     loop = world.operator()
@@ -264,7 +264,7 @@ def test_what_can_be_restored_no_more_leaves_a_way_to_all_that_there_was() -> No
     world.check_settled()
 
 
-def test_a_cluster_that_could_not_be_stopped_goes_on_until_a_person_has_named_the_host() -> None:
+def test_the_cluster_serves_until_an_unreachable_host_is_listed_as_switched_off() -> None:
     world, old = healthy()
     host = world.host_of(f"{NAME}-3")
     world.dead_hosts.add(host)
@@ -283,7 +283,7 @@ def test_a_cluster_that_could_not_be_stopped_goes_on_until_a_person_has_named_th
     assert is_saved(world, world.clusters[old])
 
 
-def test_a_host_that_is_lost_while_members_are_stopped_has_them_start_again() -> None:
+def test_members_restart_if_a_host_is_lost_while_they_are_being_stopped() -> None:
     start, old = healthy()
     word(start)
     for passes in range(1, 60):
@@ -304,7 +304,7 @@ def test_a_host_that_is_lost_while_members_are_stopped_has_them_start_again() ->
     assert passes > 5
 
 
-def test_a_backup_that_vanishes_while_members_are_stopped_has_them_start_again() -> None:
+def test_members_restart_if_the_backup_is_deleted_while_they_are_being_stopped() -> None:
     world, old = healthy()
     made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups", "path": "prod"}}}}
     world.store(BACKUPS, {**made, "status": {"phase": "Completed", "place": PLACE}})
@@ -318,7 +318,7 @@ def test_a_backup_that_vanishes_while_members_are_stopped_has_them_start_again()
     assert "no completed RaftKVBackup named nightly" in world.status["message"]
 
 
-def test_clients_do_not_wait_for_a_backup_that_does_not_begin() -> None:
+def test_writes_are_unblocked_if_the_final_backup_does_not_start() -> None:
     """The second, for which writes are stopped."""
     world, old = healthy()
     word(world)
@@ -344,7 +344,7 @@ def test_clients_do_not_wait_for_a_backup_that_does_not_begin() -> None:
     check(world, old)
 
 
-def test_clients_do_not_wait_for_a_backup_that_hangs() -> None:
+def test_writes_are_unblocked_if_the_final_backup_hangs() -> None:
     """One that takes much longer than the one before, for which they did not wait."""
     world, old = healthy()
     word(world)
@@ -365,7 +365,7 @@ def test_clients_do_not_wait_for_a_backup_that_hangs() -> None:
     check(world, old)
 
 
-def test_without_a_quorum_it_waits_and_names_the_other_way() -> None:
+def test_a_restore_without_a_quorum_waits_and_suggests_recovery_from_a_member() -> None:
     world, old = healthy()
     word(world)
     for number in (1, 2):
@@ -437,7 +437,7 @@ REWINDS = st.one_of(
 
 @settings(max_examples=10, **SETTINGS)
 @given(st.lists(REWINDS, max_size=20), st.integers(1, 3))
-def test_whatever_happens_while_it_goes_back_nothing_is_lost_and_there_is_a_way_on(
+def test_random_faults_during_a_restore_lose_no_data_and_leave_writes_unblocked(
     operations: list[tuple[str, int]], replicas: int
 ) -> None:
     world, _ = healthy(replicas)

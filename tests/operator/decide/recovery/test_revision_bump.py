@@ -31,13 +31,13 @@ def goes_on_with_the_backup(world: World, revision: int = 1) -> None:
     assert world.clusters[int(world.status["clusterID"], 16)].revision > world.clusters[old].revision
 
 
-def test_m2_a_day_of_puts_since_the_backup_is_passed_over() -> None:
+def test_m2_the_revision_bump_exceeds_a_day_of_writes_since_the_backup() -> None:
     world = settled(3, local_disks=True)
     world.backups.places.add("s3://backups/demo.db")
     goes_on_with_the_backup(world)
 
 
-def test_m2_a_second_loss_before_the_next_backup_goes_on_above_the_first() -> None:
+def test_m2_a_second_restore_of_the_same_backup_starts_at_a_higher_revision() -> None:
     world = settled(3, local_disks=True)
     world.backups.places.add("s3://backups/demo.db")
     goes_on_with_the_backup(world)
@@ -45,7 +45,7 @@ def test_m2_a_second_loss_before_the_next_backup_goes_on_above_the_first() -> No
     goes_on_with_the_backup(world)
 
 
-def test_m2_an_older_backup_than_the_last_time_goes_on_above_all_that_was_served() -> None:
+def test_m2_restoring_an_older_backup_starts_above_every_served_revision() -> None:
     world = settled(3, local_disks=True)
     world.backups.places.add("s3://backups/demo.db")
     for revision in (5, 0, 0, 5, 1, 1):  # 0: last night's backup of the cluster that is lost

@@ -62,7 +62,7 @@ def forbid(world: World) -> None:
 
 
 @pytest.mark.parametrize("stop", [halt, lose])
-def test_no_eviction_is_allowed_from_before_a_voter_is_stopped(stop: Callable[[World], None]) -> None:
+def test_evictions_are_blocked_before_a_voter_is_stopped(stop: Callable[[World], None]) -> None:
     world = settled(3)
     loop = world.operator()
     assert allowed(world) == 1
@@ -73,7 +73,7 @@ def test_no_eviction_is_allowed_from_before_a_voter_is_stopped(stop: Callable[[W
     assert writes[0] == "PodDisruptionBudget" and "StatefulSet" in writes
 
 
-def test_a_member_that_can_get_no_pod_is_as_good_as_stopped() -> None:
+def test_evictions_are_blocked_while_a_members_pod_cannot_be_created() -> None:
     world = settled(3)
     loop = world.operator()
     forbid(world)
@@ -85,7 +85,7 @@ def test_a_member_that_can_get_no_pod_is_as_good_as_stopped() -> None:
     assert allowed(world) == 1
 
 
-def test_one_is_allowed_again_when_the_lost_member_is_replaced() -> None:
+def test_one_eviction_is_allowed_again_after_the_lost_member_is_replaced() -> None:
     world = settled(3)
     loop = world.operator()
     lose(world)
@@ -94,7 +94,7 @@ def test_one_is_allowed_again_when_the_lost_member_is_replaced() -> None:
     assert allowed(world) == 1
 
 
-def test_a_budget_that_a_person_has_changed_is_put_right() -> None:
+def test_a_manual_edit_of_the_budget_is_reverted() -> None:
     """The API server takes ``minAvailable`` or ``maxUnavailable``, never both."""
     world = settled(3)
     (body,) = world.of(DISRUPTION_BUDGETS)
@@ -104,7 +104,7 @@ def test_a_budget_that_a_person_has_changed_is_put_right() -> None:
     assert body["spec"].keys() == {"minAvailable", "selector"} and body["spec"]["minAvailable"] == 2
 
 
-def test_planted_a_budget_that_never_changes_lets_a_drain_take_the_second_voter(monkeypatch: Any) -> None:
+def test_an_injected_bug_that_never_tightens_the_budget_is_detected(monkeypatch: Any) -> None:
     monkeypatch.setattr(disruption_budget, "voter_stopped", lambda picture: False)
     monkeypatch.setattr(disruption_budget, "_expected_pods", lambda view: set(view.observed.pods))
     monkeypatch.setattr(disruption_budget, "block_evictions_first", lambda picture, answer: iter([answer]))

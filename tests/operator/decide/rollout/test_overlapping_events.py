@@ -99,7 +99,7 @@ def test_a_resize_in_place_is_suggested_instead_of_the_deletion_of_a_buffer_in_m
 
 @pytest.mark.parametrize("histories", [2, pytest.param(25, marks=pytest.mark.long)])
 @pytest.mark.parametrize("buffer", BUFFERS)
-def test_overlapping_graceful_events_cost_no_member(buffer: str, histories: int) -> None:
+def test_overlapping_graceful_disruptions_cause_no_replacement(buffer: str, histories: int) -> None:
     first_seed = choose_seed()
     for seed in range(first_seed, first_seed + histories):
         print(f"seed {seed}")

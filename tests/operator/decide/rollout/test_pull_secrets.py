@@ -16,7 +16,7 @@ def pods(world: World) -> list[str]:
     return [pod["metadata"]["uid"] for pod in world.of(PODS)]
 
 
-def test_an_edit_restarts_nobody_and_is_there_for_the_next_pod() -> None:
+def test_changing_pull_secrets_updates_the_pod_template_without_a_restart() -> None:
     world = settled(3)
     before = pods(world)
     for secrets in (SECRETS, [{"name": "other"}], []):
@@ -28,7 +28,7 @@ def test_an_edit_restarts_nobody_and_is_there_for_the_next_pod() -> None:
             assert workload["spec"]["template"]["spec"].get("imagePullSecrets", []) == secrets
 
 
-def test_a_pod_that_waits_for_its_image_gets_them_once() -> None:
+def test_a_pod_that_cannot_pull_its_image_is_recreated_once_with_new_secrets() -> None:
     world = settled(3)
     loop = world.operator()
     world.bad_versions.add(ClusterSpec.version)
@@ -46,7 +46,7 @@ def test_a_pod_that_waits_for_its_image_gets_them_once() -> None:
     assert pods(world)[:2] == before[:2]
 
 
-def test_a_pod_of_the_first_release_is_outdated_by_other_wishes_for_pods_only() -> None:
+def test_pull_secrets_alone_do_not_restart_a_pod_of_release_0_1_0() -> None:
     def wished(**groups: Object) -> Template:
         return template(ClusterSpec.parse({"replicas": 3, **groups}))
 

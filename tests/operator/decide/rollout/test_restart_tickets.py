@@ -57,7 +57,7 @@ def world_leader(world: World) -> int:
     return raft.members[raft.leader][0].number
 
 
-def test_m11_a_live_member_is_evicted_under_a_ticket() -> None:
+def test_m11_a_live_member_is_evicted_only_after_the_leader_grants_a_ticket() -> None:
     world = settled(3)
     executor, action = decided(world)
     world.writes.clear()
@@ -66,7 +66,7 @@ def test_m11_a_live_member_is_evicted_under_a_ticket() -> None:
     assert world.get(PODS, f"{action.member}-0") is None
 
 
-def test_m11_a_decision_that_has_grown_old_is_refused_by_the_leader() -> None:
+def test_m11_the_leader_denies_a_restart_if_another_voter_has_since_failed() -> None:
     world = settled(3)
     executor, action = decided(world)
     lose_another_voter(world, action)
@@ -75,7 +75,7 @@ def test_m11_a_decision_that_has_grown_old_is_refused_by_the_leader() -> None:
     assert world.get(PODS, f"{action.member}-0") is not None
 
 
-def test_m11_a_member_that_runs_again_is_not_restarted_because_it_did_not() -> None:
+def test_m11_a_stale_decision_does_not_delete_a_pod_that_has_recovered() -> None:
     """It is deleted without a ticket, so that only the API server can say that the decision has grown old."""
     world = settled(3)
     uid = world.of(CLAIMS)[1]["metadata"]["uid"]
@@ -91,7 +91,7 @@ def test_m11_a_member_that_runs_again_is_not_restarted_because_it_did_not() -> N
     assert world.get(PODS, f"{action.member}-0") is not None
 
 
-def test_m11_planted_a_restart_without_a_ticket_costs_the_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m11_an_injected_bug_that_grants_every_restart_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     async def leave_for_all(*_: object) -> RestartTicket:
         return RestartTicket(True, valid_seconds=30.0)
 
@@ -103,7 +103,7 @@ def test_m11_planted_a_restart_without_a_ticket_costs_the_quorum(monkeypatch: py
         asyncio.run(executor.run(action))
 
 
-def test_m11_a_ticket_that_came_too_late_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m11_an_expired_ticket_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     async def late(*_: object) -> RestartTicket:
         return RestartTicket(True, valid_seconds=0.0)
 
@@ -115,7 +115,9 @@ def test_m11_a_ticket_that_came_too_late_is_not_used(monkeypatch: pytest.MonkeyP
     assert world.get(PODS, f"{action.member}-0") is not None
 
 
-def test_m11_a_disruption_budget_is_heeded_and_the_status_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_m11_a_disruption_budget_that_blocks_a_restart_is_respected_and_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def forbid(*_: object) -> None:
         raise KubeError(429, "TooManyRequests", "Cannot evict pod as it would violate the pod's disruption budget.")
 
@@ -132,7 +134,7 @@ def test_m11_a_disruption_budget_is_heeded_and_the_status_says_so(monkeypatch: p
     world.check_settled()
 
 
-def test_m11_a_sole_voter_restarts_with_words_that_say_so() -> None:
+def test_m11_the_restart_event_reports_that_the_member_is_the_only_voter() -> None:
     world = settled(1)
     world.apply({**sample(1), "version": "0.5.1"})
     world.settle()

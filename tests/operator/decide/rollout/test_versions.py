@@ -47,7 +47,7 @@ def first_cluster() -> tuple[World, ClusterLoop]:
 # --- forward and back ---
 
 
-def test_an_upgrade_says_how_far_it_is_and_replaces_nobody() -> None:
+def test_an_upgrade_reports_its_progress_and_replaces_no_member() -> None:
     world, loop = first_cluster()
     assert (level(world), world.status["featureLevel"], "oldestVersion" in world.status) == (0, 0, False)
     world.apply({**FIRST, "version": "0.2.0"})
@@ -66,7 +66,7 @@ def test_an_upgrade_says_how_far_it_is_and_replaces_nobody() -> None:
     ]
 
 
-def test_an_upgrade_can_be_taken_back_until_it_is_final() -> None:
+def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
     world, loop = first_cluster()
     world.apply({**FIRST, "version": "0.2.0"})
     world.settle(loop)
@@ -136,7 +136,7 @@ def test_a_rollback_is_not_reported_as_a_finalized_upgrade() -> None:
     assert events(world, "UpgradeFinal") == []
 
 
-def test_an_upgrade_does_not_become_final_while_its_members_wait_to_go_back() -> None:
+def test_an_upgrade_is_not_finalized_during_a_rollback() -> None:
     world, loop = first_cluster()
     world.apply({**FIRST, "version": "0.2.0"})
     world.settle(loop)
@@ -152,7 +152,7 @@ def test_an_upgrade_does_not_become_final_while_its_members_wait_to_go_back() ->
     assert raft.settings.finalize_after_seconds == 86_400
 
 
-def test_an_upgrade_that_is_held_never_becomes_final() -> None:
+def test_finalize_after_never_prevents_finalization() -> None:
     world, loop = first_cluster()
     world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": "Never"}})
     world.settle(loop)
@@ -161,7 +161,7 @@ def test_an_upgrade_that_is_held_never_becomes_final() -> None:
     assert (level(world), world.condition("UpgradeFinal")["reason"]) == (0, "Held")
 
 
-def test_a_leader_of_release_0_1_0_is_not_told_in_each_pass_what_it_forgets() -> None:
+def test_settings_that_a_0_1_0_leader_ignores_are_not_resent_on_every_pass() -> None:
     world, loop = first_cluster()
     world.writes.clear()
     turns(world, loop)
@@ -172,7 +172,7 @@ def test_a_leader_of_release_0_1_0_is_not_told_in_each_pass_what_it_forgets() ->
     ("upgrade", "seconds"),
     [({}, 86_400), ({"finalizeAfter": "Never"}, 0), ({"finalizeAfter": "0s"}, 1), ({"finalizeAfter": "1h30m"}, 5400)],
 )
-def test_how_long_an_upgrade_can_be_taken_back(upgrade: Object, seconds: int) -> None:
+def test_finalize_after_is_parsed_into_seconds(upgrade: Object, seconds: int) -> None:
     assert ClusterSpec.parse({"replicas": 3, "upgrade": upgrade}).finalize_after_seconds == seconds
 
 
@@ -187,7 +187,7 @@ def assert_refused(world: World, oldest: str = "0.5.0") -> None:
     assert len([told for told in events(world, "VersionTooOld") if "(spec.version)" in told]) == 1
 
 
-def test_a_version_that_is_too_old_is_refused_before_anything_follows_from_it() -> None:
+def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling() -> None:
     world = settled(3)
     assert (level(world), world.status["oldestVersion"]) == (4, "0.5.0")
     loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
@@ -205,7 +205,7 @@ def test_a_version_that_is_too_old_is_refused_before_anything_follows_from_it() 
     world.check_settled()
 
 
-def test_a_version_is_refused_in_sleep_and_at_the_waking_though_no_member_can_say_why() -> None:
+def test_a_too_old_version_set_during_hibernation_is_rejected() -> None:
     world = settled(3)
     loop = world.operator()
     world.scale(0)
@@ -218,7 +218,7 @@ def test_a_version_is_refused_in_sleep_and_at_the_waking_though_no_member_can_sa
     assert_refused(world)
 
 
-def test_a_version_is_refused_for_the_disks_that_a_deleted_cluster_has_left() -> None:
+def test_a_version_too_old_for_the_retained_disks_is_rejected() -> None:
     """Nothing but their claims knows of its upgrade, as when an old manifest is applied again."""
     world = World(sample(3, whenDeleted="Retain"))
     world.settle()
@@ -232,7 +232,7 @@ def test_a_version_is_refused_for_the_disks_that_a_deleted_cluster_has_left() ->
     assert_refused(world)
 
 
-def test_while_a_version_is_refused_no_member_moves_on_to_the_one_before_it() -> None:
+def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
     world = settled(3)
     loop = world.operator()
     world.apply({**sample(3), "version": "0.6.0"})
@@ -244,7 +244,7 @@ def test_while_a_version_is_refused_no_member_moves_on_to_the_one_before_it() ->
     assert_refused(world)
 
 
-def test_a_pre_release_that_the_members_have_is_not_refused_nor_a_later_one() -> None:
+def test_a_pre_release_is_rejected_only_if_older_than_the_running_one() -> None:
     spec = {**sample(3), "version": "0.2.0-ours.1"}
     world = World(spec)
     loop = world.settle()
@@ -262,7 +262,7 @@ def test_a_pre_release_that_the_members_have_is_not_refused_nor_a_later_one() ->
 # --- what a release says of files that it cannot read ---
 
 
-def test_files_of_a_newer_release_stop_the_rollout_and_cost_nobody_its_place() -> None:
+def test_files_of_a_newer_release_stall_the_rollout_and_cause_no_replacement() -> None:
     world = settled(3)
     loop = world.operator()
     world.apply({**sample(3), "version": "0.5.1"})
@@ -287,7 +287,7 @@ def test_files_of_a_newer_release_stop_the_rollout_and_cost_nobody_its_place() -
     world.check_settled()
 
 
-def test_an_operator_of_release_0_1_0_that_went_too_far_back_is_put_right_by_todays() -> None:
+def test_an_unsupported_rollback_started_by_operator_0_1_0_is_reverted() -> None:
     """It knows of no oldest version: it starts a member with 0.1.0, which takes the newer files for damaged."""
     world = settled(3)
     world.apply({**sample(3), "version": "0.1.0"})
@@ -317,6 +317,6 @@ def test_versions_are_compared_by_their_precedence() -> None:
 
 
 @pytest.mark.parametrize(("one", "other"), [("0.2.0+a", "0.2.0+b"), ("", "0.2.0"), ("latest", "0.2.0")])
-def test_build_metadata_and_what_is_no_version_make_nothing_older(one: str, other: str) -> None:
+def test_build_metadata_and_invalid_versions_never_compare_as_older(one: str, other: str) -> None:
     assert not older(one, other)
     assert not older(other, one)

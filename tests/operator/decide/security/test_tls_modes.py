@@ -50,7 +50,7 @@ def restarts(world: World) -> int:
     return sum(1 for words in world.writes if words.startswith("evict"))
 
 
-def test_on_and_off_with_clients_that_take_their_time() -> None:
+def test_tls_is_enabled_and_disabled_through_a_mode_that_accepts_both() -> None:
     world = settled(3)
     before = restarts(world)
     world.apply(secure())
@@ -72,7 +72,7 @@ def test_on_and_off_with_clients_that_take_their_time() -> None:
     world.check_settled()
 
 
-def test_a_new_member_begins_where_the_others_are() -> None:
+def test_a_new_member_gets_the_tls_mode_of_the_existing_members() -> None:
     world = settled(3)
     world.apply(secure())
     go(world)
@@ -81,7 +81,7 @@ def test_a_new_member_begins_where_the_others_are() -> None:
     assert {(one.peers, one.clients) for one in stages(world)} == {("Required", "Both")}
 
 
-def test_an_operator_without_the_field_restarts_nobody() -> None:
+def test_no_member_restarts_if_spec_tls_is_unset() -> None:
     world = settled(3)
     before = restarts(world)
     go(world)
@@ -89,7 +89,7 @@ def test_an_operator_without_the_field_restarts_nobody() -> None:
     assert "tls" not in world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS]
 
 
-def test_members_that_know_no_tls_go_on_without() -> None:
+def test_spec_tls_stalls_on_a_version_without_tls_support() -> None:
     world = World({**sample(3), "version": "0.1.0"})
     world.settle()
     world.apply({**secure(), "version": "0.1.0"})
@@ -101,7 +101,7 @@ def test_members_that_know_no_tls_go_on_without() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_whoever_changes_their_mind_gets_the_last_word(seed: int) -> None:
+def test_members_converge_to_the_last_tls_spec_after_random_edits_and_faults(seed: int) -> None:
     """On and off in the middle of each other, among sleep, lost pods and dying operators."""
     chance, world = Random(seed), settled(3)
     loop = world.operator()
@@ -136,7 +136,7 @@ def test_whoever_changes_their_mind_gets_the_last_word(seed: int) -> None:
 
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("switched", ["on", "off"])
-def test_a_crash_at_every_side_effect(switched: str, when: str) -> None:
+def test_a_tls_mode_change_survives_operator_crashes(switched: str, when: str) -> None:
     first = settled(3)
     wish = secure()
     if switched == "off":
@@ -157,7 +157,7 @@ def test_a_crash_at_every_side_effect(switched: str, when: str) -> None:
 
 
 @pytest.mark.parametrize("began", ["with", "without"])
-def test_clients_come_as_before_to_the_cluster_that_takes_the_place_of_one(began: str) -> None:
+def test_the_client_tls_mode_survives_a_restore_in_place(began: str) -> None:
     """Those without TLS would else be locked out by a backup, and where none was taken, let in."""
     world = World(secure() if began == "with" else sample(3))
     loop = world.settle()
@@ -202,7 +202,7 @@ def delete(world: World) -> None:
     ],
     ids=str,
 )
-def test_clients_come_as_before_to_a_cluster_that_is_made_again_over_its_disks(
+def test_the_client_tls_mode_survives_recreation_over_retained_disks(
     wishes: tuple[Object | None, ...], again: Object, mode: str
 ) -> None:
     world = retained(*wishes)
@@ -211,7 +211,7 @@ def test_clients_come_as_before_to_a_cluster_that_is_made_again_over_its_disks(
     assert go(world) == {mode}
 
 
-def test_disks_of_the_first_release_are_those_of_a_cluster_without_tls() -> None:
+def test_a_cluster_adopted_from_0_1_0_disks_still_accepts_plaintext_clients() -> None:
     world = retained(None)
     delete(world)
     for claim in world.of(CLAIMS):
@@ -221,7 +221,7 @@ def test_disks_of_the_first_release_are_those_of_a_cluster_without_tls() -> None
     assert go(world) == {"Both"}
 
 
-def test_clients_come_as_before_when_all_stateful_sets_were_deleted() -> None:
+def test_the_client_tls_mode_survives_the_deletion_of_all_stateful_sets() -> None:
     world = retained(None, {})
     for workload in world.of(STATEFUL_SETS):
         world.objects.pop((STATEFUL_SETS.plural, workload["metadata"]["name"]))

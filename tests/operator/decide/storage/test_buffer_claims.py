@@ -90,7 +90,7 @@ def test_the_claim_of_a_corrupt_member_is_kept() -> None:
 
 
 @pytest.mark.parametrize(("clean", "expected"), [(True, [1, 2, 3]), (False, [1, 3, 4])], ids=["drained", "undrained"])
-def test_a_deleted_claim_costs_the_member_only_if_it_was_not_drained(clean: bool, expected: list[int]) -> None:
+def test_deleting_a_buffer_claim_replaces_the_member_only_if_undrained(clean: bool, expected: list[int]) -> None:
     world = settled_on("claim")
     world.end_claim(buffer_claims(world)[1])
     world.end_pod(world.pod_of(2), clean=clean)
@@ -101,7 +101,7 @@ def test_a_deleted_claim_costs_the_member_only_if_it_was_not_drained(clean: bool
 
 
 @pytest.mark.parametrize("fate", ["deleted", "vacated"])
-def test_a_member_is_replaced_when_the_host_of_its_undrained_claim_is_given_up(fate: str) -> None:
+def test_a_member_is_replaced_if_its_undrained_claim_is_on_an_abandoned_host(fate: str) -> None:
     world = settled_on("claim")
     host = world.host_of(f"{NAME}-2")
     if fate == "deleted":

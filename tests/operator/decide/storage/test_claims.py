@@ -77,7 +77,7 @@ def run(world, passes=30):
 
 
 @pytest.mark.parametrize(("offered", "other"), [(ONCE, ONCE_POD), (ONCE_POD, ONCE)])
-def test_a_plain_manifest_binds_to_static_volumes_of_either_mode(offered, other):
+def test_the_default_spec_binds_to_static_volumes_of_either_access_mode(offered, other):
     world = StaticVolumes(sample())
     world.add_volumes(other, storage_class="unrelated")
     world.add_volumes(other, size="1Mi")
@@ -96,7 +96,7 @@ def test_volumes_may_be_created_after_the_cluster():
     world.check_settled()
 
 
-def test_the_field_corrects_unbound_claims_where_volumes_cannot_be_listed():
+def test_an_explicit_access_mode_fixes_unbound_claims_if_volumes_cannot_be_listed():
     world = StaticVolumes(sample())
     world.kube = Namespaced(world)
     world.add_volumes(ONCE_POD)
@@ -124,7 +124,7 @@ def test_a_claim_that_binds_at_the_last_moment_is_not_deleted():
     assert uids(world, CLAIMS) == before
 
 
-def test_an_existing_cluster_keeps_its_mode_when_it_grows():
+def test_an_existing_cluster_keeps_its_access_mode_when_it_scales_out():
     world = World(with_mode(ONCE_POD))
     world.settle()
     world.apply(sample(5))
@@ -132,7 +132,7 @@ def test_an_existing_cluster_keeps_its_mode_when_it_grows():
     assert modes(world) == [ONCE_POD] * 5
 
 
-def test_the_field_applies_to_new_claims_only():
+def test_a_changed_access_mode_applies_to_new_claims_only():
     world = settled(3)
     claims, pods = uids(world, CLAIMS), uids(world, PODS)
     world.apply(with_mode(ONCE_POD, replicas=4))
@@ -145,7 +145,7 @@ def protection(world):
     return [(one["metadata"]["annotations"][SYNC], one["metadata"]["annotations"][COMPARE]) for one in world.of(CLAIMS)]
 
 
-def test_a_claim_is_protected_from_its_creation():
+def test_a_new_claim_is_protected_from_argocd_pruning():
     world = World(sample())
     loop = world.operator()
     while not world.of(CLAIMS):

@@ -62,7 +62,7 @@ def settle_watched(world: World) -> ClusterLoop:
     raise AssertionError(f"no rest: {done}")
 
 
-def test_disks_grow_in_place_and_nobody_restarts() -> None:
+def test_volumes_expand_in_place_without_a_restart() -> None:
     world = small()
     pods = {pod["metadata"]["uid"] for pod in world.of(PODS)}
     wish(world, size="2Gi")
@@ -72,7 +72,7 @@ def test_disks_grow_in_place_and_nobody_restarts() -> None:
     assert sum(event["reason"] == "DiskGrows" for event in world.events) == 3
 
 
-def test_a_disk_that_is_still_growing_is_told_in_the_words_of_who_grows_it() -> None:
+def test_a_pending_expansion_is_reported_with_the_claims_condition_message() -> None:
     world = small()
     wish(world, size="3Gi")
     world.settle()
@@ -90,7 +90,7 @@ def test_a_disk_that_is_still_growing_is_told_in_the_words_of_who_grows_it() -> 
 
 
 @pytest.mark.parametrize("storage", [{"size": "2Gi"}, {"storageClassName": "fast"}], ids=str)
-def test_where_disks_cannot_grow_members_are_replaced_one_by_one(storage: dict[str, str]) -> None:
+def test_members_are_replaced_one_at_a_time_if_volumes_cannot_change_in_place(storage: dict[str, str]) -> None:
     world = small()
     world.fixed_classes.add("standard")
     before = set(disks(world))
@@ -106,7 +106,7 @@ def test_where_disks_cannot_grow_members_are_replaced_one_by_one(storage: dict[s
     assert all("storage class" in text for text in told)
 
 
-def test_nobody_is_replaced_for_a_disk_while_another_member_is_down() -> None:
+def test_a_storage_class_change_waits_while_a_member_is_down() -> None:
     world = small()
     down = world.host_of(f"{NAME}-3")
     world.dead_hosts.add(down)
@@ -122,7 +122,7 @@ def test_nobody_is_replaced_for_a_disk_while_another_member_is_down() -> None:
     assert {storage_class for _, storage_class in disks(world).values()} == {"fast"}
 
 
-def test_a_wish_that_is_taken_back_ends_the_replacing() -> None:
+def test_reverting_the_storage_class_cancels_the_replacement() -> None:
     world = small()
     wish(world, storageClassName="fast")
     loop = world.operator()
@@ -134,7 +134,7 @@ def test_a_wish_that_is_taken_back_ends_the_replacing() -> None:
     assert {storage_class for _, storage_class in disks(world).values()} == {"standard"}
 
 
-def test_a_full_quota_replaces_nobody() -> None:
+def test_an_exceeded_resource_quota_is_reported_and_replaces_no_member() -> None:
     world = small()
     before = set(disks(world))
     words = f"merge PersistentVolumeClaim data-{NAME}"
@@ -150,7 +150,7 @@ def test_a_full_quota_replaces_nobody() -> None:
     assert {size for size, _ in disks(world).values()} == {"2Gi"}
 
 
-def test_a_size_below_the_one_that_was_left_open_is_refused_in_a_sentence() -> None:
+def test_a_size_below_the_defaulted_volume_size_is_rejected() -> None:
     spec = sample(3)
     world = World(spec)
     loop = world.settle()
@@ -164,7 +164,7 @@ def test_a_size_below_the_one_that_was_left_open_is_refused_in_a_sentence() -> N
     world.settle(loop)
 
 
-def test_a_misspelt_storage_class_is_put_right_by_an_edit() -> None:
+def test_a_misspelled_storage_class_can_be_corrected() -> None:
     """Also of a size that nobody grants: what never had a disk is made anew."""
     spec = sample(3)
     spec["storage"] = {**spec["storage"], "storageClassName": "fsat"}
@@ -204,7 +204,7 @@ def test_a_full_disk_grows_while_its_cluster_wakes() -> None:
     world.settle(loop)
 
 
-def test_a_size_that_is_said_no_more_is_that_of_the_disks() -> None:
+def test_new_volumes_match_the_existing_ones_if_the_size_is_unset() -> None:
     world = World(sample(3))
     world.settle()
     wish(world, size="100Gi")
@@ -217,7 +217,7 @@ def test_a_size_that_is_said_no_more_is_that_of_the_disks() -> None:
     assert [size for size, _ in disks(world).values()] == ["100Gi"] * 5
 
 
-def test_a_size_by_mistake_is_taken_back() -> None:
+def test_an_unfulfilled_expansion_can_be_reverted() -> None:
     """No disk has grown to it, and nobody waits for that any more."""
     world = small()
     wish(world, size="5000Gi")
@@ -236,7 +236,7 @@ def test_a_size_by_mistake_is_taken_back() -> None:
 
 
 @pytest.mark.parametrize("lowers", [True, False], ids=["in place", "by replacement"])
-def test_a_size_by_mistake_is_taken_back_for_one_that_is_larger_than_the_disks(lowers: bool) -> None:
+def test_an_unfulfilled_expansion_can_be_lowered_to_a_smaller_expansion(lowers: bool) -> None:
     world = small()
     world.largest_disk, world.lowers_requests = "100Gi", lowers
     loop, before = world.operator(), set(disks(world))
@@ -286,14 +286,14 @@ def test_a_size_below_that_of_the_disks_is_refused_and_no_new_disk_gets_it(size:
     world.settle()
 
 
-def test_small_disks_that_were_kept_of_removed_members_do_not_count() -> None:
+def test_retained_claims_of_removed_members_do_not_affect_the_new_volume_size() -> None:
     world = grown(whenScaled="Retain")
     unsay(world, "size")
     assert new_sizes(world, replicas=5) == ["100Gi"] * 2
 
 
 @pytest.mark.parametrize("said", [False, True], ids=["no size", "the first size"])
-def test_disks_of_a_cluster_without_defaults_are_followed_and_it_does_not_stall(said: bool) -> None:
+def test_a_cluster_without_recorded_defaults_uses_its_current_volume_size(said: bool) -> None:
     """Those of release 0.1.0, whose claims could be enlarged by hand only."""
     world = grown()
     del world.cluster["status"]["identity"]["defaults"]
@@ -307,7 +307,7 @@ def test_disks_of_a_cluster_without_defaults_are_followed_and_it_does_not_stall(
     assert "the current size 100Gi is used" in world.status["message"]
 
 
-def test_a_cluster_that_goes_back_to_a_backup_gets_disks_as_it_had() -> None:
+def test_a_restore_in_place_keeps_the_volume_size() -> None:
     world = grown(whenScaled="Retain")
     unsay(world, "size")
     world.backups.places.add("s3://backups/prod/old.db")
@@ -316,7 +316,7 @@ def test_a_cluster_that_goes_back_to_a_backup_gets_disks_as_it_had() -> None:
 
 
 @pytest.mark.parametrize("living", [False, True], ids=["new", "scaled out"])
-def test_a_misspelt_storage_class_is_put_right_by_taking_the_line_away(living: bool) -> None:
+def test_a_misspelled_storage_class_can_be_corrected_by_unsetting_it(living: bool) -> None:
     world = small() if living else World(sample(3))
     world.unknown_classes = {"fsat"}
     world.scale(5)
@@ -330,7 +330,7 @@ def test_a_misspelt_storage_class_is_put_right_by_taking_the_line_away(living: b
     assert [storage_class for _, storage_class in disks(world).values()] == ["standard"] * 5
 
 
-def test_a_claim_that_was_given_the_default_class_waits_for_its_disk() -> None:
+def test_an_unbound_claim_with_the_default_storage_class_is_not_replaced() -> None:
     world = World(sample(3))
     world.forbidden = "exceeded quota"
     loop = world.operator()

@@ -35,7 +35,7 @@ def retained(replicas: int = 3) -> World:
     return world
 
 
-def test_m10_claims_that_came_back_without_annotations_are_kept_beside_a_new_cluster() -> None:
+def test_m10_a_new_cluster_never_deletes_older_claims_without_annotations() -> None:
     world = retained()
     world.settle()
     world.delete_cluster()
@@ -52,7 +52,7 @@ def test_m10_claims_that_came_back_without_annotations_are_kept_beside_a_new_clu
     assert uids(world) == old, "nor does policy Delete take what was never this cluster's"
 
 
-def test_m3_a_member_that_runs_has_its_identity_written_on_its_claim_again() -> None:
+def test_m3_identity_annotations_are_restored_from_the_running_member() -> None:
     world = settled(3)
     before = identities(world)
     strip(world)
@@ -64,7 +64,7 @@ def test_m3_a_member_that_runs_has_its_identity_written_on_its_claim_again() -> 
 
 
 @pytest.mark.parametrize("lost", IDENTITY)
-def test_m3_a_part_of_it_is_written_again_too(lost: str) -> None:
+def test_m3_a_single_missing_identity_annotation_is_restored(lost: str) -> None:
     world = settled(1)
     before = identities(world)
     (claim,) = world.of(CLAIMS)
@@ -73,7 +73,7 @@ def test_m3_a_part_of_it_is_written_again_too(lost: str) -> None:
     assert identities(world) == before
 
 
-def test_m3_the_claim_of_another_disk_does_not_get_the_identity_of_the_node_that_still_runs() -> None:
+def test_m3_a_recreated_claim_does_not_get_the_identity_of_the_running_member() -> None:
     """Somebody has taken the finalizer of the old one away, and made it anew, while its pod runs."""
     world = settled(1)
     strip(world)
@@ -88,7 +88,7 @@ def test_m3_the_claim_of_another_disk_does_not_get_the_identity_of_the_node_that
 
 
 @pytest.mark.parametrize("lost", [IDENTITY, ()], ids=["identity", "all"])
-def test_m10_retain_keeps_the_disks_of_members_whose_claims_say_nothing(lost: tuple[str, ...]) -> None:
+def test_m10_retain_keeps_member_claims_that_lost_their_annotations(lost: tuple[str, ...]) -> None:
     world = retained()
     loop = world.settle()
     before = uids(world)
@@ -100,7 +100,7 @@ def test_m10_retain_keeps_the_disks_of_members_whose_claims_say_nothing(lost: tu
     assert uids(world) == before
 
 
-def test_m10_a_claim_that_never_had_an_identity_goes_with_the_cluster() -> None:
+def test_m10_a_claim_that_never_had_an_identity_is_deleted_with_the_cluster() -> None:
     world = World(sample(3, whenDeleted="Retain"))
     loop = world.operator()
     while not world.of(CLAIMS):
