@@ -12,7 +12,7 @@ from tests.support.adr.harness import Machine, Member
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """A folder in memory: these tests sync a lot, and what a sync does is modelled, not measured."""
+    """A directory in memory. These tests sync often, and they simulate the effect of a sync."""
     made = laboratory()
     yield made
     shutil.rmtree(made)
@@ -20,11 +20,11 @@ def folder() -> Iterator[Path]:
 
 @pytest.fixture
 def member(folder: Path) -> Member:
-    """A member with a ring at level power."""
+    """A member whose log buffer has durability level `power`."""
     return Member(folder, Machine()).make()
 
 
 @pytest.fixture(params=["ring", "disk"])
 def either(folder: Path, request: pytest.FixtureRequest) -> Member:
-    """A member in ring mode, and one in disk mode."""
+    """A member with a log buffer, then a member in disk mode."""
     return Member(folder, Machine(), ring=request.param == "ring").make()

@@ -1,4 +1,4 @@
-"""`raftkv adr` as a person uses it: probe, inspect, verify, drain, through the command line."""
+"""The `raftkv adr` commands: probe, inspect, verify and drain."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ Cli = Callable[..., tuple[int, list[str]]]
 
 @pytest.fixture
 def cli(capsys: pytest.CaptureFixture[str]) -> Cli:
-    """`raftkv adr ...`: exit code and lines."""
+    """Runs `raftkv adr ...` and returns the exit code and the output lines."""
 
     def run(*words: object) -> tuple[int, list[str]]:
         capsys.readouterr()
@@ -52,12 +52,12 @@ def cli(capsys: pytest.CaptureFixture[str]) -> Cli:
 
 @pytest.fixture
 def real(folder: Path) -> Member:
-    """A member on the machine as it is, as the command line sees it."""
+    """A member that probes the real host, as the command line does."""
     changes = {"environment": Environment(), "minimum_durability": Level.PROCESS}
     return Member(folder, Machine(), changes=changes).make()
 
 
-def used(member: Member, clean: bool, drained: bool = False) -> None:
+def write_and_close(member: Member, clean: bool, drained: bool = False) -> None:
     log, recovered = member.open()
     follows = recovered.last_index + 1
     durably(log, [hard_state(3, 5, follows), *entries(3, follows, 4)])
@@ -72,7 +72,7 @@ def used(member: Member, clean: bool, drained: bool = False) -> None:
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_verify_reports_the_recoverable_state_without_changing_files(real: Member, cli: Cli, clean: bool) -> None:
-    used(real, clean, drained=True)
+    write_and_close(real, clean, drained=True)
     before = contents(real.folder)
     code, lines = cli("verify", real.data)
     assert code == 0
@@ -87,7 +87,7 @@ def test_verify_reports_the_recoverable_state_without_changing_files(real: Membe
 
 
 def test_verify_reports_a_damaged_segment(real: Member, cli: Cli) -> None:
-    used(real, clean=False, drained=True)
+    write_and_close(real, clean=False, drained=True)
     segment = real.segments()[0]
     data = bytearray(segment.read_bytes())
     data[SEGMENT_HEADER_BYTES + 400] ^= 1
@@ -98,7 +98,7 @@ def test_verify_reports_a_damaged_segment(real: Member, cli: Cli) -> None:
 
 
 def test_verify_fails_for_a_truncated_or_missing_log_buffer(real: Member, cli: Cli) -> None:
-    used(real, clean=False)
+    write_and_close(real, clean=False)
     ring = real.rings()[0].path
     kept = ring.read_bytes()
     ring.write_bytes(kept[: DATA_OFFSET_BYTES + 64])
@@ -122,7 +122,7 @@ def test_verify_and_drain_leave_a_running_member_alone(real: Member, cli: Cli) -
 
 
 def test_verify_needs_no_log_buffer_after_a_clean_shutdown(real: Member, cli: Cli) -> None:
-    used(real, clean=True)
+    write_and_close(real, clean=True)
     shutil.rmtree(real.pmem)
     assert cli("verify", real.data)[0] == 0
 
@@ -146,8 +146,8 @@ def test_missing_log_or_invalid_manifest_is_reported(folder: Path, cli: Cli, com
 
 
 def test_d9_drain_brings_a_killed_members_log_to_disk_and_marks_it_clean(real: Member, cli: Cli) -> None:
-    """Then its ring is not needed: it may move, or change to disk mode."""
-    used(real, clean=False, drained=True)
+    """After a drain the log buffer is not needed, so the member can move or switch to disk mode."""
+    write_and_close(real, clean=False, drained=True)
     generation = real.manifest().generation
     code, lines = cli("drain", real.data)
     assert code == 0
@@ -168,8 +168,8 @@ def test_d9_drain_brings_a_killed_members_log_to_disk_and_marks_it_clean(real: M
 
 
 def test_row_12_drain_rejects_a_data_directory_older_than_the_log_buffer(real: Member, cli: Cli) -> None:
-    """The ring's header says what was brought to disk: an old copy of the disk beside it is refused."""
-    used(real, clean=False)
+    """The log buffer's header records the drained position, which exposes an old copy of the disk."""
+    write_and_close(real, clean=False)
     copy = real.folder / "copy"
     shutil.copytree(real.data, copy)
     assert cli("drain", real.data)[0] == 0
@@ -182,7 +182,7 @@ def test_row_12_drain_rejects_a_data_directory_older_than_the_log_buffer(real: M
 
 def test_drain_marks_a_disk_mode_log_clean(real: Member, cli: Cli) -> None:
     real.ring = False
-    used(real, clean=False)
+    write_and_close(real, clean=False)
     assert cli("drain", real.data)[0] == 0
     assert real.manifest().state == State.CLEAN
     real.ring = True
@@ -192,14 +192,14 @@ def test_drain_marks_a_disk_mode_log_clean(real: Member, cli: Cli) -> None:
 
 
 def test_drain_rejects_a_lost_or_absent_log_buffer_without_changing_files(member: Member) -> None:
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     before = contents(member.folder)
     for change, expected in (({"shutdowns": 9}, EXIT_PROVEN_LOST), ({"file_system": "uuid:other"}, EXIT_ABSENT)):
         member.rewrite_manifest(unsafe_shutdowns=3)
         before = contents(member.folder)
-        said: list[str] = []
+        output_lines: list[str] = []
         machine = Machine(**change)  # type: ignore[arg-type]
-        assert commands.drain(member.data, member.pmem, said.append, environment=machine) == expected
+        assert commands.drain(member.data, member.pmem, output_lines.append, environment=machine) == expected
         assert contents(member.folder) == before
 
 
@@ -207,14 +207,14 @@ class Killed(Exception):
     pass
 
 
-class Mortal(Files):
-    """Its process is killed at its n-th change."""
+class CrashingFiles(Files):
+    """Raises `Killed` after `left` syncs and renames."""
 
     left = 1 << 30
 
     def _change(self) -> None:
-        Mortal.left -= 1
-        if Mortal.left < 0:
+        CrashingFiles.left -= 1
+        if CrashingFiles.left < 0:
             raise Killed
 
     def fsync(self, fd: int) -> None:
@@ -239,14 +239,14 @@ def test_a_drain_that_is_killed_anywhere_loses_nothing(folder: Path, monkeypatch
 
     original = LogOptions
 
-    def mortal(**values: Any) -> LogOptions:
-        return original(**values, files=Mortal())
+    def crashing_options(**values: Any) -> LogOptions:
+        return original(**values, files=CrashingFiles())
 
-    monkeypatch.setattr(commands, "LogOptions", mortal)
+    monkeypatch.setattr(commands, "LogOptions", crashing_options)
     for changes in range(40):
         member = Member(folder / str(changes), Machine()).make()
-        used(member, clean=False, drained=True)
-        Mortal.left = changes
+        write_and_close(member, clean=False, drained=True)
+        CrashingFiles.left = changes
         try:
             commands.drain(member.data, output=lambda _: None, environment=member.machine)
             killed = False
@@ -265,13 +265,13 @@ def test_a_drain_that_is_killed_anywhere_loses_nothing(folder: Path, monkeypatch
 
 
 def test_inspect_lists_the_manifest_log_buffer_and_segments(real: Member, cli: Cli) -> None:
-    used(real, clean=False, drained=True)
+    write_and_close(real, clean=False, drained=True)
     secret = real.manifest().secret
     for place in ([], ["--adr-path", real.pmem]):
         code, lines = cli("inspect", real.data, *place)
         text = "\n".join(lines)
         assert code == 0
-        assert secret not in text, "the secret is nobody's business"
+        assert secret not in text, "the secret must not be printed"
         assert "manifest state: dirty" in lines
         assert f"log buffer {real.rings()[0].path}: current, " in text
         assert text.count("  header sequence ") == 2
@@ -280,7 +280,7 @@ def test_inspect_lists_the_manifest_log_buffer_and_segments(real: Member, cli: C
 
 
 def test_inspect_supports_json_output(real: Member, cli: Cli) -> None:
-    used(real, clean=False, drained=True)
+    write_and_close(real, clean=False, drained=True)
     code, lines = cli("inspect", real.data, "--json")
     found = json.loads("\n".join(lines))
     assert code == 0
@@ -293,7 +293,7 @@ def test_inspect_supports_json_output(real: Member, cli: Cli) -> None:
 
 
 def test_inspect_identifies_invalid_older_newer_and_foreign_log_buffers(real: Member, cli: Cli) -> None:
-    used(real, clean=False)
+    write_and_close(real, clean=False)
     ring = real.rings()[0]
     (real.ring_directory / ("00" * 16 + ".ring")).write_bytes(bytes(DATA_OFFSET_BYTES))
     code, lines = cli("inspect", real.data)
@@ -315,7 +315,7 @@ def test_adr_drain_dir_flag_selects_the_segment_directory(real: Member, cli: Cli
     drain = real.folder / "drain"
     drain.mkdir()
     real.changes["drain_dir"] = drain
-    used(real, clean=False, drained=True)
+    write_and_close(real, clean=False, drained=True)
     assert cli("verify", real.data)[0] == EXIT_CORRUPT, "the segments are missing"
     for command in ("inspect", "verify", "drain"):
         code, lines = cli(command, real.data, "--adr-drain-dir", drain)
@@ -331,8 +331,8 @@ def test_invalid_arguments_exit_with_a_usage_error(cli: Cli, folder: Path) -> No
 # --- probe ---
 
 
-class Found(Environment):
-    """A machine with memory of which everything can be said."""
+class FixedProbe(Environment):
+    """A host that returns a given probe result."""
 
     def __init__(self, found: Probe, sysfs: Path) -> None:
         self._found, self.sysfs = found, sysfs
@@ -360,9 +360,9 @@ def test_probe_reports_each_check(folder: Path, tmp_path: Path) -> None:
     sysfs = Sysfs(tmp_path / "sys", folder)
     (sysfs.disk / "badblocks").write_text("8 2\n")
     found = Probe(Level.POWER, Medium.PMEM, "ext4", "uuid:1", True, True, "memory_controller", "auto", 2, 2)
-    said: list[str] = []
-    assert probe(folder, said.append, Found(found, sysfs.root)) == 0
-    values = {line.partition(":")[0]: line.partition(":")[2].strip() for line in said}
+    output_lines: list[str] = []
+    assert probe(folder, output_lines.append, FixedProbe(found, sysfs.root)) == 0
+    values = {line.partition(":")[0]: line.partition(":")[2].strip() for line in output_lines}
     assert values["DAX"].startswith("yes (statx")
     assert values["MAP_SYNC"].startswith("yes")
     assert values["memory regions"].startswith("region0")
@@ -370,9 +370,9 @@ def test_probe_reports_each_check(folder: Path, tmp_path: Path) -> None:
     assert values["bad blocks"].startswith("2 (")
     assert values["unsafe shutdowns"].startswith("2 (")
     assert values["as a log buffer"].startswith("level power, medium pmem: MAP_SYNC")
-    said.clear()
-    assert probe(folder, said.append, Found(found, sysfs.root), as_json=True) == 0
-    document: dict[str, Any] = json.loads(said[0])
+    output_lines.clear()
+    assert probe(folder, output_lines.append, FixedProbe(found, sysfs.root), as_json=True) == 0
+    document: dict[str, Any] = json.loads(output_lines[0])
     assert document["log_buffer"]["level"] == "power"
     assert {check["check"] for check in document["checks"]} >= {"DAX", "MAP_SYNC", "bad blocks", "unsafe shutdowns"}
     assert contents(folder) == {}, "nothing is left behind"

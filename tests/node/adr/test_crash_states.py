@@ -1,7 +1,8 @@
-"""The short form of `make crash-states`: each scenario once, and each planted bug.
+"""A short version of `make crash-states` that runs each scenario and each injected bug once.
 
-Every test here runs the log's own code on a disk and a memory that lose what was not made durable; what is new in each
-run is the seed, which a failure prints."""
+The real log runs on a simulated disk and memory that lose all data that is not durable. The scenarios use a new seed in
+each run. A failure prints the seed.
+"""
 
 from __future__ import annotations
 
@@ -18,18 +19,18 @@ from tests.support.fixed_seeds import choose_seed
 QUICK = Bounds(exhaustive=16, samples=2, second_every=40, second_moments=4)
 
 
-def named(item: Scenario | Plant) -> str:
+def case_id(item: Scenario | Plant) -> str:
     return item.name.replace(" ", "-")
 
 
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=named)
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=case_id)
 def test_every_crash_state_recovers_what_was_acknowledged(scenario: Scenario) -> None:
-    """D2 to D9: in each of them all that was acknowledged is there, nothing else is, and nobody is refused."""
+    """D2 to D9: in every crash state the log opens, has all acknowledged records, and has no unwritten record."""
     seed = choose_seed()
     tally = run(scenario, seed, QUICK, worlds=1)
     assert not tally.violations, tally.violations
     assert tally.states > 30 and tally.recoveries > 10, tally
-    # What a kill has left uncertain in the old ring stays so: there is no moment with few states.
+    # After a kill, unflushed words in the old ring stay uncertain, so there are too many states to enumerate.
     assert tally.exhausted > 10 or scenario.cut == "kill", tally
 
 
@@ -39,12 +40,12 @@ def test_d1_torn_write_does_not_revive_a_record_of_an_older_generation() -> None
     assert tally.exhausted == tally.moments == 10 and tally.exhaustive > 40
 
 
-@pytest.mark.parametrize("plant", PLANTS, ids=named)
+@pytest.mark.parametrize("plant", PLANTS, ids=case_id)
 def test_injected_bug_is_detected(plant: Plant) -> None:
-    assert explore(plant, 1, QUICK).violations, "nothing was found: the crash states are blind"
+    assert explore(plant, 1, QUICK).violations, "no crash state exposed the injected bug"
 
 
-# --- the tools themselves ---
+# --- tests of the crash simulator ---
 
 
 def test_choice_tree_enumerates_every_path() -> None:

@@ -1,4 +1,4 @@
-"""The decision table, a test per row, on real files: what is refused is named, and nothing is changed by it."""
+"""Each row of the startup decision table, on real files. A refusal names its cause and changes no file."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ EXITS = {
 }
 
 
-def refused(member: Member, row: int, kind: Refusal, says: str = "", options: LogOptions | None = None) -> str:
-    """Opening is refused, by this row, in one sentence, and changes nothing."""
+def assert_refused(member: Member, row: int, kind: Refusal, says: str = "", options: LogOptions | None = None) -> str:
+    """Asserts that the given row rejects the start with a one-line error and changes no file."""
     before = contents(member.folder)
     with pytest.raises(Refused) as caught:
         member.open() if options is None else RingLog.open(options)
@@ -53,8 +53,8 @@ def refused(member: Member, row: int, kind: Refusal, says: str = "", options: Lo
     return str(error)
 
 
-def used(member: Member, count: int = 3, *, clean: bool, drain: bool = False) -> None:
-    """One opening with a few entries in it."""
+def write_and_close(member: Member, count: int = 3, *, clean: bool, drain: bool = False) -> None:
+    """Opens the log, appends a few entries and closes it."""
     log, recovered = member.open()
     durably(log, entries(1, recovered.last_index + 1, count))
     if drain:
@@ -65,7 +65,7 @@ def used(member: Member, count: int = 3, *, clean: bool, drain: bool = False) ->
 
 @contextmanager
 def old_disk(member: Member) -> Iterator[None]:
-    """What happens inside is forgotten by the disk afterwards, as by a restored volume; the ring remembers it."""
+    """Rolls the data directory back on exit, like a restored volume. The log buffer keeps the changes."""
     copy = member.folder / "copy"
     shutil.copytree(member.data, copy)
     yield
@@ -74,7 +74,7 @@ def old_disk(member: Member) -> Iterator[None]:
 
 
 class CopyAtPrepared(Files):
-    """Copies the data folder when the manifest has become `prepared`."""
+    """Copies the data directory when the manifest becomes `prepared`."""
 
     def __init__(self, data: Path, copy: Path) -> None:
         self.data, self.copy = data, copy
@@ -87,17 +87,19 @@ class CopyAtPrepared(Files):
 
 
 def test_row_1_log_buffer_of_another_member_is_rejected_unchanged(member: Member) -> None:
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     other = member.options()
-    stranger = Identity(other.identity.cluster_id, MEMBER + 1, other.identity.number, b"\x08" * 16, "default", "demo")
+    other_identity = Identity(
+        other.identity.cluster_id, MEMBER + 1, other.identity.number, b"\x08" * 16, "default", "demo"
+    )
     elsewhere = member.folder / "other"
     elsewhere.mkdir()
-    changed = member.options(data_dir=elsewhere, identity=stranger)
-    refused(member, 1, Refusal.MISMATCH, "belongs to member", changed)
+    changed = member.options(data_dir=elsewhere, identity=other_identity)
+    assert_refused(member, 1, Refusal.MISMATCH, "belongs to member", changed)
 
 
 def test_row_1_foreign_log_buffer_is_reported_before_a_missing_manifest(member: Member) -> None:
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     path = member.rings()[0].path
     shutil.copy(path, path.with_name("z.ring"))
     foreign = path.with_name("z.ring")
@@ -107,7 +109,7 @@ def test_row_1_foreign_log_buffer_is_reported_before_a_missing_manifest(member: 
     with foreign.open("r+b") as file:
         file.write(dataclasses.replace(header, cluster_id=1, sequence=header.sequence + 2).encode())
     (member.data / MANIFEST_FILE).unlink()
-    refused(member, 1, Refusal.MISMATCH)
+    assert_refused(member, 1, Refusal.MISMATCH)
 
 
 @pytest.mark.parametrize("manifest", [None, b"", b"{}\ncrc32c 00000000\n", b"\xff\x00garbage"])
@@ -115,7 +117,7 @@ def test_row_1_foreign_log_buffer_is_reported_before_a_missing_manifest(member: 
 def test_row_2_a_log_or_backend_without_a_manifest_is_corrupt(
     either: Member, manifest: bytes | None, beside: str
 ) -> None:
-    used(either, clean=True)
+    write_and_close(either, clean=True)
     path = either.data / MANIFEST_FILE
     path.unlink()
     if manifest is not None:
@@ -123,24 +125,24 @@ def test_row_2_a_log_or_backend_without_a_manifest_is_corrupt(
     if beside == "backend":
         shutil.rmtree(either.data / "wal")
         (either.data / "db").write_bytes(b"backend")
-    refused(either, 2, Refusal.CORRUPT, "manifest")
+    assert_refused(either, 2, Refusal.CORRUPT, "manifest")
 
 
 def test_row_2_a_flipped_bit_of_the_manifest_is_found(either: Member) -> None:
-    used(either, clean=True)
+    write_and_close(either, clean=True)
     path = either.data / MANIFEST_FILE
     good = path.read_bytes()
     for at in range(0, len(good), 37):
         path.write_bytes(good[:at] + bytes([good[at] ^ 4]) + good[at + 1 :])
-        refused(either, 2, Refusal.CORRUPT)
+        assert_refused(either, 2, Refusal.CORRUPT)
 
 
 def test_row_3_empty_data_directory_with_a_log_buffer_is_reported_as_disk_loss(member: Member) -> None:
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     shutil.rmtree(member.data)
     member.make()
     (member.data / "identity.json").write_text("identity")
-    refused(member, 3, Refusal.MISMATCH, "disk was lost")
+    assert_refused(member, 3, Refusal.MISMATCH, "disk was lost")
 
 
 def test_row_4_directory_with_only_an_identity_file_starts_a_new_log(either: Member) -> None:
@@ -153,31 +155,31 @@ def test_row_4_directory_with_only_an_identity_file_starts_a_new_log(either: Mem
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_row_5_disk_of_an_older_generation_than_the_log_buffer_is_rejected(member: Member, clean: bool) -> None:
-    used(member, clean=clean)
+    write_and_close(member, clean=clean)
     with old_disk(member):
-        used(member, clean=False)
-    refused(member, 5, Refusal.MISMATCH, "older")
+        write_and_close(member, clean=False)
+    assert_refused(member, 5, Refusal.MISMATCH, "older")
 
 
 def test_row_5_older_generation_is_rejected_with_a_prepared_manifest(member: Member) -> None:
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     log.close(clean=False)
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     shutil.rmtree(member.data)
     copy.rename(member.data)
-    refused(member, 5, Refusal.MISMATCH)
+    assert_refused(member, 5, Refusal.MISMATCH)
 
 
 def test_row_6_log_buffer_with_same_generation_but_different_uuid_is_rejected(member: Member) -> None:
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     kept = member.folder / "kept.ring"
     with old_disk(member):
-        used(member, clean=True)
+        write_and_close(member, clean=True)
         shutil.move(member.rings()[0].path, kept)
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     shutil.move(kept, member.ring_directory / "kept.ring")
-    refused(member, 6, Refusal.MISMATCH, "histories differ")
+    assert_refused(member, 6, Refusal.MISMATCH, "histories differ")
 
 
 def test_row_7_prepared_manifest_with_a_used_log_buffer_is_rejected(member: Member) -> None:
@@ -188,12 +190,12 @@ def test_row_7_prepared_manifest_with_a_used_log_buffer_is_rejected(member: Memb
     shutil.rmtree(member.data)
     copy.rename(member.data)
     assert member.manifest().state == State.PREPARED
-    refused(member, 7, Refusal.MISMATCH, "older")
+    assert_refused(member, 7, Refusal.MISMATCH, "older")
 
 
 @pytest.mark.parametrize("ring", ["kept", "gone", "moved"])
 def test_row_8_start_after_a_clean_shutdown_needs_no_log_buffer(member: Member, ring: str) -> None:
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     if ring == "gone":
         member.rings()[0].path.unlink()
     if ring == "moved":
@@ -202,11 +204,11 @@ def test_row_8_start_after_a_clean_shutdown_needs_no_log_buffer(member: Member, 
     log, recovered = member.open()
     assert (recovered.row, recovered.generation, recovered.last_index) == (8, 2, 3)
     log.close()
-    assert len(member.rings()) == 1, "files of older generations go"
+    assert len(member.rings()) == 1, "files of older generations are deleted"
 
 
 def test_row_8_generation_of_an_interrupted_start_is_not_reused(member: Member) -> None:
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     copy = member.folder / "copy"
     log, _ = member.open(files=CopyAtPrepared(member.data, copy))
     log.close(clean=False)
@@ -226,71 +228,71 @@ def test_row_8_generation_of_an_interrupted_start_is_not_reused(member: Member) 
 def test_row_9_reboot_loses_a_log_buffer_with_process_durability(member: Member, there: bool) -> None:
     member.machine.level = Level.PROCESS
     member.changes["minimum_durability"] = Level.PROCESS
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.machine.boot = "boot-2"
     if not there:
         member.rings()[0].path.unlink()
-    refused(member, 9, Refusal.PROVEN_LOST, "rebooted")
+    assert_refused(member, 9, Refusal.PROVEN_LOST, "rebooted")
 
 
 def test_row_9_loss_on_reboot_depends_on_the_recorded_host_and_durability(member: Member) -> None:
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.machine.boot = "boot-2"
     log, recovered = member.open()
     assert (recovered.row, recovered.last_index) == (13, 3), "levels above process outlive a boot"
     log.close(clean=False)
     member.machine.level = Level.PROCESS
     member.changes["minimum_durability"] = Level.PROCESS
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.machine.name = "host-b"
     log, recovered = member.open()
-    assert recovered.row == 13, "another name and the same boot: nothing was lost"
+    assert recovered.row == 13, "the host was renamed but not rebooted"
     log.close(clean=False)
     member.machine.name, member.machine.boot = "host-c", "boot-3"
-    refused(member, 9, Refusal.PROVEN_LOST, "host-b (now host-c) was rebooted")
+    assert_refused(member, 9, Refusal.PROVEN_LOST, "host-b (now host-c) was rebooted")
     ring = member.rings()[0].path
     ring.unlink()
-    refused(member, 11, Refusal.ABSENT, "is on host host-b")
+    assert_refused(member, 11, Refusal.ABSENT, "is on host host-b")
 
 
 def test_d10_each_startup_refusal_has_its_own_exit_code_and_changes_no_file(member: Member) -> None:
-    """One life, four things that can happen to it; what is done about each differs, so each says which it is."""
+    """The four failures have different remedies, so the exit code must distinguish them."""
     member.machine.shutdowns = 4
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     ring = member.rings()[0].path
     elsewhere = member.folder / "elsewhere"
     ring.rename(elsewhere)
-    refused(member, 11, Refusal.ABSENT)
+    assert_refused(member, 11, Refusal.ABSENT)
     elsewhere.rename(ring)
     manifest = member.data / MANIFEST_FILE
     whole = manifest.read_bytes()
     manifest.write_bytes(b"garbage")
-    refused(member, 2, Refusal.CORRUPT)
+    assert_refused(member, 2, Refusal.CORRUPT)
     manifest.unlink()
     hidden = member.folder / "hidden"
     member.data.rename(hidden)
     member.data.mkdir(DIRECTORY_MODE)
-    refused(member, 3, Refusal.MISMATCH)
+    assert_refused(member, 3, Refusal.MISMATCH)
     member.data.rmdir()
     hidden.rename(member.data)
     manifest.write_bytes(whole)
     member.machine.shutdowns = 5
-    refused(member, 10, Refusal.PROVEN_LOST)
+    assert_refused(member, 10, Refusal.PROVEN_LOST)
     assert len(set(EXITS.values())) == len(Refusal) == 4
 
 
 def test_row_10_increased_unsafe_shutdown_count_marks_the_log_buffer_lost(member: Member) -> None:
     member.machine.shutdowns = 4
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.machine.shutdowns = 5
-    refused(member, 10, Refusal.PROVEN_LOST, "unsafe shutdown")
+    assert_refused(member, 10, Refusal.PROVEN_LOST, "unsafe shutdown")
 
 
 def test_row_10_unsafe_shutdown_count_is_ignored_after_a_clean_stop(member: Member) -> None:
     member.machine.shutdowns = 4
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     member.machine.shutdowns = 5
-    used(member, clean=True)
+    write_and_close(member, clean=True)
 
 
 @pytest.mark.parametrize("flag", ["flush_fail", "save_fail", "restore_fail"])
@@ -302,25 +304,25 @@ def test_row_10_a_failure_flag_proves_a_loss_only_for_a_buffer_in_use_during_a_r
     (module / "flags").write_text(f"smart_notify {flag} \n")
     assert bool(member.machine.media.failure_flags(member.pmem)) == (flag == "restore_fail"), "the count is more exact"
     (module / "dirty_shutdown").unlink()
-    used(member, clean=False)
-    used(member, clean=True)
+    write_and_close(member, clean=False)
+    write_and_close(member, clean=True)
     member.machine.boot = "boot-2"
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.machine.boot = "boot-3"
-    refused(member, 10, Refusal.PROVEN_LOST, f"(nmem1 {flag})")
+    assert_refused(member, 10, Refusal.PROVEN_LOST, f"(nmem1 {flag})")
     member.place = "pmem-2"
-    refused(member, 10, Refusal.PROVEN_LOST, f"(nmem1 {flag})")
+    assert_refused(member, 10, Refusal.PROVEN_LOST, f"(nmem1 {flag})")
 
 
 @pytest.mark.parametrize("what", ["gone", "no mount", "other file system", "other uuid", "older", "no header"])
 def test_row_11_error_for_an_absent_log_buffer_names_its_host(member: Member, what: str) -> None:
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     if what in ("older", "other uuid"):
         old = member.folder / "old.ring"
         with old_disk(member):
-            used(member, clean=False)
+            write_and_close(member, clean=False)
             shutil.move(member.rings()[0].path, old)
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     path = member.rings()[0].path
     if what == "other file system":
         member.machine.file_system = "uuid:other"
@@ -336,7 +338,7 @@ def test_row_11_error_for_an_absent_log_buffer_names_its_host(member: Member, wh
         member.rewrite_manifest(generation=member.manifest().generation + 1)
         shutil.move(old, path.with_name("old.ring"))
     member.machine.name = "host-b"
-    assert "host-a" in refused(member, 11, Refusal.ABSENT, "is on host host-a")
+    assert "host-a" in assert_refused(member, 11, Refusal.ABSENT, "is on host host-a")
 
 
 @pytest.mark.parametrize(
@@ -346,13 +348,13 @@ def test_row_11_error_for_an_absent_log_buffer_names_its_host(member: Member, wh
 def test_row_11_error_for_a_locally_missing_log_buffer_names_the_local_path(
     member: Member, what: str, says: str
 ) -> None:
-    """ "... is on host vm and not here (vm)"."""
-    used(member, clean=False)
+    """Regression: the error was "... is on host vm and not here (vm)"."""
+    write_and_close(member, clean=False)
     if what == "file":
         member.rings()[0].path.unlink()
     else:
         member.machine.file_system = "uuid:below the mount"
-    assert "not here" not in refused(member, 11, Refusal.ABSENT, says.format(place=member.pmem))
+    assert "not here" not in assert_refused(member, 11, Refusal.ABSENT, says.format(place=member.pmem))
 
 
 def test_row_12_disk_that_lacks_already_drained_records_is_rejected(member: Member) -> None:
@@ -367,12 +369,12 @@ def test_row_12_disk_that_lacks_already_drained_records_is_rejected(member: Memb
     log.close(clean=False)
     shutil.rmtree(member.data)
     copy.rename(member.data)
-    refused(member, 12, Refusal.MISMATCH, "old copy")
+    assert_refused(member, 12, Refusal.MISMATCH, "old copy")
 
 
 @pytest.mark.parametrize("drain", [True, False])
 def test_row_13_matching_log_buffer_and_disk_recover_after_a_crash(member: Member, drain: bool) -> None:
-    used(member, clean=False, drain=drain)
+    write_and_close(member, clean=False, drain=drain)
     log, recovered = member.open()
     assert (recovered.row, recovered.last_index, recovered.generation) == (13, 3, 2)
     assert bool(recovered.replayed) == (not drain)
@@ -380,7 +382,7 @@ def test_row_13_matching_log_buffer_and_disk_recover_after_a_crash(member: Membe
 
 
 def test_disk_with_a_different_member_id_uuid_or_cluster_name_is_rejected(either: Member) -> None:
-    used(either, clean=True)
+    write_and_close(either, clean=True)
     good = either.options().identity
     for bad in (
         Identity(good.cluster_id, good.member_id + 1, good.number, good.disk_uuid, "default", "demo"),
@@ -388,7 +390,7 @@ def test_disk_with_a_different_member_id_uuid_or_cluster_name_is_rejected(either
         Identity(good.cluster_id, good.member_id, good.number, good.disk_uuid, "default", "other"),
     ):
         changed = either.options(identity=bad, adr_path=None)
-        refused(either, 0, Refusal.MISMATCH, "", changed)
+        assert_refused(either, 0, Refusal.MISMATCH, "", changed)
 
 
 @pytest.mark.parametrize("first_with_ring", [True, False])
@@ -396,31 +398,31 @@ def test_switch_between_log_buffer_and_disk_mode_requires_a_clean_shutdown(
     member: Member, first_with_ring: bool
 ) -> None:
     member.ring = first_with_ring
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.ring = not first_with_ring
-    refused(member, 0, Refusal.MISMATCH, "--adr-path")
+    assert_refused(member, 0, Refusal.MISMATCH, "--adr-path")
     member.ring = first_with_ring
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     member.ring = not first_with_ring
     log, recovered = member.open()
     assert recovered.last_index == 6
     log.close()
 
 
-# --- what people and disks do wrong ---
+# --- damaged files and configuration errors ---
 
 
 def test_truncated_log_buffer_is_reported_as_corrupt(member: Member) -> None:
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     path = member.rings()[0].path
     with path.open("r+b") as file:
         file.truncate(path.stat().st_size // 2)
-    refused(member, 0, Refusal.CORRUPT, "has")
+    assert_refused(member, 0, Refusal.CORRUPT, "has")
 
 
 @pytest.mark.parametrize("where", ["header", "record", "zeros", "name", "short"])
 def test_a_garbage_segment_is_corrupt(either: Member, where: str) -> None:
-    used(either, clean=True)
+    write_and_close(either, clean=True)
     segment = either.segments()[0]
     data = bytearray(segment.read_bytes())
     last = len(data.rstrip(b"\0")) - 1  # in disk mode zeros follow
@@ -435,7 +437,7 @@ def test_a_garbage_segment_is_corrupt(either: Member, where: str) -> None:
     segment.write_bytes(data)
     if where == "name":
         segment.rename(segment.with_name("garbage.seg"))
-    refused(either, 0, Refusal.CORRUPT)
+    assert_refused(either, 0, Refusal.CORRUPT)
 
 
 class ReadOnly(Files):
@@ -444,7 +446,7 @@ class ReadOnly(Files):
 
 
 def test_read_only_disk_is_reported_and_loses_no_data(either: Member) -> None:
-    used(either, clean=False)
+    write_and_close(either, clean=False)
     before = contents(either.data)
     with pytest.raises(Unusable, match="cannot write"):
         either.open(files=ReadOnly())
@@ -474,24 +476,27 @@ def test_durability_is_the_weaker_of_log_buffer_and_disk(member: Member) -> None
 
 
 def test_segments_that_are_not_mounted_yet_are_absent_and_not_lost(either: Member) -> None:
-    """In a folder of their own; in the data folder they are gone. In disk mode the log began as an empty one."""
+    """Missing segments count as absent in a separate directory, and as corruption in the data directory.
+
+    Regression: in disk mode the member started with an empty log.
+    """
     drain = either.folder / "drain"
     drain.mkdir()
     either.changes["drain_dir"] = drain
-    used(either, clean=False, drain=either.ring)
+    write_and_close(either, clean=False, drain=either.ring)
     either.changes["begun"] = True
     below = either.folder / "below the mount"
     drain.rename(below)
     drain.mkdir()
-    refused(either, 0, Refusal.ABSENT, "mount their volume there")
+    assert_refused(either, 0, Refusal.ABSENT, "mount their volume there")
     drain.rmdir()
-    refused(either, 0, Refusal.ABSENT)
+    assert_refused(either, 0, Refusal.ABSENT)
     below.rename(drain)
     log, recovered = either.open()
     assert recovered.last_index == 3
     log.close()
     drain.rename(either.data / "wal")
     del either.changes["drain_dir"]
-    used(either, clean=True)
+    write_and_close(either, clean=True)
     shutil.rmtree(either.data / "wal")
-    refused(either, 0, Refusal.CORRUPT, "segments are missing")
+    assert_refused(either, 0, Refusal.CORRUPT, "segments are missing")

@@ -1,4 +1,4 @@
-"""What a disk is worth by what lies beneath it: machines of a fake mountinfo and sysfs, and this kernel's overlays."""
+"""Detection of a disk's durability level, with a fake mountinfo and sysfs and with real overlay mounts."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ def test_d12_durability_level_depends_on_the_underlying_storage(
 
 
 def test_d12_probe_terminates_on_cyclic_overlay_mounts(disks: FakeDisks, tmp_path: Path) -> None:
-    """Two overlays that each name the other: mountinfo of another place may say so."""
+    """The mountinfo of another mount namespace can list two overlays that refer to each other."""
     one = MOUNTS | {
         "/over-over": "0:47 overlay overlay rw,upperdir=/over-unseen/u",
         "/over-unseen": "0:44 overlay overlay rw,upperdir=/over-over/u",
@@ -195,7 +195,7 @@ def test_d12_low_durability_error_includes_the_reason(folder: Path) -> None:
 
 @pytest.mark.parametrize("upper, level", [("memory", "process"), ("volatile", "process"), ("disk", "power")])
 def test_d12_probe_detects_the_durability_of_real_overlay_mounts(tmp_path: Path, upper: str, level: str) -> None:
-    """Real overlays in a mount namespace of their own, where the kernel lets anyone make them."""
+    """Mounts real overlays in a separate mount namespace, if the kernel allows unprivileged mounts."""
     if shutil.which("unshare") is None:
         pytest.skip("no unshare")
     place = tmp_path / "place"

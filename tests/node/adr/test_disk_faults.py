@@ -1,4 +1,4 @@
-"""Disks that fail, stall and run full beneath the drain (D6, D15): what is acknowledged stays, and the log says so."""
+"""Failing, stalled and full disks (D6, D15). The log keeps acknowledged entries and reports the fault."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.support.adr.harness import NEVER_BYTES, Machine, Member, durably, ent
 SOON_SECONDS = 0.005
 
 
-def opened(member: Member, disk: Files, **changes: Any) -> Log:
+def open_log(member: Member, disk: Files, **changes: Any) -> Log:
     log, _ = member.open(files=disk, drain_interval_seconds=SOON_SECONDS, stalled_after_seconds=0.05, **changes)
     return log
 
@@ -44,7 +44,7 @@ def drained(log: Log) -> bool:
     return not log._behind and not log.alarms()
 
 
-def recovers(member: Member, last_index: int) -> None:
+def assert_recovers(member: Member, last_index: int) -> None:
     log, recovered = member.open()
     assert recovered.last_index == last_index
     assert [item.payload for item in recovered.entries] == [b"value-%d" % n for n in range(1, last_index + 1)]
@@ -65,7 +65,7 @@ class EverySecondSyncFails(Files):
 
 
 def test_d15_intermittent_sync_failures_do_not_fail_the_log(member: Member) -> None:
-    """A drain that has brought a segment to disk before it failed used to count as one more failure in a row."""
+    """Regression: a drain that wrote a segment before it failed counted as another consecutive failure."""
     log, _ = member.open(files=EverySecondSyncFails(), segment_size_bytes=256)
     assert isinstance(log, RingLog)
     for index in range(1, 21):
@@ -76,14 +76,14 @@ def test_d15_intermittent_sync_failures_do_not_fail_the_log(member: Member) -> N
         assert log.failed is None, f"after {failures} failures"
     assert failures > 2 * DRAIN_TRIES
     log.close(clean=False)
-    recovers(member, 20)
+    assert_recovers(member, 20)
 
 
 @pytest.mark.parametrize("what", ["failing_syncs", "failing_writes"])
 def test_d15_segment_is_rebuilt_after_a_failed_sync_or_write(member: Member, what: str) -> None:
-    """From what was synced of the file, and the ring; the file that failed is never synced again."""
+    """The new file is built from the synced prefix and the log buffer. The failed file is never synced again."""
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     durably(log, entries(1, 1, 5))
     until(lambda: drained(log))
     setattr(disk, what, 1)
@@ -99,18 +99,18 @@ def test_d15_segment_is_rebuilt_after_a_failed_sync_or_write(member: Member, wha
     log.close(clean=False)
     disk.power_cut(member.data)
     assert not list(member.data.rglob("*" + REBUILT_SUFFIX))
-    recovers(member, 15)
+    assert_recovers(member, 15)
 
 
 def test_d15_segment_file_is_not_reused_after_its_creation_and_removal_fail(member: Member) -> None:
-    """The first try's file is in the way: its header's sync failed, and then its removal."""
+    """The file of the first attempt still exists, because its header sync and then its removal failed."""
     disk = FaultyDisk()
     log, _ = member.open(files=disk, segment_size_bytes=1024)
     assert isinstance(log, RingLog)
     first = 1
     hit = False
     while not hit:
-        assert first < 100, "no segment was begun"
+        assert first < 100, "no segment was created"
         log.append(entries(1, first, 3))
         first += 3
         disk.failing_syncs = disk.failing_unlinks = 1
@@ -121,14 +121,14 @@ def test_d15_segment_file_is_not_reused_after_its_creation_and_removal_fail(memb
         log.drain()
     assert disk.synced_again == []
     log.close(clean=False)
-    recovers(member, first - 1)
+    assert_recovers(member, first - 1)
 
 
 def test_d15_injected_retry_of_a_failed_sync_is_detected(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: the file is not given up. The next sync succeeds, and a power cut shows what it was worth."""
+    """Injected bug: the failed file is kept. The next sync succeeds, and a power cut exposes the lost data."""
     monkeypatch.setattr(Segments, "_suspect", property(lambda self: False, lambda self, value: None), raising=False)
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     durably(log, entries(1, 1, 5))
     until(lambda: drained(log))
     disk.failing_syncs = 1
@@ -143,15 +143,15 @@ def test_d15_injected_retry_of_a_failed_sync_is_detected(member: Member, monkeyp
 
 def test_d15_persistent_sync_failures_fail_the_log_after_limited_retries(member: Member) -> None:
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     durably(log, entries(1, 1, 2))
     until(lambda: drained(log))
-    told: list[Exception] = []
-    log.on_failed = told.append
+    reported_errors: list[Exception] = []
+    log.on_failed = reported_errors.append
     disk.failing_syncs = 1000
     durably(log, entries(1, 3, 1))
     until(lambda: log.failed is not None)
-    assert (len(told), disk.tries) == (1, DRAIN_TRIES)
+    assert (len(reported_errors), disk.tries) == (1, DRAIN_TRIES)
     with pytest.raises(LogFailed):
         log.append(entries(1, 4, 1))
     with pytest.raises(LogFailed):
@@ -159,13 +159,13 @@ def test_d15_persistent_sync_failures_fail_the_log_after_limited_retries(member:
     assert disk.tries == DRAIN_TRIES
     disk.failing_syncs = 0
     disk.power_cut(member.data)
-    recovers(member, 3)
+    assert_recovers(member, 3)
 
 
 def test_d15_first_failed_sync_fails_the_log_in_disk_mode(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     durably(log, entries(1, 1, 2))
     before = log.durable_lsn
     disk.failing_syncs = 1
@@ -179,10 +179,10 @@ def test_d15_first_failed_sync_fails_the_log_in_disk_mode(folder: Path) -> None:
 
 
 def after_a_failed_sync(folder: Path) -> tuple[Member, FaultyDisk, int]:
-    """Disk mode: a sync fails, the member starts again on the same kernel, then the power goes."""
+    """In disk mode, fails a sync, restarts the member without a reboot, and then cuts the power."""
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     durably(log, entries(1, 1, 2))
     disk.failing_syncs = 1
     log.append(entries(1, 3, 20))
@@ -195,10 +195,10 @@ def after_a_failed_sync(folder: Path) -> tuple[Member, FaultyDisk, int]:
 
 
 def test_d15_entries_recovered_after_a_failed_sync_survive_a_power_cut(folder: Path) -> None:
-    """The page cache still shows what the failed sync has dropped: a start copies it, rather than syncing it again."""
+    """The page cache still holds the data that the failed sync dropped. Recovery must copy it to a new file."""
     member, disk, shown = after_a_failed_sync(folder)
     assert disk.synced_again == []
-    recovers(member, shown)
+    assert_recovers(member, shown)
 
 
 def test_d15_injected_recovery_that_only_retries_the_sync_is_detected(
@@ -211,23 +211,23 @@ def test_d15_injected_recovery_that_only_retries_the_sync_is_detected(
 
     monkeypatch.setattr(Segments, "_replace", sync_again)
     with pytest.raises((AssertionError, Refused)):
-        recovers(*after_a_failed_sync(folder)[::2])
+        assert_recovers(*after_a_failed_sync(folder)[::2])
 
 
 def test_d15_failed_directory_sync_fails_the_log(member: Member) -> None:
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     disk.failing_folder_syncs = 1
     durably(log, entries(1, 1, 3))
     until(lambda: log.failed is not None)
     log.close(clean=False)
-    recovers(member, 3)
+    assert_recovers(member, 3)
 
 
 def test_unreadable_log_buffer_fails_the_log_immediately(member: Member) -> None:
-    """No file of the drain's disk helps; what was promised is shown to be lost by the next start, not by the drain."""
+    """Rebuilding a segment cannot help. The next start reports the loss of acknowledged entries."""
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     assert isinstance(log, RingLog)
     ring = log._ring
 
@@ -249,12 +249,12 @@ def test_unreadable_log_buffer_fails_the_log_immediately(member: Member) -> None
     log.close(clean=False)
 
 
-# --- no room ---
+# --- full disk ---
 
 
 def test_d6_full_disk_raises_alarms_while_the_log_buffer_accepts_appends(member: Member) -> None:
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     disk.full = True
     log.append(entries(1, 1, 3))
     until(lambda: log.stats()["drain_errors_space"] > 2 * DRAIN_TRIES)
@@ -266,12 +266,12 @@ def test_d6_full_disk_raises_alarms_while_the_log_buffer_accepts_appends(member:
     until(lambda: drained(log))
     assert log.stats()["segment_rebuilds"] == 0, "no sync has failed: the file is good"
     log.close()
-    recovers(member, 6)
+    assert_recovers(member, 6)
 
 
 def test_d6_segment_rebuild_waits_for_free_space(member: Member) -> None:
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     durably(log, entries(1, 1, 3))
     until(lambda: drained(log))
     disk.failing_syncs, disk.full = 1, False
@@ -284,26 +284,26 @@ def test_d6_segment_rebuild_waits_for_free_space(member: Member) -> None:
     assert disk.synced_again == []
     log.close(clean=False)
     disk.power_cut(member.data)
-    recovers(member, 9)
+    assert_recovers(member, 9)
 
 
 def test_disk_mode_waits_for_free_space_and_resumes(folder: Path) -> None:
     member = Member(folder, Machine(), ring=False).make()
     disk = FaultyDisk()
-    log = opened(member, disk, segment_size_bytes=1024)
+    log = open_log(member, disk, segment_size_bytes=1024)
     durably(log, entries(1, 1, 8))
     before = log.durable_lsn
     disk.full = True
     log.append(entries(1, 9, 12))
     log.append(entries(1, 21, 12))
     until(lambda: ALARM_NO_SPACE in log.alarms())
-    assert log.durable_lsn == before, "nothing is promised that is not on disk"
+    assert log.durable_lsn == before, "unwritten entries must not be reported as durable"
     disk.full = False
     until(lambda: drained(log))
     durably(log, entries(1, 33, 8))
     assert log.failed is None
     log.close(clean=False)
-    recovers(member, 40)
+    assert_recovers(member, 40)
 
 
 # --- stalls and back-pressure ---
@@ -317,9 +317,9 @@ def fill(log: Log, index: int, until_pressure: float) -> int:
 
 
 def test_d6_log_buffer_absorbs_a_disk_stall_until_full_and_then_recovers(member: Member) -> None:
-    """75%, 90%, full: nothing is overwritten, reads go on, the log says what is wrong; then the disk answers again."""
+    """At 75%, 90% and 100% usage, no entry is overwritten, reads succeed and alarms report the stall."""
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     log.append(entries(1, 1, 3))
     until(lambda: drained(log))
     disk.flowing.clear()
@@ -340,14 +340,14 @@ def test_d6_log_buffer_absorbs_a_disk_stall_until_full_and_then_recovers(member:
     assert waited > 0.05
     log.append([entry(1, last + 1, 0, b"value-%d" % (last + 1))])
     until(lambda: drained(log))
-    assert log.backpressure_seconds() == waited, "it counts only while it is full"
+    assert log.backpressure_seconds() == waited, "backpressure time grows only while the buffer is full"
     assert log.failed is None
     log.close(clean=False)
-    recovers(member, last + 1)
+    assert_recovers(member, last + 1)
 
 
 def test_healthy_log_reports_no_errors_backpressure_or_lag(either: Member) -> None:
-    log = opened(either, FaultyDisk())
+    log = open_log(either, FaultyDisk())
     durably(log, entries(1, 1, 3))
     until(lambda: drained(log))
     stats = log.stats()
@@ -358,7 +358,7 @@ def test_healthy_log_reports_no_errors_backpressure_or_lag(either: Member) -> No
 
 def test_drain_error_raises_an_alarm_until_a_drain_succeeds(member: Member) -> None:
     disk = FaultyDisk()
-    log = opened(member, disk)
+    log = open_log(member, disk)
     assert isinstance(log, RingLog)
     durably(log, entries(1, 1, 3))
     until(lambda: drained(log))
@@ -421,16 +421,16 @@ def test_d14_a_segment_that_could_not_be_deleted_leaves_no_hole(member: Member) 
     log.close()
 
 
-# --- zeros ahead of the records (disk mode) ---
+# --- zero preallocation (disk mode) ---
 
 
-class Writes(Files):
-    """Remembers what is written to each segment: (offset, bytes, whether they are zeros only)."""
+class WriteRecorder(Files):
+    """Records each write to a segment as (offset, size, whether it is all zeros)."""
 
     def __init__(self, room_bytes: int = 1 << 40) -> None:
         self.made: dict[str, list[tuple[int, int, bool]]] = {}
         self.room_bytes = room_bytes
-        """By how much files may become larger together. Of what does not fit all that does is written, as on a disk."""
+        """Free space shared by all files. A write that does not fit is written in part, as on a real disk."""
         self.zeros_fail_with: int | None = None
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
@@ -455,8 +455,8 @@ def on_disk(folder: Path) -> Member:
 
 
 def test_flushes_in_disk_mode_seldom_make_a_segment_larger(on_disk: Member) -> None:
-    """A flush that does waits for the file system's journal, too."""
-    log = opened(on_disk, Writes(), zero_ahead_bytes=16 << 10)
+    """A flush that grows the file also waits for the file system's journal."""
+    log = open_log(on_disk, WriteRecorder(), zero_ahead_bytes=16 << 10)
     sizes = []
     for index in range(1, 401):
         durably(log, entries(1, index, 1))
@@ -465,25 +465,25 @@ def test_flushes_in_disk_mode_seldom_make_a_segment_larger(on_disk: Member) -> N
     grown = sum(1 for before, after in pairwise(sizes) if after > before)
     assert 1 <= grown <= log.durable_lsn // (16 << 10) + 1
     log.close(clean=False)
-    recovers(on_disk, 400)
+    assert_recovers(on_disk, 400)
 
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_reopening_the_log_truncates_preallocated_zeros(on_disk: Member, clean: bool) -> None:
-    """D3. Where the manifest proves the segment (clean) it is cut off, else a copy takes the segment's place."""
-    log = opened(on_disk, Files())
+    """D3: after a clean shutdown the segment is truncated. Otherwise a copy replaces it."""
+    log = open_log(on_disk, Files())
     durably(log, entries(1, 1, 9))
     end = log.durable_lsn
     log.close(clean=clean)
     (segment,) = on_disk.segments()
     assert segment.stat().st_size > SEGMENT_HEADER_BYTES + end
-    recovers(on_disk, 9)
+    assert_recovers(on_disk, 9)
     assert segment.stat().st_size == SEGMENT_HEADER_BYTES + end
 
 
 def test_zero_preallocation_covers_each_segment_and_overwrites_no_record(on_disk: Member) -> None:
-    files = Writes()
-    log = opened(on_disk, files, zero_ahead_bytes=1 << 10, segment_size_bytes=4 << 10)
+    files = WriteRecorder()
+    log = open_log(on_disk, files, zero_ahead_bytes=1 << 10, segment_size_bytes=4 << 10)
     index = 1
     for count in (1, 7, 2, 30, 1, 1, 12, 40) * 3:
         durably(log, entries(1, index, count))
@@ -496,7 +496,7 @@ def test_zero_preallocation_covers_each_segment_and_overwrites_no_record(on_disk
             assert offset >= reached if zeros else offset == reached
             reached = reached if zeros else offset + size
         assert any(zeros for *_, zeros in made)
-    recovers(on_disk, index - 1)
+    assert_recovers(on_disk, index - 1)
 
 
 @pytest.mark.parametrize("payload_bytes", [LARGE_WRITE_BYTES // 2, LARGE_WRITE_BYTES])
@@ -509,14 +509,14 @@ def test_zeros_are_preallocated_only_after_small_writes(on_disk: Member, payload
 
 
 def test_zero_preallocation_does_not_take_space_from_records(on_disk: Member) -> None:
-    """Records come first, and go into what zeros have got: as much is taken as without zeros, to the last record."""
-    log = opened(on_disk, Files(), zero_ahead_bytes=0)
+    """Records overwrite the zeros, so exactly as many records fit as without preallocation."""
+    log = open_log(on_disk, Files(), zero_ahead_bytes=0)
     durably(log, entries(1, 1, 40))
     needed = SEGMENT_HEADER_BYTES + log.durable_lsn
     log.close(clean=False)
     shutil.rmtree(on_disk.data)
-    files = Writes(room_bytes=needed)
-    log = opened(on_disk.make(), files, zero_ahead_bytes=4 << 10)
+    files = WriteRecorder(room_bytes=needed)
+    log = open_log(on_disk.make(), files, zero_ahead_bytes=4 << 10)
     durably(log, entries(1, 1, 40))
     assert files.room_bytes == 0 and log.failed is None and not log.alarms()
     log.append(entries(1, 41, 40))
@@ -524,14 +524,14 @@ def test_zero_preallocation_does_not_take_space_from_records(on_disk: Member) ->
     files.room_bytes = 1 << 20
     until(lambda: drained(log))
     log.close(clean=False)
-    recovers(on_disk, 80)
+    assert_recovers(on_disk, 80)
 
 
 def test_zero_preallocation_on_a_full_disk_is_not_retried_at_every_flush(on_disk: Member) -> None:
-    files = Writes()
+    files = WriteRecorder()
     files.zeros_fail_with = errno.ENOSPC
     tries: list[int] = []
-    log = opened(on_disk, files, zero_ahead_bytes=4 << 10)
+    log = open_log(on_disk, files, zero_ahead_bytes=4 << 10)
     zero_ahead = log._segments._zero_ahead
     log._segments._zero_ahead = lambda end: tries.append(end) or zero_ahead(end)  # type: ignore[func-returns-value, method-assign]
     for index in range(1, 201):
@@ -539,13 +539,13 @@ def test_zero_preallocation_on_a_full_disk_is_not_retried_at_every_flush(on_disk
     assert log.failed is None and not log.alarms()
     assert 1 <= len(tries) <= log.durable_lsn // (4 << 10) + 1
     log.close(clean=False)
-    recovers(on_disk, 200)
+    assert_recovers(on_disk, 200)
 
 
 def test_d15_io_error_during_zero_preallocation_fails_the_log(on_disk: Member) -> None:
-    """As records do: what of the file is on disk is not known."""
-    files = Writes()
-    log = opened(on_disk, files)
+    """As after a failed record write, the file's contents on disk are unknown."""
+    files = WriteRecorder()
+    log = open_log(on_disk, files)
     durably(log, entries(1, 1, 3))
     files.zeros_fail_with = errno.EIO
     for index in range(4, 100):
@@ -558,10 +558,10 @@ def test_d15_io_error_during_zero_preallocation_fails_the_log(on_disk: Member) -
 
 @pytest.mark.parametrize(("ring", "ahead"), [(True, 4096), (False, 0)])
 def test_zeros_are_not_preallocated_with_a_log_buffer_or_when_disabled(folder: Path, ring: bool, ahead: int) -> None:
-    """Nobody waits for a drain: it would be more to write, and nothing won."""
+    """No client waits for a drain, so preallocation would only add writes."""
     member = Member(folder, Machine(), ring=ring).make()
-    files = Writes()
-    log = opened(member, files, zero_ahead_bytes=ahead)
+    files = WriteRecorder()
+    log = open_log(member, files, zero_ahead_bytes=ahead)
     durably(log, entries(1, 1, 5))
     until(lambda: drained(log))
     log.close()

@@ -1,5 +1,6 @@
-"""The rules D1 to D16 that a log can show by itself, a named test each (the table and the crashes have files of their
-own).
+"""Tests for those of the durability rules D1 to D16 that involve only the log.
+
+The decision table and the crash states are tested in separate files.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def ring_at(path: Path, generation: int = 1, start_lsn: int = 0, seed: int = SEE
     return Ring(str(path), path.stat().st_size, generation, seed, start_lsn)
 
 
-def ends(path: Path, start: int = 0, generation: int = 1, seed: int = SEED) -> tuple[int, str | None]:
+def scan_end(path: Path, start: int = 0, generation: int = 1, seed: int = SEED) -> tuple[int, str | None]:
     image = RingImage.load(str(path), path.stat().st_size - DATA_OFFSET_BYTES)
     end, _, why, _ = image.scan(start, generation, seed)
     return end, why
@@ -57,13 +58,13 @@ def poke(path: Path, offset: int, data: bytes) -> None:
 
 
 def test_d1_record_forged_inside_a_payload_is_not_recovered(path: Path) -> None:
-    """A client writes the bytes of a record, aligned and at the right LSN: without the secret it is none."""
+    """A client writes an encoded record with the right alignment and LSN. It is invalid without the secret."""
     index = LogIndex()
     forged = log_encode([entry(9, 9, 0, b"forged")], 128, 0, 1, SEED + 1, LogIndex())
     ring = ring_at(path)
     ring.append([entry(1, 1, 0, bytes(64) + forged)], index)
     poke(path, DATA_OFFSET_BYTES, bytes(64))
-    assert ends(path) == (0, None)
+    assert scan_end(path) == (0, None)
     image = RingImage.load(str(path), 2048)
     assert not image.holds_any(1, SEED)
 
@@ -104,13 +105,13 @@ def three_batches(path: Path) -> list[int]:
 def test_d2_recovery_stops_at_a_torn_record_in_the_last_batch(path: Path) -> None:
     starts = three_batches(path)
     poke(path, DATA_OFFSET_BYTES + starts[2] + 70, b"torn")
-    assert ends(path) == (starts[2], None), "the valid record behind it is dropped with it"
+    assert scan_end(path) == (starts[2], None), "the valid record after it is also dropped"
 
 
 def test_d2_damaged_record_before_the_last_batch_is_corruption(path: Path) -> None:
     starts = three_batches(path)
     poke(path, DATA_OFFSET_BYTES + starts[1] + 70, b"rot")
-    end, why = ends(path)
+    end, why = scan_end(path)
     assert end == starts[1]
     assert why is not None
     assert "durable" in why
@@ -119,12 +120,12 @@ def test_d2_damaged_record_before_the_last_batch_is_corruption(path: Path) -> No
 def test_d2_recovery_scan_ignores_already_drained_records(path: Path) -> None:
     starts = three_batches(path)
     poke(path, DATA_OFFSET_BYTES, bytes(64))
-    assert ends(path, starts[1]) == (starts[3], None)
-    assert ends(path, starts[3]) == (starts[3], None)
+    assert scan_end(path, starts[1]) == (starts[3], None)
+    assert scan_end(path, starts[3]) == (starts[3], None)
 
 
 def test_d2_unreadable_bytes_in_the_scanned_range_are_corruption(path: Path) -> None:
-    """What the file does not have reads as an error, as a poisoned page does."""
+    """A read beyond the end of the file fails like a read of a poisoned page."""
     starts = three_batches(path)
     image = RingImage.load(str(path), 2048)
     assert image.scan(0, 1, SEED)[2] is None
@@ -138,7 +139,7 @@ def test_d2_unreadable_bytes_in_the_scanned_range_are_corruption(path: Path) -> 
 
 @pytest.mark.parametrize("page", [1, 2])
 def test_d2_a_record_that_reaches_into_unreadable_bytes_is_corruption(path: Path, page: int) -> None:
-    """Where the last record's header can be read and the rest cannot, nothing behind it tells that it was durable."""
+    """Only the header of the last record is readable, and no later record proves that it was durable."""
     path.write_bytes(bytes(DATA_OFFSET_BYTES + 32768))
     ring, index = ring_at(path), LogIndex()
     ring.append([entry(1, 1, 0, b"one")], index)
@@ -213,7 +214,7 @@ def test_d3_the_next_generation_starts_where_the_log_ends(either: Member) -> Non
     assert log.durable_lsn >= end
     if isinstance(log, RingLog):
         assert log._header.start_lsn == end
-        assert log.stats()["drained_lsn"] == end, "what was recovered is on disk before the log is handed out"
+        assert log.stats()["drained_lsn"] == end, "recovered records are on disk before open returns"
     log.close()
 
 
@@ -247,7 +248,7 @@ def test_d4_every_cache_line_of_a_batch_is_flushed_before_the_fence(path: Path, 
         ring.append([entry(1, number, 0, b"x" * payload_bytes)], index)
         assert recording.uncertain(len(recording)) == []
         assert recording.uncertain(len(recording) - 1) != []
-    assert recording.image(len(recording), []) == path.read_bytes(), "the shadow is what the mapping holds"
+    assert recording.image(len(recording), []) == path.read_bytes(), "the recorded image equals the mapped file"
     ring.close()
 
 
@@ -256,7 +257,7 @@ def test_d4_disk_mode_reports_durability_only_after_the_sync(folder: Path) -> No
         syncing: Any = None
 
         def fdatasync(self, fd: int) -> None:
-            assert self.syncing is None or self.syncing(), "the log says durable before the sync is over"
+            assert self.syncing is None or self.syncing(), "durability was reported before the sync finished"
             super().fdatasync(fd)
 
     files = Slow()
@@ -293,8 +294,8 @@ def test_d5_every_segment_begins_with_hard_state_membership_and_position(either:
 # --- D6 ---
 
 
-class Order(Files):
-    """Says what was done, in order."""
+class OrderRecorder(Files):
+    """Records segment syncs and manifest updates in order."""
 
     def __init__(self) -> None:
         self.done: list[str] = []
@@ -311,7 +312,7 @@ class Order(Files):
 def test_d6_buffer_space_is_reclaimed_after_segment_manifest_and_header_writes(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files = Order()
+    files = OrderRecorder()
     log, _ = member.open(files=files)
     assert isinstance(log, RingLog)
     log.append(entries(1, 1, 3))
@@ -336,7 +337,7 @@ def test_d6_undrained_bytes_are_never_overwritten(path: Path) -> None:
     with pytest.raises(RingFull):
         for number in range(1, 100):
             kept.append(ring.append([entry(1, number, 0, b"%d" % number)], index)[1])
-    assert ends(path) == (kept[-1], None)
+    assert scan_end(path) == (kept[-1], None)
     with pytest.raises(ValueError, match="exceed the durable LSN"):
         ring.set_reclaimed(kept[-1] + 64)
 
@@ -373,12 +374,12 @@ def test_d7_header_copy_with_an_invalid_ring_size_is_ignored(member: Member, siz
     poke(ring.path, HEADER_PAGE_BYTES, bad.encode())
     assert decode_header(bad.encode()) is None
     log, recovered = member.open()
-    assert recovered.hard_state.term == 1, "the other copy counts"
+    assert recovered.hard_state.term == 1, "the other copy is used"
     log.close()
 
 
 def test_d7_torn_header_update_leaves_a_valid_header(path: Path) -> None:
-    """Every subset of the words of a flip, where few; else many."""
+    """Tries every subset of the words that a header update writes."""
     from raftkv_node.adr.ring_file import RingHeader
 
     header = RingHeader(0, 1, 2, 3, b"u" * 16, b"d" * 16, 16384, 5, 0, 0, None, False, "power", "b", "h", "f")
@@ -407,16 +408,16 @@ def test_d7_any_partially_persisted_batch_recovers_to_a_prefix(path: Path) -> No
     prefixes = {start, start + 64, end}
     for choices in itertools.product((0, 1), repeat=len(counts)):
         path.write_bytes(recording.image(2, choices))
-        found, why = ends(path)
+        found, why = scan_end(path)
         assert why is None
         assert found in prefixes
         assert found != end or all(choices)
     path.write_bytes(ring_image(recording, len(recording), newest))
-    assert ends(path) == (end, None)
+    assert scan_end(path) == (end, None)
 
 
 def test_d7_torn_write_over_old_records_is_never_accepted_as_a_record(path: Path) -> None:
-    """A reclaimed lap lies beneath: any mix of its words with new ones ends the log at a record boundary."""
+    """Any mix of words from reclaimed and new records makes the scan stop at a record boundary."""
     ring, index = ring_at(path), LogIndex()
     for number in range(1, 33):
         ring.append([hard_state(1, 1, number)], index)
@@ -427,14 +428,14 @@ def test_d7_torn_write_over_old_records_is_never_accepted_as_a_record(path: Path
     counts = recording.uncertain(2)
     for choices in itertools.product((0, 1), repeat=len(counts)):
         path.write_bytes(recording.image(2, choices))
-        assert ends(path, start) == (end if all(choices) else start, None)
+        assert scan_end(path, start) == (end if all(choices) else start, None)
 
 
 # --- D8 and generations ---
 
 
 def test_d8_reused_ring_file_exposes_no_record_of_the_previous_generation(path: Path) -> None:
-    """The record of the next generation at the same LSN as a dropped one, torn in any way, is never a mix of both."""
+    """A torn record at the LSN of a dropped record from the previous generation is never read as a mix of both."""
     first, index = ring_at(path, 1), LogIndex()
     first.append([hard_state(1, 1, 1), hard_state(1, 1, 2)], index)
     first.close()
@@ -444,7 +445,7 @@ def test_d8_reused_ring_file_exposes_no_record_of_the_previous_generation(path: 
     counts = recording.uncertain(2)
     for choices in itertools.product((0, 1), repeat=len(counts)):
         path.write_bytes(recording.image(2, choices))
-        assert ends(path, 0, 2) == (64 if all(choices) else 0, None)
+        assert scan_end(path, 0, 2) == (64 if all(choices) else 0, None)
 
 
 def test_d8_each_generation_has_its_own_uuid_file_and_secret(member: Member) -> None:
@@ -511,7 +512,7 @@ def test_d14_the_newest_segment_is_never_deleted(either: Member) -> None:
 
 
 def test_d16_record_with_a_newer_format_version_is_an_error(path: Path) -> None:
-    """A newer program wrote it: valid by its checksum, unknown to this one."""
+    """A record from a newer release has a valid checksum but an unknown version."""
     from raftkv_node._engine import crc32c
 
     three_batches(path)
@@ -520,7 +521,7 @@ def test_d16_record_with_a_newer_format_version_is_an_error(path: Path) -> None:
     (length,) = struct.unpack_from("<I", data, 4)
     struct.pack_into("<I", data, 0, crc32c(bytes(data[4 : 64 + length]), SEED))
     poke(path, DATA_OFFSET_BYTES, bytes(data))
-    end, why = ends(path)
+    end, why = scan_end(path)
     assert end == 0
     assert why is not None
     assert "version 2" in why

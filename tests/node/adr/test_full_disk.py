@@ -1,4 +1,4 @@
-"""A disk that the log's own segments have filled: what the caller has in a synced commit goes first (D14)."""
+"""When segments fill the disk, the log deletes those that a synced backend commit covers (D14)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SEGMENT_BYTES = 2048
 
 
 class SmallDisk(Files):
-    """So much room in a folder."""
+    """Limits the total size of the files in a directory."""
 
     def __init__(self, folder: Path, room_bytes: int) -> None:
         self._folder, self.room_bytes = folder, room_bytes
@@ -31,9 +31,9 @@ class SmallDisk(Files):
         super().pwrite(fd, data, offset)
 
 
-def filled(member: Member) -> SmallDisk:
-    """A hundred entries in many segments, a crash, and no byte left."""
-    member.changes["zero_ahead_bytes"] = 0  # or an opening finds room by cutting them off
+def fill_disk(member: Member) -> SmallDisk:
+    """Writes 101 entries to many segments, crashes, and returns a disk without free space."""
+    member.changes["zero_ahead_bytes"] = 0  # Otherwise a start frees space by truncating the zeros.
     log, _ = member.open(segment_size_bytes=SEGMENT_BYTES)
     for first in range(1, 101, 5):
         durably(log, [hard_state(1, 9, first - 1), *entries(1, first, 5)])
@@ -47,15 +47,15 @@ def filled(member: Member) -> SmallDisk:
 
 @pytest.mark.parametrize("committed", [30, 101])
 def test_d14_startup_deletes_committed_segments_to_free_space(either: Member, committed: int) -> None:
-    disk = filled(either)
+    disk = fill_disk(either)
     before = len(either.segments())
     with pytest.raises(Unusable, match="no space"):
         either.open(files=disk)
-    assert len(either.segments()) == before, "nobody says that they are not needed"
+    assert len(either.segments()) == before, "no segment is deleted without a committed index"
     log, recovered = either.open(files=disk, committed_index=lambda: committed, spare_bytes=SEGMENT_BYTES)
     assert recovered.last_index == 101
     assert 1 < recovered.first_index <= committed + 1
-    assert len(either.segments()) > 5, "no more of them than are needed"
+    assert len(either.segments()) > 5, "only as many segments as necessary are deleted"
     kept = log.read_entries(recovered.first_index, 102, 1 << 20)
     assert [item.index for item in kept] == list(range(recovered.first_index, 102))
     log.close(clean=False)
@@ -65,7 +65,7 @@ def test_d14_startup_deletes_committed_segments_to_free_space(either: Member, co
 
 
 def test_d14_segments_with_uncommitted_entries_are_kept_on_a_full_disk(either: Member) -> None:
-    disk = filled(either)
+    disk = fill_disk(either)
     before = {path.name for path in either.segments()}
     for committed in (0, 3):
         with pytest.raises(Unusable, match="no space"):
@@ -74,20 +74,20 @@ def test_d14_segments_with_uncommitted_entries_are_kept_on_a_full_disk(either: M
 
 
 def test_startup_deletes_no_segments_when_space_is_sufficient(either: Member) -> None:
-    filled(either)
+    fill_disk(either)
     before = {path.name for path in either.segments()}
 
-    def asked() -> int:
+    def fail_if_called() -> int:
         raise AssertionError("there is room")
 
-    log, _ = either.open(committed_index=asked)
+    log, _ = either.open(committed_index=fail_if_called)
     assert {path.name for path in either.segments()} >= before
     log.close()
 
 
 def test_d14_segment_is_deleted_only_if_its_successor_was_synced(either: Member) -> None:
-    """In disk mode nothing proves that of the newest one after a crash: the one before it has the votes, too."""
-    filled(either)
+    """After a crash in disk mode the newest segment may be unsynced, so its predecessor is kept for the vote."""
+    fill_disk(either)
     names = [path.name for path in either.segments()]
     log, recovered = either.open(committed_index=lambda: 101, spare_bytes=1 << 60)
     left = [path.name for path in either.segments() if path.name in names]
@@ -97,7 +97,7 @@ def test_d14_segment_is_deleted_only_if_its_successor_was_synced(either: Member)
 
 
 def test_d14_a_running_log_deletes_released_segments_while_its_disk_is_full(either: Member) -> None:
-    disk = filled(either)
+    disk = fill_disk(either)
     disk.room_bytes += 2 * SEGMENT_BYTES
     log, _ = either.open(files=disk, drain_interval_seconds=0.005)
     end_lsn = log.append(entries(1, 102, 40))
@@ -111,7 +111,7 @@ def test_d14_a_running_log_deletes_released_segments_while_its_disk_is_full(eith
 
 
 def test_d14_a_segment_is_kept_until_the_manifest_records_its_successor(member: Member) -> None:
-    filled(member)
+    fill_disk(member)
     disk = Files()
     log, _ = member.open(files=disk, segment_size_bytes=SEGMENT_BYTES, drain_interval_seconds=3600)
     durably(log, entries(1, 102, 40))

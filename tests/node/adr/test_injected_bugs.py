@@ -1,6 +1,6 @@
-"""Bugs planted on purpose that no crash shows (those that a crash shows: `crash_plants.py`): each must be found.
+"""Injected bugs that no crash exposes. `crash_plants.py` has the bugs that a crash exposes.
 
-A test here that finds nothing means that the tests are blind, not that the bug is harmless.
+A failure here means that the tests cannot detect the bug. It does not mean that the bug is harmless.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.support.adr.harness import Member, durably, entries
 
 
 def test_drain_beyond_the_durable_position_is_detected(member: Member) -> None:
-    """What is not fenced is not looked at; a drain that goes on nevertheless finds no record there, and fails."""
+    """A drain that reads beyond the last fence finds no record there and fails."""
     log, _ = member.open()
     durably(log, entries(1, 1, 2))
     assert isinstance(log, RingLog)
@@ -39,10 +39,10 @@ def test_drain_beyond_the_durable_position_is_detected(member: Member) -> None:
         log.close(clean=False)
 
 
-# --- rules that only copies of disks and rings can show: the row's scenario must fail with the bug ---
+# --- rules about restored disks and log buffers: the row's scenario must fail with the bug ---
 
 
-def row_5(member: Member) -> None:
+def assert_stale_disk_is_rejected(member: Member) -> None:
     log, _ = member.open()
     durably(log, entries(1, 1, 2))
     log.close()
@@ -70,8 +70,8 @@ def test_missing_generation_increment_is_detected(member: Member, monkeypatch: p
 
     monkeypatch.setattr(next_generation, "_next_manifest", same)
     with pytest.raises(pytest.fail.Exception):
-        row_5(member)
+        assert_stale_disk_is_rejected(member)
 
 
 def test_stale_disk_is_rejected_when_no_bug_is_injected(member: Member) -> None:
-    row_5(member)
+    assert_stale_disk_is_rejected(member)

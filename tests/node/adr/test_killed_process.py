@@ -1,4 +1,4 @@
-"""A real process, killed without warning, again and again: what it acknowledged is there."""
+"""A real process keeps all acknowledged entries when it is killed repeatedly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a log does for its user, in both modes."""
+"""The log's interface, with a log buffer and in disk mode."""
 
 from __future__ import annotations
 
@@ -141,8 +141,8 @@ def test_a_disk_log_whose_newest_segment_is_all_that_is_left_survives_a_crash(fo
     log.close()
 
 
-class Operations(Files):
-    """Remembers what changes names, and when folders are synced."""
+class OperationRecorder(Files):
+    """Records file deletions and directory syncs."""
 
     def __init__(self) -> None:
         self.seen: list[tuple[str, Path]] = []
@@ -157,27 +157,27 @@ class Operations(Files):
 
 
 def test_only_the_end_of_the_log_is_kept_in_the_page_cache(either: Member) -> None:
-    told: list[int] = []
+    uncached_sizes: list[int] = []
 
-    class Told(Files):
+    class UncacheRecorder(Files):
         def uncache(self, fd: int, size_bytes: int) -> None:
             super().uncache(fd, size_bytes)
-            told.append(size_bytes)
+            uncached_sizes.append(size_bytes)
 
-    log, _ = either.open(files=Told(), adr_size_bytes=4 << 20, segment_size_bytes=64 << 20)
+    log, _ = either.open(files=UncacheRecorder(), adr_size_bytes=4 << 20, segment_size_bytes=64 << 20)
     value = b"v" * (256 * KIB)
     for index in range(1, 42):
         durably(log, [entry(1, index, 0, value)])
         if isinstance(log, RingLog):
             log.drain()
-    assert told == [2 << 20, 4 << 20, 6 << 20]
+    assert uncached_sizes == [2 << 20, 4 << 20, 6 << 20]
     assert log.read_entries(1, 2, 1 << 20)[0].payload == value
     log.close()
 
 
 def test_directory_is_synced_after_each_segment_deletion(member: Member) -> None:
-    """An older segment must not come back beside a later one that is gone."""
-    files = Operations()
+    """A power cut must not restore an older segment while a later one stays deleted."""
+    files = OperationRecorder()
     log, _ = member.open(segment_size_bytes=500, files=files)
     assert isinstance(log, RingLog)
     for index in range(1, 10):
@@ -197,7 +197,7 @@ def test_startup_syncs_directories_created_by_a_killed_process(folder: Path, rin
     (member.data / "wal").mkdir()
     if ring:
         member.ring_directory.mkdir(parents=True)
-    files = Operations()
+    files = OperationRecorder()
     log, _ = member.open(files=files)
     expected = {member.data} | ({member.pmem, member.ring_directory.parent} if ring else set())
     assert expected <= {path for what, path in files.seen if what == "sync"}
@@ -205,7 +205,7 @@ def test_startup_syncs_directories_created_by_a_killed_process(folder: Path, rin
 
 
 def test_fully_compacted_log_keeps_its_last_index_and_term(either: Member) -> None:
-    """All entries are released: the position at the start of the segment that is left says where the log goes on."""
+    """After all entries are released, the position record of the remaining segment provides the next index."""
     log, _ = either.open()
     durably(log, entries(4, 1, 10))
     log.close()
@@ -234,7 +234,7 @@ def test_full_log_buffer_rejects_appends_until_it_is_drained(member: Member) -> 
             log.append(entries(1, index, 2, bytes(500)))
             index += 2
     assert log.pressure() > 0.9
-    assert log.last_index == index - 1, "what did not fit has left no trace"
+    assert log.last_index == index - 1, "the rejected batch was not written"
     log.drain()
     assert log.pressure() == 0.0
     log.append(entries(1, index, 2, bytes(500)))
@@ -262,7 +262,7 @@ def test_entries_survive_repeated_ring_wraparound(member: Member) -> None:
 
 @pytest.mark.parametrize("left", [64, 128, 192, 256, 320])
 def test_a_segment_may_begin_where_the_ring_wraps(member: Member, left: int) -> None:
-    """A pad before the segment's hard state, or behind it, is not damage."""
+    """Padding before or after the segment's hard state is not damage."""
     data_bytes = SMALL_RING_BYTES - 8 * KIB
     log, _ = member.open(segment_size_bytes=data_bytes - KIB)
     assert isinstance(log, RingLog)
@@ -281,7 +281,7 @@ def test_a_segment_may_begin_where_the_ring_wraps(member: Member, left: int) -> 
 
 
 class DrainedAtOnce:
-    """A ring beside which the drain thread runs as soon as a batch is durable, before its appender goes on."""
+    """A ring that runs a drain as soon as a batch is durable, before `append` returns."""
 
     def __init__(self, log: RingLog) -> None:
         self._log, self._ring = log, log._ring
@@ -296,7 +296,7 @@ class DrainedAtOnce:
 
 
 def test_drain_during_an_append_respects_segment_boundaries(member: Member) -> None:
-    """The drain thread may see a batch before `append` has returned: by then it must know where a segment begins."""
+    """The drain thread can see a batch before `append` returns, so the segment boundary must be known by then."""
     log, _ = member.open(segment_size_bytes=KIB)
     assert isinstance(log, RingLog)
     log._ring = cast(Ring, DrainedAtOnce(log))
@@ -331,7 +331,7 @@ def test_rejected_batch_does_not_create_a_segment(member: Member) -> None:
 
 
 class ReleasedMeanwhile:
-    """An index behind whose answer to a reader the log goes on: what was found is drained and released."""
+    """An index that runs a callback after each lookup, so that the located entries can be released."""
 
     def __init__(self, log: RingLog, go_on: Callable[[], None]) -> None:
         self._index, self._go_on = log._index, go_on
@@ -346,7 +346,7 @@ class ReleasedMeanwhile:
 
 
 def test_read_of_concurrently_compacted_entries_returns_nothing(member: Member) -> None:
-    """Released entries are in no segment: they were looked for in the ring, in a range that is longer than the ring."""
+    """Regression: released entries were looked up in the ring, with a range longer than the ring."""
     log, _ = member.open(segment_size_bytes=KIB)
     assert isinstance(log, RingLog)
     log.append([hard_state(1, 1, 0)])
@@ -435,7 +435,7 @@ def test_small_log_buffer_is_drained_when_half_full(member: Member) -> None:
 
 
 def test_reads_are_correct_during_appends_drains_and_segment_deletion(either: Member) -> None:
-    """What any thread reads is right or not there, while the ring is overwritten and segments go."""
+    """Reads return correct entries or none while the ring is overwritten and segments are deleted."""
     log, _ = either.open(drain_interval_seconds=0.001, segment_size_bytes=3000)
     wrong: list[str] = []
     reads = [0]
@@ -486,7 +486,7 @@ def test_reads_are_correct_during_appends_drains_and_segment_deletion(either: Me
 
 
 def test_probe_does_not_overstate_the_durability_of_the_real_host(folder: Path, tmp_path: Path) -> None:
-    """No test machine is assumed to have persistent memory; what it has is named, and nothing is left behind."""
+    """The test host does not need persistent memory. The probe must leave no files."""
     machine = Environment()
     assert machine.boot_id()
     assert machine.host()

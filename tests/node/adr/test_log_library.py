@@ -1,4 +1,4 @@
-"""The log for any program: the guide's examples as they stand, and what the guide promises."""
+"""The `DurableLog` library: the examples and guarantees in its guide."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def options(room: Path, request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def example(name: str, room: Path) -> list[str]:
-    """A block of the guide as a program, and its arguments."""
+    """Writes a code block from the guide to a file and returns the command that runs it."""
     found = re.search(rf"as {name}[^\n]*-->\n```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     assert found is not None
     (room / name).write_text(found[1])
@@ -174,7 +174,7 @@ def test_a_replay_is_bounded_in_memory(options: dict[str, Any]) -> None:
         for _ in range(600):
             log.append(item)
         log.wait(600)
-    # Opening, too, brings no items along.
+    # Opening the log does not load the items either.
     with DurableLog.open(**options) as log:
         tracemalloc.start()
         count = sum(len(data) == len(item) for _, data in log.replay())
@@ -227,7 +227,7 @@ def test_append_to_a_full_log_buffer_waits_for_the_drain(room: Path, monkeypatch
 def test_close_cancels_calls_that_wait_for_disk_space(
     options: dict[str, Any], call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An append without a timeout used to hold `close` back for as long as the disk was full."""
+    """Regression: an append without a timeout blocked `close` while the disk was full."""
     full, pwrite = threading.Event(), Files.pwrite
 
     def no_room(self: Files, fd: int, data: bytes | memoryview, offset: int) -> None:
@@ -243,7 +243,7 @@ def test_close_cancels_calls_that_wait_for_disk_space(
         while True:
             log.append(b"x" * 500_000, timeout_seconds=0.02)
     with pytest.raises(TimeoutError):
-        while True:  # until there is no room for a mark either
+        while True:  # until a release marker does not fit either
             log.append(b"", timeout_seconds=0.02)
     last, ended = log.last, list[Exception]()
 
@@ -264,13 +264,13 @@ def test_close_cancels_calls_that_wait_for_disk_space(
     closing.start()
     for thread in (waiting, closing):
         thread.join(CLOSE_SECONDS)
-        assert not thread.is_alive(), "close waits for room"
+        assert not thread.is_alive(), "close is blocked by the full disk"
     assert len(ended) == 1 and "closed while the append was waiting for space: nothing was appended" in str(ended[0])
     with pytest.raises(LogFailed):
         log.append(b"too late")
     full.clear()
     with DurableLog.open(**options) as log:
-        # Disk mode's items were never durable, which their `wait` would have said.
+        # In disk mode the items never became durable, and `wait` would have reported that.
         assert log.first == 1 and log.last == (last if options["ring"] is not None else 2)
 
 
@@ -330,7 +330,7 @@ def test_open_log_cannot_be_opened_again(options: dict[str, Any]) -> None:
 def test_concurrent_creation_does_not_overwrite_the_log_identity(
     options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It saw no log before the first one made it: the folder would be of one log, and its document of another."""
+    """The second caller finds the directory empty just before the first creates the log and its `log.json`."""
     read = durable_log.read_document
     first: list[Any] = []
 
@@ -393,7 +393,7 @@ def test_log_written_by_a_newer_release_is_rejected(options: dict[str, Any]) -> 
     write_document(Files(), path, {**document, "format": 2, "release": "9.8.7"})
     with pytest.raises(Newer, match=r"log\.json \(format 2\) was written by release 9\.8\.7") as caught:
         DurableLog.open(**options)
-    assert isinstance(caught.value, Unusable), "what programs caught before there was another release"
+    assert isinstance(caught.value, Unusable), "existing callers catch Unusable"
 
 
 def test_open_fails_until_the_missing_log_buffer_is_provided(room: Path) -> None:

@@ -1,4 +1,4 @@
-"""Descriptors, memory, permissions: the log says what to repair, and is never damaged or absent for it (D10)."""
+"""Descriptor, memory and permission errors name a remedy and are never reported as a damaged or absent log (D10)."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from raftkv_node.adr.commands import verify
 from tests.support.adr.harness import Machine, Member, contents, durably, entries
 
 BUDGET = 24
-"""More descriptors than an opening holds at any moment."""
+"""More descriptors than opening a log needs at any time."""
 
 
 @contextmanager
-def descriptors(left: int) -> Iterator[None]:
-    """This process may open so many files more."""
+def descriptor_limit(left: int) -> Iterator[None]:
+    """Allows this process to open only `left` more files."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     highest = max(int(path.name) for path in Path("/proc/self/fd").iterdir())
     held = [os.open(os.devnull, os.O_RDONLY)]
@@ -38,13 +38,13 @@ def descriptors(left: int) -> Iterator[None]:
 
 
 def test_file_descriptor_exhaustion_is_not_reported_as_data_loss(either: Member) -> None:
-    """Wherever in an opening they run out."""
+    """Exhausts the descriptors at each step of opening the log."""
     log, _ = either.open()
     durably(log, entries(1, 1, 3))
     log.close(clean=False)
     said = set()
     for left in range(BUDGET):
-        with descriptors(left):
+        with descriptor_limit(left):
             try:
                 log, recovered = either.open()
             except Unusable as error:
@@ -54,7 +54,7 @@ def test_file_descriptor_exhaustion_is_not_reported_as_data_loss(either: Member)
         assert recovered.last_index == 3
         log.close(clean=False)
     assert len(said) > 2, f"it was tried at several files: {said}"
-    assert recovered.last_index == 3, "with enough of them it opens"
+    assert recovered.last_index == 3, "the log opens with enough descriptors"
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_segment_access_error_is_not_reported_as_corruption(
 def test_inaccessible_previous_log_buffer_is_not_reported_as_absent(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was crashed in one folder, and is started with another: its log's tail is in the first one."""
+    """The member crashes and restarts with another --adr-path. The previous directory holds the tail of its log."""
     log, _ = member.open()
     durably(log, entries(1, 1, 3))
     log.close(clean=False)
@@ -110,7 +110,7 @@ def test_inaccessible_previous_log_buffer_is_not_reported_as_absent(
 def test_permission_error_names_the_blocking_path_owner_and_mode(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The file, or the folder around it that may not be searched, and whose it is."""
+    """The blocking path is the file or an inaccessible parent directory."""
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o500)
     monkeypatch.setattr(os_errors, "has_access", lambda path: path != closed)
@@ -121,7 +121,7 @@ def test_permission_error_names_the_blocking_path_owner_and_mode(
     )
     assert f"runs as {os.geteuid()}:{os.getegid()}" in said
     monkeypatch.setattr(os_errors, "has_access", lambda path: True)
-    assert "lsattr" in os_errors.describe_error(error), "owner and mode are not it"
+    assert "lsattr" in os_errors.describe_error(error), "owner and mode are not the cause"
 
 
 def test_verify_reports_file_descriptor_exhaustion(member: Member) -> None:
@@ -129,6 +129,6 @@ def test_verify_reports_file_descriptor_exhaustion(member: Member) -> None:
     durably(log, entries(1, 1, 3))
     log.close(clean=False)
     said: list[str] = []
-    with descriptors(1):
+    with descriptor_limit(1):
         assert verify(member.data, output=said.append, environment=member.machine) == 70
     assert "Too many open files" in said[0]

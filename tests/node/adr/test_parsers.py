@@ -1,4 +1,4 @@
-"""Arbitrary bytes given to every reader of a format: a refusal or an end, never a crash, and never a wrong record."""
+"""Given arbitrary bytes, every parser rejects them or stops. No parser crashes or returns a wrong record."""
 
 from __future__ import annotations
 
@@ -101,9 +101,7 @@ def test_record_encoding_round_trips(items: list[tuple[int, int, bytes]], lsn: i
 @settings(max_examples=60)
 @given(st.data())
 def test_log_with_a_damaged_file_recovers_valid_entries_or_fails_cleanly(data: st.DataObject) -> None:
-    """Anything may be flipped, cut or lengthened: a LogError, or a log; never another exception, and never an entry
-    that
-    was not written."""
+    """After a file is changed, truncated or extended, opening raises `LogError` or returns only written entries."""
     folder = laboratory()
     try:
         member = Member(folder, Machine(), ring=data.draw(st.booleans())).make()

@@ -1,7 +1,7 @@
-"""What happens to ordinary hosts, and what is done with copies: which of it costs a member, and which must not.
+"""Which reboots, host changes and copied files make a member lose its log.
 
-Each line is a member that was killed with records in its ring, something that then happened to host, disk or ring, and
-the row of the decision table by which its next start is judged (13: it recovers, and nothing is lost).
+In each case a member is killed with records in its log buffer. Then the host, disk or buffer changes. The last column
+is the decision table row for the next start. Row 13 means recovery without loss.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ UUID, OTHER = "uuid:8d41a7c02b6f4f0e9a3f6f1f0f5b7c11", "uuid:0000000000000000000
 
 
 def changed(**fields: object) -> Change:
-    """The machine is another one in these."""
+    """Returns a change that sets these attributes of the host."""
 
     def change(member: Member) -> None:
         for name, value in fields.items():
@@ -43,19 +43,19 @@ def all_of(*changes: Change) -> Change:
     return change
 
 
-def gone(member: Member) -> None:
+def delete_ring(member: Member) -> None:
     member.rings()[0].path.unlink()
 
 
 def mounted_elsewhere(member: Member) -> None:
-    """The same file system, under another path that the flags name."""
+    """Mounts the same file system at another path and configures that path."""
     old = member.pmem
     member.place = "mounted"
     old.rename(member.pmem)
 
 
 def with_header(**fields: object) -> Change:
-    """The ring is another one by its header."""
+    """Returns a change that sets these fields of the ring header."""
 
     def change(member: Member) -> None:
         ring = member.rings()[0]
@@ -96,17 +96,17 @@ LOST = [
     ("... under a new name", "ext4", UUID, PROCESS, all_of(renamed, rebooted), 9),
     ("... and another kernel", "ext4", "type:ext4", PROCESS, all_of(renamed, changed(boot="2", file_system=UUID)), 9),
     ("tmpfs, and a reboot", "tmpfs", "tmpfs:boot-1:0:30", PROCESS,
-     all_of(gone, changed(boot="2", file_system="tmpfs:2:0:30")), 9),
+     all_of(delete_ring, changed(boot="2", file_system="tmpfs:2:0:30")), 9),
     ("a platform that could not save the memory", "ext4", UUID, POWER, all_of(rebooted, changed(shutdowns=5)), 10),
     ("... under a new name", "ext4", UUID, POWER, all_of(renamed, rebooted, changed(shutdowns=5)), 10),
     ("... and another kernel", "ext4", "type:ext4", POWER, changed(boot="2", file_system=UUID, shutdowns=5), 10),
 ]  # fmt: skip
 ABSENT = [
-    ("the ring is gone", "ext4", UUID, POWER, gone, 11),
+    ("the ring is gone", "ext4", UUID, POWER, delete_ring, 11),
     ("another host, without the ring", "tmpfs", "tmpfs:boot-1:0:30", PROCESS,
-     all_of(gone, renamed, changed(boot="2", file_system="tmpfs:2:0:30")), 11),
+     all_of(delete_ring, renamed, changed(boot="2", file_system="tmpfs:2:0:30")), 11),
     ("another host with a higher count", "ext4", UUID, POWER,
-     all_of(gone, renamed, changed(boot="2", file_system=OTHER, shutdowns=9)), 11),
+     all_of(delete_ring, renamed, changed(boot="2", file_system=OTHER, shutdowns=9)), 11),
     ("a copy on another file system", "ext4", UUID, POWER, changed(file_system=OTHER), 11),
     ("... of another host", "ext4", UUID, POWER, all_of(renamed, changed(boot="2", file_system=OTHER)), 11),
     ("... in memory only", "ext4", UUID, PROCESS, all_of(renamed, changed(boot="2", file_system=OTHER)), 11),
@@ -149,7 +149,7 @@ def test_killed_member_recovers_after_a_host_change_only_with_its_log_buffer(
 
 @pytest.mark.parametrize("first, then", [("type:ext4", UUID), (UUID, "type:ext4")])
 def test_stale_disk_is_detected_when_the_file_system_id_format_changes(member: Member, first: str, then: str) -> None:
-    """Row 12: what is known of the file system says nothing about the volume's age."""
+    """Row 12: the file system ID does not indicate the age of the volume."""
     member.machine.file_system = first
     log, _ = member.open()
     assert isinstance(log, RingLog)
@@ -171,7 +171,7 @@ def test_stale_disk_is_detected_when_the_file_system_id_format_changes(member: M
 def test_previous_adr_path_is_recognized_when_the_file_system_id_format_changes(
     member: Member, recorded: str, found: str
 ) -> None:
-    """The member was killed, and is started with another folder of persistent memory under another kernel."""
+    """The killed member restarts with another persistent memory directory and another kernel."""
     member.machine.file_system = recorded
     log, _ = member.open()
     durably(log, entries(1, 1, 3))
@@ -181,19 +181,19 @@ def test_previous_adr_path_is_recognized_when_the_file_system_id_format_changes(
     member.machine.boot, member.machine.file_system = "boot-2", found
     log, recovered = member.open()
     assert (recovered.row, recovered.last_index) == (13, 3)
-    assert not former.exists(), "what was left there is cleared"
+    assert not former.exists(), "the previous directory is deleted"
     log.close()
     options = member.options()
     member.rewrite_manifest(file_system=recorded, adr_path=str(member.pmem))
     cluster = options.identity.cluster_id, options.identity.number
     wipe(options.files, member.data, options.segment_folder, member.folder / "pmem", cluster, member.machine)
-    assert not member.rings(), "a retired member leaves none behind"
+    assert not member.rings(), "a retired member leaves no log buffer"
 
 
 def test_file_system_id_format_is_compatible_with_earlier_releases(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A rollback compares letter by letter: the uuid where it is told, else the type."""
+    """After a rollback the older release compares the exact string: the UUID if available, otherwise the type."""
     environment = Environment()
     boot = environment.boot_id()
     disks = Disks(environment.sysfs, tmp_path / "mountinfo")
@@ -205,4 +205,4 @@ def test_file_system_id_format_is_compatible_with_earlier_releases(
     monkeypatch.setattr(levels, "_uuid_by_ioctl", lambda folder: UUID.removeprefix("uuid:"))
     assert file_system_identity(tmp_path, boot, disks) == (UUID, "ext4")
     (tmp_path / "mountinfo").write_text(f"1 1 {device} / / rw - ext4 /dev/sdb1 rw\n")
-    assert file_system_identity(tmp_path, boot, disks) == (UUID, "ext4"), "a disk may be named otherwise at each boot"
+    assert file_system_identity(tmp_path, boot, disks) == (UUID, "ext4"), "device names can change at each boot"

@@ -1,4 +1,4 @@
-"""Rings that removed members have left on a host are cleared away, and nothing that anybody may still need."""
+"""Cleanup deletes the log buffers of removed members and keeps every buffer that may still be needed."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.support.adr.harness import CLUSTER, MEMBER, NUMBER, Member, durably, 
 NEXT = (CLUSTER, NUMBER + 1)
 
 
-def left(member: Member, clean: bool = True) -> None:
-    """The member has run here, and is gone."""
+def run_and_stop(member: Member, clean: bool = True) -> None:
+    """Runs and stops the member, which leaves its log buffer on the host."""
     log, _ = member.open()
     durably(log, entries(1, 1, 3))
     log.close(clean=clean)
@@ -29,7 +29,7 @@ def outlast_retention(member: Member) -> None:
 
 
 def test_d10_old_log_buffer_of_a_removed_member_is_not_deleted_immediately(member: Member) -> None:
-    left(member)
+    run_and_stop(member)
     rings = list(member.ring_directory.iterdir())
     for ring in rings:
         os.utime(ring, (0, 0))
@@ -39,13 +39,13 @@ def test_d10_old_log_buffer_of_a_removed_member_is_not_deleted_immediately(membe
 
 
 def test_log_buffer_of_a_removed_member_is_deleted_after_the_retention_period(member: Member) -> None:
-    left(member)
+    run_and_stop(member)
     outlast_retention(member)
     assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_directory]
     assert not member.ring_directory.exists()
     assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
     log, recovered = member.open()
-    assert recovered.last_index == 3, "its disk has all of it"
+    assert recovered.last_index == 3, "the disk has all entries"
     log.close()
 
 
@@ -54,7 +54,7 @@ def test_log_buffer_of_a_removed_member_is_deleted_after_the_retention_period(me
     ["not removed", "not clean", "another cluster", "its own", "in use", "more in it", "set aside", "damaged disk"],
 )
 def test_cleanup_keeps_log_buffers_that_may_still_be_needed(member: Member, why: str) -> None:
-    left(member, clean=why != "not clean")
+    run_and_stop(member, clean=why != "not clean")
     held = lock(member.ring_directory, "log buffer") if why == "in use" else None
     if why == "more in it":
         (member.ring_directory / "0.ring").write_bytes(b"\xff" * 8192)
@@ -80,10 +80,10 @@ def test_cleanup_ignores_a_missing_directory(member: Member) -> None:
 def test_log_buffers_are_kept_for_a_damaged_disk_until_it_is_readable_again(member: Member) -> None:
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     assert not member.ring_directory.exists(), "there is nothing to keep"
-    left(member)
+    run_and_stop(member)
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     log, recovered = member.open()
-    assert recovered.last_index == 3, "it is in nobody's way"
+    assert recovered.last_index == 3, "the keep marker does not prevent a start"
     clean_up_removed_rings(Files(), member.pmem, (CLUSTER, NUMBER), ())
     log.close()
     outlast_retention(member)
@@ -92,7 +92,7 @@ def test_log_buffers_are_kept_for_a_damaged_disk_until_it_is_readable_again(memb
 
 @pytest.mark.parametrize("way", ["wiped", "adopted"])
 def test_deleting_log_buffers_also_deletes_their_keep_marker(member: Member, way: str) -> None:
-    left(member)
+    run_and_stop(member)
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     if way == "wiped":
         wipe(Files(), member.data, member.data / "wal", member.pmem, (CLUSTER, NUMBER), member.machine)

@@ -1,4 +1,4 @@
-"""Rings that move, grow, go and share (D8, D11, D12), and the memory that they lie on (D7, rows 9 and 10)."""
+"""Moving, resizing and deleting log buffers, shared directories (D8, D11, D12), and media faults (D7, rows 9, 10)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.adr.sysfs import Sysfs
 ELSEWHERE = "pmem-2"
 
 
-def used(member: Member, clean: bool) -> int:
+def write_and_close(member: Member, clean: bool) -> int:
     log, recovered = member.open()
     durably(log, entries(1, recovered.last_index + 1, 3))
     log.close(clean=clean)
@@ -41,16 +41,16 @@ def rings_in(place: Path) -> list[Path]:
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("other_file_system", [True, False])
 def test_d8_log_buffer_can_move_to_another_directory(member: Member, clean: bool, other_file_system: bool) -> None:
-    """After a crash, too: recovered from where the manifest says, then the next generation in the new place."""
+    """The log is recovered from the directory in the manifest. The next generation uses the new directory."""
     if other_file_system:
         member.machine.others = {ELSEWHERE: "uuid:pmem1"}
-    last = used(member, clean)
+    last = write_and_close(member, clean)
     old = member.pmem
     member.place = ELSEWHERE
     log, recovered = member.open()
     assert (recovered.last_index, recovered.generation, recovered.row) == (last, 2, 8 if clean else 13)
     assert rings_in(old) == [] and len(rings_in(member.pmem)) == 1
-    assert not (old / f"{CLUSTER:016x}").exists(), "and its folders, too"
+    assert not (old / f"{CLUSTER:016x}").exists(), "the old directories are also deleted"
     assert member.manifest().adr_path == str(member.pmem)
     durably(log, entries(1, last + 1, 1))
     assert isinstance(log, RingLog)
@@ -59,7 +59,7 @@ def test_d8_log_buffer_can_move_to_another_directory(member: Member, clean: bool
     log.close(clean=False)
     member.place = "pmem"
     log, recovered = member.open()
-    assert recovered.last_index == last + 1, "and back"
+    assert recovered.last_index == last + 1, "the buffer can move back"
     log.close()
 
 
@@ -73,7 +73,7 @@ def test_d8_old_log_buffer_is_deleted_only_after_the_new_one_is_in_use(member: M
             super().unlink(path)
 
     seen: list[Path] = []
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.place = ELSEWHERE
     log, _ = member.open(files=Watched())
     assert len(seen) == 1
@@ -81,16 +81,16 @@ def test_d8_old_log_buffer_is_deleted_only_after_the_new_one_is_in_use(member: M
 
 
 def test_d8_unreachable_old_log_buffer_is_deleted_at_a_later_start(member: Member) -> None:
-    """Its folder was not mounted when the ring moved away after a clean stop."""
-    used(member, clean=True)
+    """The old directory is not mounted when the log buffer moves after a clean stop."""
+    write_and_close(member, clean=True)
     old, hidden = member.pmem, member.folder / "hidden"
     old.rename(hidden)
     member.place = ELSEWHERE
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     assert member.manifest().old_places == ((str(old), "uuid:pmem0"),)
     hidden.rename(old)
     assert len(rings_in(old)) == 1
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     assert rings_in(old) == []
     assert member.manifest().old_places == ()
 
@@ -99,17 +99,17 @@ def test_d8_manifest_records_a_limited_number_of_previous_directories(member: Me
     for number in range(MAX_FORMER_DIRECTORIES + 3):
         member.place = f"gone-{number}"
         member.pmem.mkdir()
-        used(member, clean=True)
+        write_and_close(member, clean=True)
         shutil.rmtree(member.pmem)
     member.place = "pmem"
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     names = [Path(path).name for path, _ in member.manifest().old_places]
     assert names == [f"gone-{number}" for number in range(3, MAX_FORMER_DIRECTORIES + 3)]
 
 
 def test_row_11_previous_adr_path_on_a_different_file_system_is_not_used(member: Member) -> None:
-    """The recorded folder counts only on the recorded file system; what lies there is not touched."""
-    last = used(member, clean=False)
+    """The recorded directory is valid only on the recorded file system. Its files are not changed."""
+    last = write_and_close(member, clean=False)
     old = member.pmem
     member.machine.file_system = "uuid:of-another-host"
     member.place = ELSEWHERE
@@ -125,8 +125,8 @@ def test_row_11_previous_adr_path_on_a_different_file_system_is_not_used(member:
 
 
 def test_row_11_previous_adr_path_is_not_used_from_another_host(member: Member) -> None:
-    """Two hosts that share what lies behind a path, as the playground's do: the ring stays on its host (D10)."""
-    last = used(member, clean=False)
+    """Two hosts share a path, as in the playground. The log buffer still belongs to its original host (D10)."""
+    last = write_and_close(member, clean=False)
     home = member.machine.name
     member.machine.name = "host-b"
     member.place = ELSEWHERE
@@ -141,7 +141,7 @@ def test_row_11_previous_adr_path_is_not_used_from_another_host(member: Member) 
 
 
 def test_row_11_log_buffer_copied_to_another_file_system_is_rejected(member: Member) -> None:
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.machine.others = {ELSEWHERE: "uuid:pmem1"}
     old = member.ring_directory
     member.place = ELSEWHERE
@@ -154,11 +154,11 @@ def test_row_11_log_buffer_copied_to_another_file_system_is_rejected(member: Mem
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_row_5_stale_disk_is_detected_after_the_adr_path_changes(member: Member, clean: bool) -> None:
-    """A restored disk, started with another folder: the ring in its own one has gone on."""
-    used(member, clean=clean)
+    """A restored disk starts with a new directory, while the recorded directory holds a newer log buffer."""
+    write_and_close(member, clean=clean)
     copy = member.folder / "copy"
     shutil.copytree(member.data, copy)
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     shutil.rmtree(member.data)
     copy.rename(member.data)
     member.place = ELSEWHERE
@@ -168,8 +168,8 @@ def test_row_5_stale_disk_is_detected_after_the_adr_path_changes(member: Member,
 
 
 def test_d11_start_fails_while_the_previous_buffer_directory_is_locked(member: Member) -> None:
-    """Another process has the folder where this disk's ring is said to be."""
-    used(member, clean=False)
+    """Another process has locked the directory that the manifest records."""
+    write_and_close(member, clean=False)
     fd = os.open(member.ring_directory, os.O_RDONLY)
     import fcntl
 
@@ -190,7 +190,7 @@ def test_d8_log_buffer_can_be_resized_at_a_restart(
     member: Member, first_bytes: int, second_bytes: int, clean: bool
 ) -> None:
     member.changes["adr_size_bytes"] = first_bytes
-    last = used(member, clean)
+    last = write_and_close(member, clean)
     member.changes["adr_size_bytes"] = second_bytes
     log, recovered = member.open()
     assert recovered.last_index == last
@@ -204,17 +204,17 @@ def test_d8_log_buffer_can_be_resized_at_a_restart(
 
 
 def test_d12_switch_to_disk_mode_needs_a_clean_stop_and_deletes_the_log_buffer(member: Member) -> None:
-    last = used(member, clean=False)
+    last = write_and_close(member, clean=False)
     member.ring = False
     with pytest.raises(Refused) as caught:
         member.open()
     assert caught.value.kind == Refusal.MISMATCH
     member.ring = True
-    last = used(member, clean=True)
+    last = write_and_close(member, clean=True)
     member.ring = False
     log, recovered = member.open()
     assert recovered.last_index == last
-    assert rings_in(member.pmem) == [], "the old ring goes when the disk's generation is in use"
+    assert rings_in(member.pmem) == [], "the log buffer is deleted once disk mode is in use"
     assert (member.manifest().adr_path, member.manifest().old_places) == ("", ((str(member.pmem), "uuid:pmem0"),))
     log.close()
     assert member.manifest().old_places == ()
@@ -235,7 +235,7 @@ def neighbour(member: Member, cluster: int, number: int, name: str) -> Member:
 
 
 def test_d11_members_and_clusters_can_share_a_persistent_memory_directory(member: Member) -> None:
-    """Each has a folder, a lock and files of its own, and removes nobody else's."""
+    """Each member has its own subdirectory, lock and files, and deletes only its own files."""
     members = [
         member,
         neighbour(member, CLUSTER, NUMBER + 1, "second"),
@@ -267,8 +267,8 @@ def test_d11_members_and_clusters_can_share_a_persistent_memory_directory(member
         log.close()
 
 
-class Small(Files):
-    """Persistent memory with room for so many rings."""
+class LimitedSpace(Files):
+    """Persistent memory with space for a given number of log buffers."""
 
     def __init__(self, place: Path, rings: int) -> None:
         self.place, self.room = place, rings
@@ -280,27 +280,27 @@ class Small(Files):
 
 
 def test_error_for_a_log_buffer_that_does_not_fit_names_the_remedy(member: Member) -> None:
-    files = Small(member.pmem, 1)
+    files = LimitedSpace(member.pmem, 1)
     log, _ = member.open(files=files)
     other = neighbour(member, CLUSTER, NUMBER + 1, "second")
     with pytest.raises(Unusable, match=r"does not fit.*1 log buffers are there.*lower --adr-size") as caught:
         other.open(files=files)
     assert "\n" not in str(caught.value)
     log.close()
-    assert len(rings_in(member.pmem)) == 1, "the neighbour's is not touched"
+    assert len(rings_in(member.pmem)) == 1, "the other member's buffer is kept"
     log, _ = member.open(files=files)
     log.close()
 
 
 def test_damaged_log_buffer_is_kept_even_when_space_runs_out(member: Member) -> None:
-    """D10: it is kept, also where there is room for one only; then the start says what to do."""
-    used(member, clean=False)
+    """D10: the damaged buffer is kept even if the new buffer does not fit. The error names the remedy."""
+    write_and_close(member, clean=False)
     ring = member.rings()[0].path
     with ring.open("r+b") as file:
         file.truncate(9000)
     with pytest.raises(Refused, match="is damaged"):
         member.open()
-    files = Small(member.pmem, 0)
+    files = LimitedSpace(member.pmem, 0)
     with pytest.raises(Unusable, match=r"move the 1 damaged log buffers \(\*\.damaged\) elsewhere"):
         member.open(files=files, accept_loss=True)
     aside = ring.with_name(ring.name + ".damaged")
@@ -311,10 +311,10 @@ def test_damaged_log_buffer_is_kept_even_when_space_runs_out(member: Member) -> 
 
 
 def test_failed_move_to_a_full_directory_keeps_the_old_log_buffer(member: Member) -> None:
-    last = used(member, clean=False)
+    last = write_and_close(member, clean=False)
     member.place = ELSEWHERE
     with pytest.raises(Unusable, match="does not fit"):
-        member.open(files=Small(member.pmem, 0))
+        member.open(files=LimitedSpace(member.pmem, 0))
     member.place = "pmem"
     log, recovered = member.open()
     assert (recovered.last_index, recovered.row) == (last, 13)
@@ -322,16 +322,16 @@ def test_failed_move_to_a_full_directory_keeps_the_old_log_buffer(member: Member
 
 
 def test_concurrent_creation_of_the_cluster_directory_is_tolerated(member: Member) -> None:
-    class Late(Files):
+    class RacingMkdir(Files):
         def mkdir(self, path: Path) -> None:
             path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
             super().mkdir(path)
 
-    log, _ = member.open(files=Late())
+    log, _ = member.open(files=RacingMkdir())
     log.close()
 
 
-# --- what sysfs tells ---
+# --- information from sysfs ---
 
 
 @pytest.fixture
@@ -352,7 +352,7 @@ def test_d7_unsafe_shutdown_count_sums_only_the_nvdimms_of_the_region(folder: Pa
     for module in ("nmem0", "nmem1"):
         shutil.rmtree(sysfs.bus / module)
         (sysfs.bus / module).mkdir()
-    assert media.unsafe_shutdowns(folder) is None, "not counted is not zero"
+    assert media.unsafe_shutdowns(folder) is None, "an unknown count is not zero"
 
 
 def test_d12_the_persistence_domain_is_the_weakest_of_all_regions(folder: Path, sysfs: Sysfs) -> None:
@@ -388,7 +388,7 @@ def test_bad_block_count_and_offsets_are_read_from_sysfs(folder: Path, sysfs: Sy
     (mapped / "slaves").mkdir(parents=True)
     (mapped / "slaves" / "pmem0").symlink_to(sysfs.disk)
     sysfs.point(folder, mapped)
-    assert media.bad_blocks(folder) == BadBlocks(3, None), "how many, but not where"
+    assert media.bad_blocks(folder) == BadBlocks(3, None), "the count is known but the offsets are not"
 
 
 def test_bad_blocks_are_found_in_a_files_extents() -> None:
@@ -438,7 +438,7 @@ def test_deep_flush_is_requested_only_if_supported(folder: Path, sysfs: Sysfs, m
 
 
 def test_d7_header_gets_a_deep_flush_before_the_log_buffer_is_used(member: Member) -> None:
-    """Row 10 rests on it: the count and "in use" must not be lost with what they tell of."""
+    """Row 10 requires the shutdown count and the in-use flag to survive an unsafe shutdown."""
     seen: list[tuple[State, list[int]]] = []
 
     class Flushing(Machine):
@@ -457,7 +457,7 @@ def test_d7_header_gets_a_deep_flush_before_the_log_buffer_is_used(member: Membe
 
 def test_row_10_unsafe_shutdown_is_detected_after_the_adr_path_changes(member: Member) -> None:
     member.machine.shutdowns = 3
-    used(member, clean=False)
+    write_and_close(member, clean=False)
     member.machine.shutdowns = 4
     member.place = ELSEWHERE
     with pytest.raises(Refused) as caught:
@@ -468,8 +468,8 @@ def test_row_10_unsafe_shutdown_is_detected_after_the_adr_path_changes(member: M
 # --- bad blocks ---
 
 
-class Worn(Machine):
-    """Memory with a bad block: so many of the next files get it."""
+class BadBlockHost(Machine):
+    """Persistent memory in which the next `hits` files contain a bad block."""
 
     hits = 0
 
@@ -480,11 +480,11 @@ class Worn(Machine):
 
 @pytest.mark.parametrize("hits", [0, 1, 2])
 def test_log_buffer_allocation_avoids_bad_blocks(member: Member, hits: int) -> None:
-    worn = Worn(bad=BadBlocks(2, ((4096, 1024),)))
+    worn = BadBlockHost(bad=BadBlocks(2, ((4096, 1024),)))
     worn.hits = hits
     member.machine = worn
     log, _ = member.open()
-    assert len(rings_in(member.pmem)) == 1, "the bad ones are gone again"
+    assert len(rings_in(member.pmem)) == 1, "files with bad blocks are deleted"
     assert member.rings()[0].path.name == member.manifest().ring_file
     assert log.stats()["bad_sectors"] == 2
     last = durably(log, entries(1, 1, 3))
@@ -493,8 +493,8 @@ def test_log_buffer_allocation_avoids_bad_blocks(member: Member, hits: int) -> N
 
 
 def test_start_fails_without_data_loss_if_every_allocation_has_bad_blocks(member: Member) -> None:
-    last = used(member, clean=False)
-    worn = Worn(bad=BadBlocks(2, ((4096, 1024),)))
+    last = write_and_close(member, clean=False)
+    worn = BadBlockHost(bad=BadBlocks(2, ((4096, 1024),)))
     worn.hits = 100
     good, member.machine = member.machine, worn
     with pytest.raises(Unusable, match=r"bad blocks \(2 sectors.*another --adr-path"):
@@ -545,7 +545,7 @@ class Interrupted(Exception):
     pass
 
 
-class Stops(Files):
+class InterruptedFiles(Files):
     """Stops at its n-th deletion."""
 
     def __init__(self, deletions: int) -> None:
@@ -560,11 +560,11 @@ class Stops(Files):
 
 @pytest.mark.parametrize("deletions", range(7))
 def test_interrupted_wipe_can_be_completed(member: Member, deletions: int) -> None:
-    """Rings in both places, segments in a folder of their own, one that was being made anew; the manifest last."""
+    """The member has log buffers in two directories, a separate segment directory and a partly rebuilt segment."""
     drain = member.folder / "drain"
     drain.mkdir()
     member.changes.update(drain_dir=drain, segment_size_bytes=600)
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     shutil.copytree(member.pmem, member.folder / "kept")
     member.place = ELSEWHERE
     log, _ = member.open()
@@ -576,11 +576,11 @@ def test_interrupted_wipe_can_be_completed(member: Member, deletions: int) -> No
     member.rewrite_manifest(old_places=((str(member.folder / "pmem"), "uuid:pmem0"),))
     (drain / (member.segments_in(drain)[-1].name + ".new")).write_bytes(b"half")
     assert len(member.segments_in(drain)) > 2
-    log._files = Stops(deletions)
+    log._files = InterruptedFiles(deletions)
     try:
         log.retire()
     except Interrupted:
-        assert member.manifest(), "the manifest goes last: it says where the rest is"
+        assert member.manifest(), "the manifest is deleted last because it locates the other files"
         log._unlock()
         wipe(Files(), member.data, drain, member.pmem, (CLUSTER, NUMBER), member.machine)
     assert rings_in(member.folder / "pmem") + rings_in(member.pmem) == []
@@ -592,7 +592,7 @@ def test_interrupted_wipe_can_be_completed(member: Member, deletions: int) -> No
 
 
 def test_wipe_does_not_delete_the_log_buffer_of_another_cluster(member: Member) -> None:
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     header = member.rings()[0].header
     path = ring_directory(member.pmem, CLUSTER, NUMBER) / ("ff" * 16 + ".ring")
     path.write_bytes(replace(header, cluster_id=CLUSTER + 1).encode().ljust(DATA_OFFSET_BYTES, b"\0"))
@@ -603,7 +603,7 @@ def test_wipe_does_not_delete_the_log_buffer_of_another_cluster(member: Member) 
 
 
 def test_manifest_with_a_malformed_directory_list_is_rejected(member: Member) -> None:
-    used(member, clean=True)
+    write_and_close(member, clean=True)
     write_manifest(Files(), member.data, member.manifest().replace(old_places=(("only one",),)))  # type: ignore[arg-type]
     with pytest.raises(Refused) as caught:
         member.open()
@@ -623,7 +623,7 @@ def test_file_system_id_and_bad_blocks_can_be_read_on_the_real_host(tmp_path: Pa
 def test_d11_members_that_start_concurrently_never_share_a_log_buffer(
     member: Member, monkeypatch: pytest.MonkeyPatch, rival_ends: bool
 ) -> None:
-    """Started by hand all members have number 0. Two of one host had one folder, and neither could be started again."""
+    """Regression: standalone members all have number 0, so two on one host shared a directory and could not restart."""
     rival, begin = neighbour(member, CLUSTER, NUMBER, "rival"), startup._start_log
 
     def begin_second(*found: Any) -> Any:

@@ -1,4 +1,4 @@
-"""A ring file or a manifest with a right checksum and wrong contents: refused in words, never a wrong or lost log.
+"""Ring files and manifests with a valid checksum but invalid contents are rejected with a clear error.
 
 Each was found by the fuzz target `ring_file` (tests/fuzz/ring_file.py).
 """
@@ -32,8 +32,8 @@ from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Member, contents, e
 LARGE = 1 << 29
 
 
-def used(member: Member) -> None:
-    """A log whose undrained part lies on both sides of the ring's end, left as by a crash."""
+def write_and_crash(member: Member) -> None:
+    """Leaves a crashed log whose undrained records wrap around the end of the ring."""
     log, _ = member.open()
     log.append([hard_state(1, 1, 0), *entries(1, 1, 20, b"x" * 500)])
     log.drain()  # type: ignore[attr-defined]
@@ -51,7 +51,7 @@ def rewrite_headers(member: Member, **changes: Any) -> None:
 
 @pytest.fixture
 def bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No more is held in memory of a ring than its file has."""
+    """Asserts that no loaded ring image is larger than its file."""
 
     class Bounded:
         @staticmethod
@@ -68,27 +68,29 @@ def bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_d7_size_mismatch_between_header_and_manifest_is_corruption(
     member: Member, more_bytes: int, state: State
 ) -> None:
-    """With a wrong size every record lies elsewhere: what was acknowledged was dropped in silence, and half a GiB was
-    read for a file of 24 KiB."""
-    used(member)
+    """A wrong size shifts the position of every record.
+
+    Regression: acknowledged records were silently dropped, and 512 MiB were read for a file of 24 KiB.
+    """
+    write_and_crash(member)
     member.rewrite_manifest(state=state)
     rewrite_headers(member, size_bytes=SMALL_RING_BYTES + more_bytes, reclaimed_lsn=0)
-    before, said = contents(member.folder), list[str]()
+    before, output_lines = contents(member.folder), list[str]()
     with pytest.raises(Refused, match="the manifest records 24576") as found:
         member.open()
     assert found.value.kind == Refusal.CORRUPT
-    assert commands.inspect(member.data, member.pmem, said.append) == 0
-    assert "the manifest records 24576" in "\n".join(said)
+    assert commands.inspect(member.data, member.pmem, output_lines.append) == 0
+    assert "the manifest records 24576" in "\n".join(output_lines)
     assert contents(member.folder) == before
 
 
 def test_d7_drain_command_reports_an_oversized_ring_file_as_corrupt(member: Member) -> None:
-    used(member)
+    write_and_crash(member)
     with member.rings()[0].path.open("ab") as file:
         file.write(bytes(64))
-    said: list[str] = []
-    assert commands.drain(member.data, member.pmem, said.append, environment=member.machine) == EXIT_CORRUPT
-    assert "the file has 24640 of 24576 bytes" in said[0]
+    output_lines: list[str] = []
+    assert commands.drain(member.data, member.pmem, output_lines.append, environment=member.machine) == EXIT_CORRUPT
+    assert "the file has 24640 of 24576 bytes" in output_lines[0]
 
 
 @pytest.mark.parametrize(
@@ -96,8 +98,8 @@ def test_d7_drain_command_reports_an_oversized_ring_file_as_corrupt(member: Memb
     [{"sequence": (1 << 64) - 2}, {"generation": 1 << 62}, {"start_lsn": 1 << 63}, {"reclaimed_lsn": (1 << 64) - 64}],
 )
 def test_d7_header_with_an_out_of_range_field_is_invalid(member: Member, changes: dict[str, int]) -> None:
-    """The next sequence number could not be written: `adr drain` ended in a traceback."""
-    used(member)
+    """Regression: the next sequence number overflowed, and `adr drain` exited with a traceback."""
+    write_and_crash(member)
     header = member.rings()[0].header
     assert decode_header(header.encode()) == header
     assert decode_header(dataclasses.replace(header, **changes).encode()) is None
@@ -107,7 +109,7 @@ def test_d7_header_with_an_out_of_range_field_is_invalid(member: Member, changes
 
 
 def test_d5_ring_without_an_initial_hard_state_is_corrupt(member: Member) -> None:
-    """Its records were copied to a segment that the start after this one refused."""
+    """Regression: the records were copied to a segment that the next start rejected."""
     log, _ = member.open()
     log.append([hard_state(1, 1, 0), *entries(1, 1, 3)])
     log.close(clean=False)
@@ -144,7 +146,7 @@ def test_d5_ring_without_an_initial_hard_state_is_corrupt(member: Member) -> Non
     ],
 )
 def test_manifest_with_an_invalid_value_is_corrupt(member: Member, changes: dict[str, Any]) -> None:
-    used(member)
+    write_and_crash(member)
     assert read_manifest(member.data) is not None
     member.rewrite_manifest(**changes)
     with pytest.raises(ManifestInvalid):
@@ -155,7 +157,7 @@ def test_manifest_with_an_invalid_value_is_corrupt(member: Member, changes: dict
 
 
 def test_log_buffer_too_small_for_its_initial_records_is_rejected(member: Member) -> None:
-    """It was found full after the manifest said that it was in use."""
+    """Regression: the buffer was found to be full only after the manifest had marked it as in use."""
     log, _ = member.open()
     log.append([mark(MARK_USER + n, 1, 0, b"m" * 900) for n in range(3)])
     log.append([hard_state(1, 1, 0), entry(1, 1, 0, b"one")])

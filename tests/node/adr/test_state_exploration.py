@@ -1,10 +1,9 @@
-"""Openings, kills at every step, moved pods, lost rings, restored disks, reboots, and rings that move and change their
-size, in every order that fits.
+"""Sequences of starts, kills, pod moves, reboots, disk restores, and lost, moved or resized log buffers.
 
-The oracle knows nothing of the decision table. It knows what was acknowledged, and three facts: a log that opens over
-the newest disk, or beside the newest ring, shows everything that was acknowledged and nothing that was never written; a
-member with its newest disk and its newest ring, or a cleanly stopped one with its newest disk anywhere, opens; an old
-disk without the newest ring beside it is another rule's to find out (the peers').
+The oracle is independent of the decision table. It tracks acknowledged writes and applies three rules. A log that opens
+with the newest disk or the newest buffer has every acknowledged entry and no unwritten entry. A member with its newest
+disk must start if it has its newest buffer or was stopped cleanly. An old disk without the newest buffer is not
+checked, because the peers detect that case.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from tests.support.adr.crash import laboratory
 from tests.support.adr.harness import Machine, Member
 
 HOSTS = ("host-a", "host-b")
-#: Folders of persistent memory on each host, on file systems of their own, and the size of a ring in each.
+#: Persistent memory directories on each host, each on its own file system, and the log buffer size in each.
 PLACES = {"p0": 8192 + 4096, "p1": 8192 + 6144}
 WALKS = 120
 WALK_STEPS = 8
@@ -37,7 +36,7 @@ class Killed(Exception):
     """The process was killed."""
 
 
-class Mortal(Files):
+class CrashingFiles(Files):
     """Kills its process at its n-th change."""
 
     def __init__(self, changes: int) -> None:
@@ -66,8 +65,8 @@ class Mortal(Files):
 
 
 @dataclass
-class Story:
-    """One member's life. Its data folder is in `disk`, each host's persistent memory in a folder of the host's name."""
+class Scenario:
+    """The history of one member. Its data is in `data`, and each host's persistent memory is under the host's name."""
 
     folder: Path
     level: Level = Level.POWER
@@ -81,7 +80,7 @@ class Story:
     saved_is_newest: bool = False
     clean: bool = False
     ring_host: str | None = None
-    #: Whether an old disk went on as if nothing had happened: then later ones may be refused for it.
+    #: Whether the member started from an old disk undetected. Later starts may then be rejected.
     forked: bool = False
     told: list[str] = field(default_factory=list)
 
@@ -100,7 +99,7 @@ class Story:
         changes = {"adr_path": self.folder / self.host / self.place, "adr_size_bytes": PLACES[self.place]}
         return Member(self.folder, machine, changes={**changes, "minimum_durability": Level.PROCESS})
 
-    # --- what happens to a member ---
+    # --- external events ---
 
     def nothing(self) -> None:
         pass
@@ -120,7 +119,7 @@ class Story:
         self.host = HOSTS[1 - HOSTS.index(self.host)]
 
     def relocate(self) -> None:
-        """It is started with another folder of the host's memory from now on, and another size."""
+        """Uses another log buffer directory and size for later starts."""
         self.place = "p1" if self.place == "p0" else "p0"
 
     def lose_ring(self) -> None:
@@ -140,7 +139,7 @@ class Story:
             if self.ring_host == self.host:
                 self.ring_host = None
 
-    # --- what it does itself ---
+    # --- actions of the member ---
 
     def open(self, work: Callable[[Log], None], files: Files | None = None) -> None:
         member = self.member()
@@ -157,12 +156,12 @@ class Story:
             self._killed_while_opening(before, bound)
             return
         if bound:
-            assert self.acknowledged <= recovered.last_index <= self.attempted, "a write is lost, or none of ours"
+            assert self.acknowledged <= recovered.last_index <= self.attempted, "an entry is lost or was never written"
             assert [item.payload for item in recovered.entries] == [
                 b"%d" % number for number in range(1, recovered.last_index + 1)
             ]
         else:
-            self.forked = True  # the peers find it out (M5); the story goes on as that of the older member
+            self.forked = True  # The peers detect this (M5). The scenario continues from the older state.
         self.acknowledged = self.attempted = recovered.last_index
         self.disk_is_newest, self.saved_is_newest = True, False
         self.clean, self.ring_host = False, self.host
@@ -178,12 +177,12 @@ class Story:
         return path.read_bytes() if path.exists() else None
 
     def _killed_while_opening(self, before: bytes | None, bound: bool) -> None:
-        """If it came as far as a manifest of its own, the disk is the newest one now."""
+        """Treats the disk as the newest if the killed start had already written a manifest."""
         if self._manifest() == before:
             return
         if not bound:
             self.forked = True
-            self.acknowledged = 0  # an older member goes on; how much of it there is shows the next opening
+            self.acknowledged = 0  # The next start determines the length of the older log.
         self.disk_is_newest, self.saved_is_newest = True, False
         dirty = self.member().manifest().state == "dirty"
         # Prepared is as good as clean: all of the log is on disk.
@@ -229,7 +228,7 @@ class Story:
             log.close()
             self.clean = True
 
-        self.open(work, Mortal(change))
+        self.open(work, CrashingFiles(change))
 
 
 EVENTS = ("nothing", "save_disk", "restore_disk", "move", "relocate", "lose_ring", "reboot")
@@ -241,7 +240,7 @@ OPENINGS: tuple[tuple[str, int | None], ...] = (
 )
 
 
-def happen(story: Story, event: str, opening: tuple[str, int | None]) -> None:
+def run_step(story: Scenario, event: str, opening: tuple[str, int | None]) -> None:
     getattr(story, event)()
     name, change = opening
     if change is None:
@@ -257,12 +256,12 @@ def room() -> Iterator[Path]:
     shutil.rmtree(folder)
 
 
-def tell(room: Path, steps: list[tuple[str, tuple[str, int | None]]], level: Level = Level.POWER) -> None:
-    story = Story(room / "story", level)
+def run_scenario(room: Path, steps: list[tuple[str, tuple[str, int | None]]], level: Level = Level.POWER) -> None:
+    story = Scenario(room / "story", level)
     try:
         for number, (event, opening) in enumerate(steps):
             try:
-                happen(story, event, opening)
+                run_step(story, event, opening)
             except AssertionError as error:
                 raise AssertionError(f"after {steps[: number + 1]}: {error}; told: {story.told}") from error
     finally:
@@ -275,25 +274,25 @@ STEPS = list(itertools.product(EVENTS, OPENINGS))
 
 @pytest.mark.parametrize("level", [Level.POWER, Level.PROCESS])
 def test_short_fault_sequences_lose_no_acknowledged_write(room: Path, level: Level) -> None:
-    """Each first opening, a disk saved or not, then each event and opening; a plain opening tells how it ended."""
+    """Combines each first run with each event and second run. A final normal start checks the outcome."""
     stories = list(itertools.product(FIRST, STEPS))
-    # The lower level differs in reboots only: a third of the stories will do.
+    # Level `process` differs only in reboots, so a third of the scenarios is enough.
     for first, step in stories[:: 1 if level == Level.POWER else 3]:
-        tell(room, [first, step, ("nothing", ("write_and_stop", None))], level)
+        run_scenario(room, [first, step, ("nothing", ("write_and_stop", None))], level)
 
 
 @pytest.mark.parametrize("level", [Level.POWER, Level.PROCESS])
 def test_long_random_fault_sequences_lose_no_acknowledged_write(room: Path, level: Level) -> None:
     rng = random.Random(2015)
     for _ in range(WALKS):
-        tell(room, [rng.choice(STEPS) for _ in range(WALK_STEPS)], level)
+        run_scenario(room, [rng.choice(STEPS) for _ in range(WALK_STEPS)], level)
 
 
 @pytest.mark.parametrize("row", [5, 11])
 def test_disabling_a_startup_check_is_detected(room: Path, monkeypatch: pytest.MonkeyPatch, row: int) -> None:
-    """Planted: where this row refuses, the log opens with what it has."""
+    """Injected bug: the log opens in the cases that this row of the decision table rejects."""
 
-    def blind(observed: Observed) -> Verdict:
+    def decide_without_row(observed: Observed) -> Verdict:
         verdict = decide(observed)
         if verdict.row != row:
             return verdict
@@ -303,11 +302,11 @@ def test_disabling_a_startup_check_is_detected(room: Path, monkeypatch: pytest.M
             return Verdict(13, Action.RECOVER, ring=same[0])
         return Verdict(8, Action.SWITCH)
 
-    monkeypatch.setattr(scan, "decide", blind)
+    monkeypatch.setattr(scan, "decide", decide_without_row)
     with pytest.raises((AssertionError, Refused)):
         for first, (event, opening) in itertools.product(FIRST, STEPS):
             for third in (("restore_disk", ("write_and_stop", None)), ("nothing", ("write_and_stop", None))):
-                tell(room, [first, ("save_disk", opening), (event, ("write_and_die", None)), third])
+                run_scenario(room, [first, ("save_disk", opening), (event, ("write_and_die", None)), third])
 
 
 def test_disk_restore_sequences_pass_with_all_startup_checks_enabled(room: Path) -> None:
@@ -315,11 +314,11 @@ def test_disk_restore_sequences_pass_with_all_startup_checks_enabled(room: Path)
         for event in EVENTS:
             for opening in OPENINGS[:3]:
                 steps = [first, ("save_disk", opening), (event, OPENINGS[0]), (third, OPENINGS[2])]
-                tell(room, steps)
+                run_scenario(room, steps)
 
 
-class OneRing(Mortal):
-    """A medium with room for one ring only."""
+class OneRing(CrashingFiles):
+    """A medium with space for only one log buffer."""
 
     def __init__(self, changes: int, ring: Path) -> None:
         super().__init__(changes)
@@ -333,8 +332,8 @@ class OneRing(Mortal):
 
 @pytest.mark.parametrize("change", range(12))
 def test_restart_needs_space_for_only_one_log_buffer(room: Path, change: int) -> None:
-    """D8 where two rings do not fit: `prepared` first, then the old file goes; killed anywhere, nothing is lost."""
-    story = Story(room / "story")
+    """D8: the manifest becomes `prepared` before the old file is deleted, so a kill at any step loses nothing."""
+    story = Scenario(room / "story")
     story.write_drain_and_die()
     for _ in range(2):
         written = story.acknowledged

@@ -1,8 +1,7 @@
-"""Real threads over tiny rings and segments: an appender, the log's own background thread, readers and releases.
+"""An appender, the background thread and readers run concurrently on tiny log buffers and segments.
 
-Each round has a seed, which decides the sizes, what is appended, read and released, where the disk fails, and where a
-thread gives the interpreter up. The schedule itself is the machine's: a seed makes a failure likely again, not certain.
-STRESS_SEED=N runs the rounds from that seed on.
+The seed of a round determines sizes, operations, disk faults and the points where threads yield the GIL. The OS
+schedules the threads, so a seed may not reproduce a failure. STRESS_SEED=N sets the seed of the first round.
 """
 
 from __future__ import annotations
@@ -30,27 +29,27 @@ from tests.support.fixed_seeds import choose_seed
 ROUNDS = 6
 BATCHES = 400
 READERS = 2
-PATIENCE_SECONDS = 20.0
+TIMEOUT_SECONDS = 20.0
 SWITCH_SECONDS = 1e-6
-#: How often a thread gives the interpreter up behind a call into ring or disk.
-YIELD_PART = 0.3
-FULL_PART = 0.01
+#: Probability that a thread yields the GIL at a call to the ring or the disk.
+YIELD_PROBABILITY = 0.3
+DISK_FULL_PROBABILITY = 0.01
 SYNCS_FOR_A_FAILURE = 150
 
 
 class Pauses:
-    """Gives the interpreter up, now and then. Any thread."""
+    """Yields the GIL at random. Any thread may call it."""
 
     def __init__(self, seed: int) -> None:
         self._rng = random.Random(seed)
 
     def here(self) -> None:
-        if self._rng.random() < YIELD_PART:
+        if self._rng.random() < YIELD_PROBABILITY:
             time.sleep(self._rng.choice((0.0, 0.0, 1e-5, 2e-4)))
 
 
 class PausingRing:
-    """A ring behind each of whose calls another thread may run."""
+    """A ring that may yield to another thread after each call."""
 
     def __init__(self, ring: Ring, pauses: Pauses) -> None:
         self._ring, self._pauses = ring, pauses
@@ -70,7 +69,7 @@ class PausingRing:
 
 
 class PausingDisk(Files):
-    """A disk that is slow and, while `fails`, now and then full; rarely a sync fails (three in a row end a log)."""
+    """A slow disk. While `fails` is set it is sometimes full, and a sync fails too rarely to fail the log."""
 
     def __init__(self, pauses: Pauses, seed: int) -> None:
         self._pauses, self._rng, self.fails = pauses, random.Random(seed), False
@@ -78,7 +77,7 @@ class PausingDisk(Files):
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
         self._pauses.here()
-        if self.fails and self._rng.random() < FULL_PART:
+        if self.fails and self._rng.random() < DISK_FULL_PROBABILITY:
             raise OSError(errno.ENOSPC, "No space left on device")
         super().pwrite(fd, data, offset)
 
@@ -91,12 +90,12 @@ class PausingDisk(Files):
 
 
 def payload(term: int, index: int) -> bytes:
-    """Its length and bytes follow from where it belongs, so that a wrong one is known."""
+    """Returns a payload derived from term and index, so that readers can detect a wrong payload."""
     return b"%d-%d." % (term, index) * (1 + (term * 7 + index) % 40)
 
 
 class Round:
-    """One log under all threads. `settled`: nothing up to this index is superseded any more."""
+    """One log shared by all threads. Entries up to index `settled` are never overwritten."""
 
     def __init__(self, member: Member, seed: int) -> None:
         self.member, self.rng, self.seed = member, random.Random(seed), seed
@@ -121,7 +120,7 @@ class Round:
         )
         if isinstance(log, RingLog):
             log._ring = cast(Ring, PausingRing(log._ring, self.pauses))
-            # Disk mode ends when a sync fails, as it must.
+            # Only with a log buffer, because a failed sync is fatal in disk mode.
             self.disk.fails = True
         return log
 
@@ -146,7 +145,7 @@ class Round:
     # --- the threads ---
 
     def _batch(self) -> list[Record]:
-        """Some entries; now and then they replace the last ones in a higher term, as a new leader's do."""
+        """Returns entries that sometimes replace the tail with a higher term, like those of a new leader."""
         rng, last = self.rng, max(self.model, default=0)
         term = max(self.model.values(), default=1)
         first, batch = last + 1, []
@@ -164,13 +163,13 @@ class Round:
         rng = self.rng
         log.append([hard_state(1, 1, 0), configuration(1, 0, b"c")])
         for _ in range(BATCHES):
-            batch, end = self._batch(), time.monotonic() + PATIENCE_SECONDS
+            batch, end = self._batch(), time.monotonic() + TIMEOUT_SECONDS
             while True:
                 try:
                     lsn = log.append(batch)
                     break
                 except RingFull:
-                    assert time.monotonic() < end, "the drain stands still"
+                    assert time.monotonic() < end, "the drain makes no progress"
                     time.sleep(1e-4)
             if rng.random() < 0.5 and log.durable_lsn >= lsn:
                 self.settled = max(self.settled, max(self.model) - rng.randrange(4))
@@ -201,7 +200,7 @@ class Round:
         assert recovered.first_index <= self.released + 1
         got = {item.index: (item.term, item.payload) for item in recovered.entries}
         wanted = {index: (term, payload(term, index)) for index, term in self.model.items()}
-        # In disk mode what was appended last may not have been durable.
+        # In disk mode the last entries may not have been durable.
         last = recovered.last_index if not self.member.ring else max(wanted)
         assert last >= self.settled
         assert got == {index: wanted[index] for index in range(recovered.first_index, last + 1)}
