@@ -1,4 +1,4 @@
-"""Configurations: what may be one, what a change makes of one, and their bytes."""
+"""Validation, changes and encoding of Raft configurations."""
 
 from __future__ import annotations
 
@@ -51,19 +51,19 @@ def test_change_is_rejected_or_produces_the_requested_configuration(
     except ConfigurationError:
         return
     after = entered.leave() if entered.joint else entered
-    wished = before.voters - change.remove if change.voters is None else change.voters
-    assert after.voters == wished
+    desired = before.voters - change.remove if change.voters is None else change.voters
+    assert after.voters == desired
     assert not after.joint
-    assert entered.joint == (wished != before.voters)
+    assert entered.joint == (desired != before.voters)
     assert entered.voters_outgoing == (before.voters if entered.joint else frozenset())
-    # nobody loses the log before the old voters' part of the decision is over
+    # Outgoing voters remain members until the joint configuration is left.
     assert before.voters <= entered.ids
     assert after.removed == before.removed | change.remove
     assert not after.removed & after.ids
-    demoted = before.voters - wished - change.remove
+    demoted = before.voters - desired - change.remove
     assert demoted <= (after.standbys if change.demote_to_standby else after.learners)
     assert change.standbys <= after.standbys
-    assert before.learners - wished - change.remove - change.standbys <= after.learners
+    assert before.learners - desired - change.remove - change.standbys <= after.learners
     assert after.ids == (before.ids | change.add_learners.keys() | change.add_standbys.keys()) - change.remove
     for member in after.ids:
         expected = {**before.members, **change.attributes, **change.add_learners, **change.add_standbys}[member]

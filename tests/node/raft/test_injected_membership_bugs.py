@@ -1,4 +1,4 @@
-"""Planted bugs of the membership rules that stories tell best: each is found, beside the rule that prevents it."""
+"""Raft scripts that show the failure caused by disabling a membership rule."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 from tests.support.raft.script import run_script
 
 
-def seen(story: str) -> list[str]:
-    """What happens in a story."""
+def output_of(story: str) -> list[str]:
+    """Runs a Raft script and returns its output lines."""
     return run_script(story + "\n----\n").partition("----\n")[2].strip().splitlines()
 
 
@@ -29,12 +29,12 @@ status"""
 
 
 def stuck(lines: list[str]) -> bool:
-    """Whether nobody can commit any more."""
+    """Returns whether the cluster can no longer commit."""
     return not any("LEADER" in line and line.endswith("commit 2 applied 2") for line in lines)
 
 
 def test_m9_change_to_an_unreachable_quorum_is_rejected() -> None:
-    lines = seen(INTO_A_DEAD_QUORUM)
+    lines = output_of(INTO_A_DEAD_QUORUM)
     assert "refused DEAD_QUORUM" in lines[0], lines
     assert not stuck(lines), lines
 
@@ -42,7 +42,7 @@ def test_m9_change_to_an_unreachable_quorum_is_rejected() -> None:
 @pytest.mark.interpreted("plants a bug")
 def test_m9_disabling_the_reachable_quorum_check_stalls_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Raft, "_new_quorum_active", lambda self, voters: True)
-    lines = seen(INTO_A_DEAD_QUORUM)
+    lines = output_of(INTO_A_DEAD_QUORUM)
     assert lines[0].startswith("proposed"), lines
     assert stuck(lines), lines
 
@@ -63,9 +63,12 @@ status"""
 
 
 def test_m1_reusing_a_member_id_after_a_wipe_loses_a_committed_entry() -> None:
-    """Member 2 has acknowledged x, is wiped, and comes back under its old id: with 3, which never had x, it elects a
-    leader that lacks it. That is what hearing it would mean; the binding of id and disk is why it is not heard."""
-    lines = seen(WIPED)
+    """Shows why a member ID is bound to its disk.
+
+    Member 2 acknowledges x, is wiped, and rejoins with its old ID. With member 3, which never had x, it elects a leader
+    that lacks x. The peer handshake prevents this by rejecting the new disk.
+    """
+    lines = output_of(WIPED)
     leader = next(line for line in lines if "LEADER" in line and not line.startswith("1 is") and "last" in line)
     assert "last 2" in leader, "x was entry 2 of term 1; this leader's second entry is its own empty one"
     wiped = Hello(HelloKind.MEMBER, 0xC1, 2, 3, b"new disk" * 2, 1, 1, "http://b:2380")

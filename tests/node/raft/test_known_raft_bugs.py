@@ -1,7 +1,7 @@
-"""Bugs that other Rafts have had, each under its number there, as stories that must end well here.
+"""Regression tests for bugs in other Raft implementations, named by upstream issue number.
 
-The list is docs/internals/testing.md; those of the key space are in `tests/node/store/test_known_bugs.py`. The text of
-each story is in the format of `script.py`; what it must say is written below it.
+docs/internals/testing.md lists the bugs. Key-value store bugs are in `tests/node/store/test_known_bugs.py`. The
+scenarios use the format of `script.py`.
 """
 
 from __future__ import annotations
@@ -9,23 +9,25 @@ from __future__ import annotations
 from tests.support.raft.script import run_script
 
 
-def seen(story: str) -> list[str]:
-    """The lines that a story's commands produce."""
-    told = run_script(story.strip() + "\n----\n")
-    return told.split("\n----\n", 1)[1].strip().splitlines()
+def output_of(story: str) -> list[str]:
+    """Runs a Raft script and returns its output lines."""
+    transcript = run_script(story.strip() + "\n----\n")
+    return transcript.split("\n----\n", 1)[1].strip().splitlines()
 
 
 def test_etcd_14370_a_single_member_acknowledges_only_what_is_durable() -> None:
     """A cluster of one counted its own entry before it was saved, and lost acknowledged writes in a crash."""
     begin = "cluster 1\ncampaign 1\nrun silent\nasync 1\npropose 1 a\nrun quiet\n"
-    assert "1 applies 1/2=a" not in seen(begin)
-    assert "1 applies 1/2=a" in seen(begin + "persist 1\nrun quiet")
-    after = seen(begin + "crash 1\nrestart 1\ncampaign 1\nrun quiet\nstatus 1")
-    assert "last 1 durable 1 commit 1" in after[-1] and "1 applies 1/2=a" not in after, "lost, and never promised"
+    assert "1 applies 1/2=a" not in output_of(begin)
+    assert "1 applies 1/2=a" in output_of(begin + "persist 1\nrun quiet")
+    after = output_of(begin + "crash 1\nrestart 1\ncampaign 1\nrun quiet\nstatus 1")
+    assert "last 1 durable 1 commit 1" in after[-1] and "1 applies 1/2=a" not in after, (
+        "the lost entry was never acknowledged"
+    )
 
 
 def test_raft_397_read_index_response_from_a_previous_leader_is_ignored() -> None:
-    """A context used again let the answer to a try before a leader change confirm a read after it (#20418)."""
+    """A reused context let a response from before a leader change confirm a read after it (#20418)."""
     story = """
 cluster 1 2 3
 campaign 1
@@ -50,41 +52,41 @@ release
 deliver 1->3
 process 3
 """
-    lines = seen(story)
-    assert not [line for line in lines if line.startswith("3 may read r")], "the old answer serves nobody"
-    rest = seen(story + "run quiet")
+    lines = output_of(story)
+    assert not [line for line in lines if line.startswith("3 may read r")], "the stale response serves no read"
+    rest = output_of(story + "run quiet")
     served = [line for line in rest if line.startswith("3 may read r")]
     assert served == ["3 may read r at 3"], rest
 
 
 def test_raft_397_stale_heartbeat_response_does_not_confirm_a_later_read() -> None:
-    """The same within one term: an answer to the round of an earlier read arrives (again) after a later read began."""
+    """Within one term, the response for an earlier read arrives again after a later read has started."""
     begin = "cluster 1 2 3\nisolate 3\ncampaign 1\nrun silent\n"
     first = begin + "read 1 a\nprocess 1\ndeliver 1->2\nprocess 2\nhold 2->1\nrelease\nrun quiet\n"
-    assert "1 may read a at 1" in seen(first)
+    assert "1 may read a at 1" in output_of(first)
     second = first + "read 1 b\nprocess 1\ndrop 1->\nrelease\nrun quiet\n"
-    assert not [line for line in seen(second) if "may read b" in line]
-    assert "1 may read b at 1" in seen(second + "elapse 2")
+    assert not [line for line in output_of(second) if "may read b" in line]
+    assert "1 may read b at 1" in output_of(second + "elapse 2")
 
 
 def test_raft_397_duplicate_read_index_response_does_not_serve_a_later_read() -> None:
-    """The same for a member that forwards: the leader's answer is doubled, and comes again when a later read waits."""
+    """A follower forwards reads. The leader's response arrives again while a later read waits."""
     first = "cluster 1 2 3\ncampaign 1\nrun silent\nread 3 a\nprocess 3\ndeliver 3->1\nprocess 1\ndeliver 1->2\n"
     first += "process 2\ndeliver 2->1\nprocess 1\nhold READ_INDEX_RESPONSE\nrelease\nrun quiet\n"
-    assert "3 may read a at 1" in seen(first)
+    assert "3 may read a at 1" in output_of(first)
     second = first + "isolate 3\npropose 1 x\nrun silent\nheal\nread 3 b\nprocess 3\ndrop 3->1\nrelease\nrun quiet\n"
-    assert not [line for line in seen(second) if "may read b" in line], "it would not see x"
+    assert not [line for line in output_of(second) if "may read b" in line], "it would not see x"
 
 
 def test_raft_80_second_membership_change_is_rejected_while_one_is_in_flight() -> None:
-    """Two changes of the membership at once have majorities that need not meet."""
-    lines = seen("cluster 1 2 3\nnode 4\nnode 5\ncampaign 1\nrun silent\nchange 1 add=4\nchange 1 add=5")
+    """The majorities of two concurrent membership changes may not intersect."""
+    lines = output_of("cluster 1 2 3\nnode 4\nnode 5\ncampaign 1\nrun silent\nchange 1 add=4\nchange 1 add=5")
     assert lines[0].startswith("proposed") and "refused CHANGE_IN_FLIGHT" in lines[1], lines
 
 
 def test_raft_83_removed_leader_steps_down() -> None:
-    """A leader that had removed itself went on leading; it steps down when its removal is committed."""
-    lines = seen("cluster 1 2 3\ncampaign 1\nrun silent\nchange 1 remove=1\nrun quiet\nelapse 40\nstatus")
+    """A leader that had removed itself remained leader. It must step down when its removal is committed."""
+    lines = output_of("cluster 1 2 3\ncampaign 1\nrun silent\nchange 1 remove=1\nrun quiet\nelapse 40\nstatus")
     assert any(line.startswith("1 is FOLLOWER") for line in lines), lines
     final = lines[-3:]
     assert not final[0].startswith("1 is LEADER")
@@ -92,8 +94,8 @@ def test_raft_83_removed_leader_steps_down() -> None:
 
 
 def test_thesis_4_2_3_removed_member_cannot_disrupt_the_leader() -> None:
-    """A member that was removed while it was away campaigns for ever; the others neither vote nor lose their leader."""
-    lines = seen(
+    """A member removed during a partition keeps campaigning. The others grant no vote and keep their leader."""
+    lines = output_of(
         "cluster 1 2 3\ncampaign 1\nrun silent\nisolate 3\nchange 1 remove=3\nrun silent\ntick 3 times=40\nheal"
         "\nelapse 60\nstatus"
     )
@@ -101,9 +103,10 @@ def test_thesis_4_2_3_removed_member_cannot_disrupt_the_leader() -> None:
 
 
 def test_etcd_15247_leader_without_a_quorum_steps_down() -> None:
-    """A leader stuck on its disk went on acting as one. One whose answers nobody hears steps down by itself, though its
-    own process runs, and confirms no read in between."""
-    lines = seen("cluster 1 2 3\ncampaign 1\nrun silent\nisolate 1\nread 1 r\ntick 1 times=25\nrun quiet\nstatus 1")
+    """A leader with a stalled disk kept acting as leader. An isolated leader must step down and confirm no read."""
+    lines = output_of(
+        "cluster 1 2 3\ncampaign 1\nrun silent\nisolate 1\nread 1 r\ntick 1 times=25\nrun quiet\nstatus 1"
+    )
     assert not [line for line in lines if "may read" in line]
     assert any("read r failed" in line for line in lines)
     assert lines[-1].startswith("1 is FOLLOWER") or lines[-1].startswith("1 is PRE_CANDIDATE"), lines

@@ -1,4 +1,4 @@
-"""The log window, and what counts as durable, against a model of a disk that may lose any suffix of its writes."""
+"""The in-memory Raft log and its durable index, checked against a disk that may lose any suffix of its writes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def make(terms: list[int], base: int = 0, base_term: int = 0) -> EntryLog:
 
 
 class Disk:
-    """Writes reach it in order; a crash keeps any prefix of those that were not reported complete."""
+    """A disk that applies writes in order. A crash keeps any prefix of the incomplete writes."""
 
     def __init__(self) -> None:
         self.writes: list[tuple[int, list[Entry]]] = []
@@ -43,12 +43,15 @@ actions = st.lists(
 @settings(max_examples=400)
 @given(actions)
 def test_entries_up_to_the_durable_index_survive_every_crash(steps: list[tuple[str, int, int]]) -> None:
-    """D4 and the append-ABA case: whatever prefix of the pending writes a crash leaves, the entries up to `durable` are
-    there; and once everything has completed all of them are durable."""
+    """Covers D4 and the append ABA case.
+
+    Entries up to `durable` survive with any prefix of the pending writes. After all writes complete, every entry is
+    durable.
+    """
     log, disk, number, term = make([]), Disk(), 0, 1
     for action, where, count in steps:
         if action == "append":
-            # a term may also be an old one again: an entry that was overwritten comes back under a third leader
+            # An old term can recur, because a third leader can restore an overwritten entry.
             log_term = max(log.last_term, 1)
             log.append([Entry(log_term, log.last_index + 1 + offset, 0, b"") for offset in range(count)])
         elif action == "overwrite" and log.last_index:

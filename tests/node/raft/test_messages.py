@@ -1,4 +1,4 @@
-"""The bytes of messages: nothing is lost on the way, and no bytes can do more than raise MessageError."""
+"""Message encoding is lossless, and decoding invalid bytes raises only `MessageError`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A leader may let acknowledgements wait for each other as long as too few are there to commit anything.
+"""A leader may batch acknowledgements while there are too few to commit an entry.
 
-`missing_acknowledgements` says how many are too few; were it too high, a commit would wait for nothing.
+`missing_acknowledgements` returns the minimum number still required. A value that is too high would delay commits.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from tests.support.raft.script import World
 STEPS = 400
 
 
-class Watched:
-    """A group of five whose messages arrive in any order, and what its leader says and does."""
+class CheckedCluster:
+    """A cluster of five voters with random message order that checks the leader's count at each commit."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -32,13 +32,13 @@ class Watched:
         return self.world.nodes[1].raft
 
     def _look(self) -> None:
-        """What the leader says now counts until something other than an acknowledgement reaches it."""
+        """Records the leader's count, which is valid until it handles anything but an acknowledgement."""
         self.missing = self.raft.missing_acknowledgements()
         self.commit = self.raft.commit_index
         self.heard: set[int] = set()
 
     def act(self) -> None:
-        """One step of anybody."""
+        """Performs one random step."""
         choice = self.random.randrange(12)
         if choice == 0:
             self.world.execute("propose 1 x")
@@ -69,15 +69,15 @@ class Watched:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_commit_needs_at_least_the_reported_number_of_missing_acks(seed: int) -> None:
-    watched = Watched(seed)
+    watched = CheckedCluster(seed)
     for _ in range(STEPS):
         watched.act()
     assert watched.commits >= 5
-    assert watched.least, "the number is not so low that it never says anything"
+    assert watched.least, "the lower bound is sometimes exact"
 
 
 def test_random_schedules_cover_commits_in_joint_configurations() -> None:
-    groups = [Watched(seed) for seed in range(20)]
+    groups = [CheckedCluster(seed) for seed in range(20)]
     for group in groups:
         for _ in range(STEPS):
             group.act()

@@ -1,4 +1,4 @@
-"""Quorum arithmetic against definitions that are slow and obvious."""
+"""Quorum arithmetic, compared with naive implementations."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def quorums(voters: frozenset[int]) -> list[set[int]]:
 
 
 def naive_agreed(voters: frozenset[int], values: dict[int, int]) -> int:
-    """The best that the worst member of some quorum has reached."""
+    """Returns the highest value that every member of some quorum has reached."""
     if not voters:
         return NO_LIMIT
     return max(min(values.get(voter, 0) for voter in quorum) for quorum in quorums(voters))
@@ -69,7 +69,7 @@ def test_vote_counting_matches_a_naive_implementation(
 
 @given(nonempty, nonempty)
 def test_any_two_quorums_intersect(voters: frozenset[int], present: frozenset[int]) -> None:
-    """A majority and its complement are never both majorities: the ground that everything stands on."""
+    """A set and its complement are never both majorities. Raft's safety depends on this."""
     assert not (has_majority(voters, present) and has_majority(voters, voters - present))
 
 

@@ -1,4 +1,4 @@
-"""Every story in `scripts/` ends as it is told there. `RAFT_REWRITE=1` writes what was seen instead."""
+"""Every script in `scripts/` produces its recorded output. `RAFT_REWRITE=1` updates the recorded output."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=[path.stem for path in SCRIPTS])
 def test_raft_script_produces_its_recorded_output(path: Path) -> None:
-    told = path.read_text()
-    seen = run_script(told)
+    expected = path.read_text()
+    actual = run_script(expected)
     if os.environ.get("RAFT_REWRITE"):
-        path.write_text(seen)
+        path.write_text(actual)
         return
-    assert seen == told
+    assert actual == expected
