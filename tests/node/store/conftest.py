@@ -1,4 +1,4 @@
-"""A store under test, driven as the node drives it, and nothing else."""
+"""Fixtures that drive an isolated store in the same way as a member does."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.store.driver import Driver
 
 @pytest.fixture
 def make_driver(tmp_path: Path) -> Iterator[Callable[..., Driver]]:
-    """Opens stores in folders of their own (or again in the same one), and closes them at the end."""
+    """Opens or reopens stores by directory name, and closes them after the test."""
     opened: list[Driver] = []
 
     def make(name: str = "store", **options: Any) -> Driver:

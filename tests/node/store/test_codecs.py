@@ -1,4 +1,4 @@
-"""What is written by hand, held against the protobuf library; the command batch; the order of keys; static checks."""
+"""Custom encoders compared with the protobuf library, command batches, sorted keys and request validation."""
 
 from __future__ import annotations
 
@@ -165,7 +165,7 @@ def test_sorted_keys_match_a_reference_model_with_small_chunks(monkeypatch: pyte
 
 
 def test_sorted_keys_match_a_reference_model_with_many_random_keys() -> None:
-    """Chunks of their real size, read and changed while their ends are not sorted."""
+    """Uses the production chunk size, and reads and changes chunks while their tails are unsorted."""
     chance, order, model = random.Random(1), SortedKeys(), set()
     for _ in range(60):
         for key in {b"%06d" % chance.randrange(10**6) for _ in range(chance.choice((3, 40, 1500)))} - model:
@@ -189,7 +189,7 @@ def test_sorted_keys_match_a_reference_model_with_many_random_keys() -> None:
     "count", [len, lambda order: order.count(b"", None), lambda order: len(order.slice(b"", None))]
 )
 def test_read_during_a_concurrent_sort_misses_no_key(count, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The turn reads without the store's lock, while a worker may be in the middle of a chunk."""
+    """The event loop reads without the store's lock while a worker may be sorting a chunk."""
     order, seen = SortedKeys(), []
     order.build(b"%04d" % number for number in range(3000))
     order.add_run([b"0001+", b"0002+"])
@@ -310,7 +310,7 @@ def test_txn_operation_limit_is_enforced() -> None:
 @settings(deadline=None)
 @given(any_txns)
 def test_valid_txn_branch_has_no_conflicting_writes(request_: Any) -> None:
-    """The check of one level, done naively."""
+    """Repeats the check naively for one nesting level."""
     if validate.check_txn(request_) is not None:
         return
     for branch in (request_.success, request_.failure):
@@ -347,8 +347,7 @@ def test_transactions_are_classified_as_read_only_or_serializable() -> None:
 
 @pytest.mark.parametrize("shape", ["random", "ascending", "descending", "one prefix", "few"])
 def test_large_key_sets_are_sorted_in_small_partitions(shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One sort of millions of keys lets no other thread run for as long as it takes: a member that prepared a snapshot
-    stood still."""
+    """Regression: sorting millions of keys at once held the GIL and stalled a member that prepared a snapshot."""
     monkeypatch.setattr(sorted_keys, "MAX_SORT_KEYS", 2000)
     chosen = random.Random(1)
     keys = [b"%08d" % number for number in chosen.sample(range(10**8), 400 if shape == "few" else 20_000)]

@@ -1,4 +1,4 @@
-"""Apply, commits and workers at once: whatever the timing, answers are those of a fixed revision."""
+"""With concurrent applies, commits and worker reads, every response reflects a single revision."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_reads_and_watches_stay_consistent_during_writes_and_compactions(tmp_pat
     model: dict[bytes, bytes] = {}
     writes: dict[int, tuple[bytes, bytes | None]] = {}
     reads: list[tuple[Future[bytes], dict[bytes, bytes], int]] = []
-    told: list[tuple[int, bytes]] = []
+    delivered: list[tuple[int, bytes]] = []
     held = committed = 0
     resync: tuple[Any, Future[None]] | None = None
 
@@ -34,7 +34,9 @@ def test_reads_and_watches_stay_consistent_during_writes_and_compactions(tmp_pat
         nonlocal held
         for _, output in hub.take_output():
             for data in output:
-                told.extend((ev.kv.mod_revision, ev.kv.key) for ev in rpc_pb2.WatchResponse.FromString(data).events)
+                delivered.extend(
+                    (ev.kv.mod_revision, ev.kv.key) for ev in rpc_pb2.WatchResponse.FromString(data).events
+                )
                 held += len(data)
         held = 0 if deliver else held
         stream.set_queued(held)
@@ -90,9 +92,9 @@ def test_reads_and_watches_stay_consistent_during_writes_and_compactions(tmp_pat
                 break
         take(True)
     if hub.watchers_total:
-        assert told == [(revision, key) for revision, (key, _) in sorted(writes.items())]
+        assert delivered == [(revision, key) for revision, (key, _) in sorted(writes.items())]
     else:
-        assert told == [(revision, key) for revision, (key, _) in sorted(writes.items())][: len(told)]
+        assert delivered == [(revision, key) for revision, (key, _) in sorted(writes.items())][: len(delivered)]
     assert any(isinstance(future, Future) for future, _, _ in reads) and store.backend.commits_total >= 10
     while store.background():
         pass
@@ -106,7 +108,7 @@ def test_reads_and_watches_stay_consistent_during_writes_and_compactions(tmp_pat
 
 
 def _after_a_commit(store: Store, before: int) -> int:
-    """Waits until the backend's thread has committed again, however fast the turns are; its commits so far."""
+    """Waits for another commit by the backend thread and returns the total number of commits."""
     for _ in range(3000):
         if store.backend.commits_total > before:
             break

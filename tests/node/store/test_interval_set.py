@@ -1,4 +1,4 @@
-"""Unions of key intervals, against a key after the other."""
+"""Unions of key intervals, compared with a check of each interval."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs that other stores have had, each under its number there: what happened to them must not happen here.
+"""Regression tests for bugs in other stores, named by upstream issue number.
 
 The list is docs/internals/testing.md; the tests of the consensus core are `tests/node/raft/test_known_raft_bugs.py`.
 """
@@ -48,8 +48,10 @@ def test_etcd_13766_applied_index_and_data_are_committed_atomically(
 def test_etcd_17780_crash_during_compaction_does_not_decrease_the_revision(
     sweep_keys: int, make_driver: Callable[..., Driver]
 ) -> None:
-    """The newest revision was derived from the records that were left, and a compaction takes the newest when it is a
-    deletion. Here each slice of the purge, committed or not, may be the last thing that happened."""
+    """etcd derived the revision from the remaining records, but a compaction can remove the newest tombstone.
+
+    This test crashes after each slice of the purge, committed or not.
+    """
     for slices_done in range(6):
         driver = make_driver(f"store-{slices_done}")
         for key in (b"a", b"b", b"c"):
@@ -72,11 +74,12 @@ def test_etcd_17780_crash_during_compaction_does_not_decrease_the_revision(
 def test_etcd_18667_txn_that_reads_a_compacted_revision_causes_no_divergence(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Members whose purge had come differently far answered the range inside a transaction differently, and one of them
-    did not write. Whether a revision is compacted is decided by the log alone, and whoever waits for no answer decides
-    as those who do."""
+    """In etcd, members with different compaction progress evaluated a range in a Txn differently and diverged.
+
+    Only the log may determine whether a revision is compacted. Members without a waiting client must decide the same.
+    """
     members = [make_driver(name) for name in ("swept", "committed", "lazy")]
-    # applying an entry purges a few keys by itself; a read in progress would hold it up, too
+    # Applying an entry also purges a few keys. Prevent that, as a read in progress would.
     monkeypatch.setattr(members[2].store, "background", lambda keys=0: False)
     for member in members:
         for number in range(5):
@@ -102,7 +105,7 @@ def test_etcd_18667_txn_that_reads_a_compacted_revision_causes_no_divergence(
 
 
 def test_etcd_15220_progress_never_overtakes_events(driver: Driver) -> None:
-    """A progress notification took another way than the events, and promised what was still in the queue."""
+    """In etcd, a progress notification bypassed the event queue and announced undelivered revisions."""
     watching = Watching(driver, stream_limit_bytes=200, response_bytes=100)
     stream = watching.hub.open_stream(0.0)
     create(stream, b"a", progress_notify=True)
@@ -120,7 +123,7 @@ def test_etcd_15220_progress_never_overtakes_events(driver: Driver) -> None:
                 assert event.kv.mod_revision == told + 1
                 told += 1
             if not response.events:
-                assert response.header.revision <= told, "promised, but not told yet"
+                assert response.header.revision <= told, "progress is ahead of the delivered events"
         ask_progress(stream)
         if told == driver.store.revision and any(one.watch_id == -1 for one in responses):
             break
@@ -146,7 +149,7 @@ def test_etcd_17507_progress_response_is_sent_on_the_requesting_stream(watching:
 def test_etcd_18089_delete_event_at_the_compaction_revision_is_delivered(
     restart: bool, swept: bool, make_driver: Callable[..., Driver]
 ) -> None:
-    """A compaction exactly at a deletion took its event away (#18089, #19179), though one may watch from there."""
+    """In etcd, compacting at a deletion's revision dropped its event, which is still watchable (#18089, #19179)."""
     driver = make_driver()
     driver.put(b"a")
     driver.put(b"b")
@@ -209,7 +212,7 @@ def test_etcd_17529_a_starved_stream_loses_no_event(driver: Driver) -> None:
 
 
 def nested(depth: int, innermost: rpc_pb2.TxnRequest) -> rpc_pb2.TxnRequest:
-    """A transaction in so many others."""
+    """Nests a transaction `depth` levels deep."""
     request = innermost
     for _ in range(depth):
         request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_txn=request)])
@@ -218,7 +221,7 @@ def nested(depth: int, innermost: rpc_pb2.TxnRequest) -> rpc_pb2.TxnRequest:
 
 @pytest.mark.parametrize("depth", [1, 2, 5])
 def test_etcd_nested_transactions_are_validated_and_share_the_operation_limit(depth: int) -> None:
-    """What was asked of a transaction was not asked of the ones in it (3.6, 3.7: cost, rights)."""
+    """etcd 3.6 and 3.7 did not apply cost and permission checks to nested transactions."""
     puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k%d" % number)) for number in range(4)]
     assert check_txn(nested(depth, rpc_pb2.TxnRequest(success=puts)), depth + 4) is None
     assert check_txn(nested(depth, rpc_pb2.TxnRequest(success=puts)), depth + 3) == TOO_MANY_OPERATIONS
@@ -227,4 +230,4 @@ def test_etcd_nested_transactions_are_validated_and_share_the_operation_limit(de
     assert check_txn(nested(depth, rpc_pb2.TxnRequest(failure=[no_key])), 128) == EMPTY_KEY
     twice = rpc_pb2.TxnRequest(success=[puts[0], rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(success=puts[:1]))])
     assert check_txn(nested(depth, twice), 128) == DUPLICATE_KEY
-    assert not is_read_only(nested(depth, rpc_pb2.TxnRequest(failure=puts[:1]))), "it would pass the log by"
+    assert not is_read_only(nested(depth, rpc_pb2.TxnRequest(failure=puts[:1]))), "the write would bypass the log"

@@ -1,4 +1,4 @@
-"""The store against the model: every answer, at every revision, whatever is cached, committed or purged meanwhile."""
+"""The store matches a reference model at every revision, regardless of caching, commits and purges."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_quotas_reject_and_count_as_the_model_does(first: list[Any], steps: list
     st.lists(st.one_of(ranges, range_txns), max_size=4),
 )
 def test_deferred_reads_return_the_state_at_their_start(steps: list[tuple[Any, str]], late: list[Any]) -> None:
-    """Reads that a worker does later, after writes, compactions, purges and commits, answer as if done at once."""
+    """Writes, compactions, purges and commits do not affect a read that started before them and runs later."""
     with fast_folder() as folder:
         pair = Pair(Path(folder), value_cache_bytes=0)
         waiting: list[tuple[Any, ColdRead, Any]] = []
@@ -121,10 +121,10 @@ def _reads_only(request: rpc_pb2.TxnRequest) -> bool:
 
 
 def dump(driver: Driver) -> list[list[tuple[bytes, bytes]]]:
-    """All that stands in LMDB, but for the format version.
+    """Returns the contents of LMDB without the format version.
 
-    That is the file's own: a lease that ends before it was ever committed leaves one member's file at the first
-    version, while the file of another, which committed in between, has the second.
+    The version can differ between members. If a lease is revoked before it is committed, the file stays at version 1. A
+    member that committed in between has version 2.
     """
     backend = driver.store.backend
     databases = (backend.revisions, backend.meta, backend.members, backend.leases, backend.accounts)
@@ -135,7 +135,10 @@ def dump(driver: Driver) -> list[list[tuple[bytes, bytes]]]:
 @SETTINGS
 @given(st.lists(st.tuples(st.lists(writes, min_size=1, max_size=4), moments, moments), max_size=14))
 def test_members_store_byte_identical_data(steps: list[tuple[list[Any], str, str]]) -> None:
-    """One that answers clients and one that does not, disturbed at different times, with different caches."""
+    """Only one member responds to clients.
+
+    The members have different caches, and commit and purge at different times.
+    """
     with fast_folder() as folder:
         one = Driver(Path(folder) / "one")
         two = Driver(Path(folder) / "two", value_cache_bytes=500, member_id=0xB2)
@@ -155,15 +158,15 @@ def test_members_store_byte_identical_data(steps: list[tuple[list[Any], str, str
             right.hash,
             right.compact_revision,
             right.hash_revision,
-        ), "whatever has been committed and purged"
+        ), "the hash is independent of commits and purges"
         for driver in (one, two):
             driver.commit()
             driver.sweep()
             driver.commit()
         assert dump(one) == dump(two)
-        assert one.hash().hash == left.hash, "a purge does not change it"
+        assert one.hash().hash == left.hash, "a purge does not change the hash"
         two = two.reopen()
-        assert two.hash().hash == left.hash, "nor does a restart"
+        assert two.hash().hash == left.hash, "a restart does not change the hash"
         one.close()
         two.close()
 
@@ -191,7 +194,7 @@ def test_lease_revoked_before_a_backend_commit_keeps_the_format_version() -> Non
 @settings(SETTINGS, max_examples=100)
 @given(st.lists(st.tuples(writes, st.booleans(), st.booleans()), max_size=20), st.booleans(), st.booleans())
 def test_d17_prefetching_changes_no_result(steps: list[tuple[Any, bool, bool]], want: bool, prev: bool) -> None:
-    """Records that were fetched for this entry, and all that were fetched for earlier ones and may be outdated."""
+    """Includes records that were prefetched for earlier entries and may be stale."""
     with fast_folder() as folder:
         plain_one = Driver(Path(folder) / "plain")
         ahead = Driver(Path(folder) / "ahead", value_cache_bytes=0)
@@ -214,7 +217,7 @@ def test_d17_prefetching_changes_no_result(steps: list[tuple[Any, bool, bool]], 
                 if not isinstance(left, PendingCompaction):
                     assert left == right
             if look and not isinstance(request, rpc_pb2.TxnRequest):
-                assert store.cache_misses_total == misses, "the look just before finds all"
+                assert store.cache_misses_total == misses, "the prefetch found every required record"
             if commit:
                 ahead.commit()
         assert ahead.hash().hash == plain_one.hash().hash

@@ -1,4 +1,4 @@
-"""The store's answers, one rule at a time."""
+"""The store's responses, commits, compaction and error handling."""
 
 from __future__ import annotations
 
@@ -248,7 +248,7 @@ def test_d14_a_commit_never_passes_the_durable_index(driver: Driver) -> None:
 
 
 def test_d14_log_truncation_lowers_the_durable_index(driver: Driver) -> None:
-    """Entries 2 and 3 were durable, and were dropped for others that are applied before they are durable here."""
+    """Durable entries 2 and 3 are truncated. Their replacements are applied before they are locally durable."""
     driver.put(b"k")
     driver.store.set_durable_index(3)
     driver.store.set_durable_index(1)
@@ -258,7 +258,7 @@ def test_d14_log_truncation_lowers_the_durable_index(driver: Driver) -> None:
 
 
 def test_d14_commit_during_log_truncation_excludes_the_replacement_entries(driver: Driver) -> None:
-    """The thread that commits has looked at the first chunk when the log goes back by one entry."""
+    """The log is truncated by one entry after the commit thread has examined the first chunk."""
     backend = driver.store.backend
 
     class Watched(list[Any]):
@@ -349,7 +349,7 @@ def test_exception_during_apply_fails_the_store(driver: Driver, monkeypatch: pyt
 
 
 def test_change_outside_a_log_entry_fails_the_next_apply(driver: Driver) -> None:
-    """It would be in no chunk, so that no commit had it."""
+    """The change would belong to no chunk, so it would never be committed."""
     driver.put(b"a")
     driver.store.mvcc.put_as_revision(b"b", b"\x0a\x01b", b"\x01v")
     with pytest.raises(StoreError, match="while no log entry"):
@@ -357,7 +357,7 @@ def test_change_outside_a_log_entry_fails_the_next_apply(driver: Driver) -> None
 
 
 def test_writes_sort_new_keys_once_the_merge_threshold_is_reached(driver: Driver) -> None:
-    """Otherwise a range would have to, however many they are."""
+    """Otherwise a range request would have to sort an unbounded number of keys."""
     for number in range(sorted_keys.MERGE_THRESHOLD_KEYS - 1):
         driver.put(b"%06d" % number)
     assert len(driver.store.mvcc.index.live.fresh) == sorted_keys.MERGE_THRESHOLD_KEYS - 1
@@ -378,7 +378,7 @@ def test_values_outside_the_cache_are_read_by_a_worker(make_driver: Callable[...
     worker.start()
     worker.join()
     answer = rpc_pb2.RangeResponse.FromString(answers[0])
-    assert answer.kvs[0].value == b"v" * 200 and answer.header.revision == 101, "as of the moment it was asked"
+    assert answer.kvs[0].value == b"v" * 200 and answer.header.revision == 101, "the read reflects its start"
     assert isinstance(driver.store.start_range(RangeRequest(key=b"k000")), bytes)
 
 
@@ -422,7 +422,7 @@ def test_the_backend_thread_commits_by_itself(tmp_path: Path) -> None:
 
 @pytest.fixture
 def make_resting(make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Driver]:
-    """Makes stores whose thread commits at once, and rests for so long before each further slice."""
+    """Creates stores that start a commit immediately and pause for `rest_seconds` between slices."""
 
     def make(name: str, rest_seconds: float = 30.0, **options: int) -> Driver:
         monkeypatch.setattr(backend, "PAUSE_PER_WORK", 1e9)
@@ -447,18 +447,18 @@ def puts(slices: int, value: bytes = b"v") -> list[rpc_pb2.PutRequest]:
 
 
 def test_commit_pauses_between_slices_unless_the_store_is_closing(make_resting: Callable[..., Driver]) -> None:
-    """After a stall all members commit seconds of changes at once, and their clients waited for the processor."""
+    """Regression: after a stall all members committed seconds of changes at once, which starved requests of CPU."""
     driver = make_resting("at-rest", 1.0)
     driver.apply(*puts(3))
     took = seconds_to_commit(driver)
     assert took > 2.0
-    assert sum(driver.store.backend.commit_seconds) <= took - 1.9, "what is told of a commit is its work and its sync"
+    assert sum(driver.store.backend.commit_seconds) <= took - 1.9, "the reported duration excludes pauses"
     driver.close()
     driver = make_resting("closed")
     driver.apply(*puts(3))
 
     def close() -> None:
-        time.sleep(0.1)  # by now it rests
+        time.sleep(0.1)  # Let the commit reach its pause.
         driver.store.close()
 
     assert seconds_to_commit(driver, close) < 30
@@ -471,13 +471,13 @@ def test_commit_of_a_single_slice_does_not_pause(make_resting: Callable[..., Dri
 
 
 def test_commit_does_not_pause_under_backpressure(make_resting: Callable[..., Driver]) -> None:
-    """Nothing is added while apply waits, so that nothing new says that there is a hurry."""
+    """No entry is added while apply waits, so no new write can signal that the commit is urgent."""
     value = bytes(100)
     size = 4 * backend.SLICE_RECORDS * len(value)
     driver = make_resting("s", buffer_limit_bytes=size)
     driver.apply(*puts(4, value))
     assert driver.store.backpressure
-    # The thread has long found out that nothing may be committed yet.
+    # Let the commit thread find that no entry is durable yet.
     time.sleep(0.1)
     assert seconds_to_commit(driver) < 30
 
@@ -489,7 +489,7 @@ def test_commit_stops_pausing_when_the_write_buffer_fills(make_resting: Callable
     driver.apply(*puts(3, value))
 
     def more() -> None:
-        time.sleep(0.1)  # by now it rests
+        time.sleep(0.1)  # Let the commit reach its pause.
         driver.apply(*puts(5, value))
         driver.store.set_durable_index(driver.index)
 
@@ -497,18 +497,18 @@ def test_commit_stops_pausing_when_the_write_buffer_fills(make_resting: Callable
 
 
 def commits_of_a_backlog(driver: Driver) -> int:
-    """In how many transactions 12 MiB are committed that wait."""
+    """Returns the number of transactions used to commit a backlog of 12 MiB."""
     requests = puts(12, bytes(1024))
     for at in range(0, len(requests), 64):
         driver.apply(*requests[at : at + 64])
-    time.sleep(0.3)  # they have waited since before the last pass
+    time.sleep(0.3)  # Make the writes older than the last pass.
     before = driver.store.backend.commits_total
     seconds_to_commit(driver)
     return driver.store.backend.commits_total - before
 
 
 def test_backlog_is_committed_gradually(make_driver: Callable[..., Driver]) -> None:
-    """After a stall it was one transaction of up to 16 MiB, of all members at once (`pace`)."""
+    """Regression: after a stall every member committed up to 16 MiB in one transaction at the same time."""
     driver = make_driver("s", start_thread=True, commit_interval_seconds=0.01)
     assert commits_of_a_backlog(driver) > 4
 
@@ -541,7 +541,7 @@ def test_entries_that_store_nothing_cause_backpressure_and_an_urgent_commit(
 def test_close_does_not_wait_for_the_commit_interval(make_driver: Callable[..., Driver]) -> None:
     driver = make_driver("s", start_thread=True, commit_interval_seconds=60.0)
     driver.apply(*puts(1))
-    time.sleep(0.1)  # by now it waits
+    time.sleep(0.1)  # Let the commit thread start waiting.
     assert seconds_to_commit(driver, driver.store.close) < 30
 
 
@@ -567,7 +567,7 @@ def test_commit_thread_does_not_spin_while_entries_are_not_durable(
 def test_range_limit_and_count_are_correct_across_index_slices(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
-    """It failed, and was never answered: once it had its keys, it cut what was only to be counted to none."""
+    """Regression: after reaching its limit, the read truncated the keys left to count and failed without a response."""
     monkeypatch.setattr(cursor_module, "SLICE_KEYS", 3)
     for n in range(30):
         driver.put(b"k%02d" % n, b"v%d" % n)
@@ -617,7 +617,7 @@ def test_malformed_database_file_or_record_is_rejected(tmp_path: Path, driver: D
 def test_damaged_page_is_reported_as_corruption_at_every_startup_step(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
-    """LMDB's own errors ended the node in a traceback, with a code that says nothing."""
+    """Regression: LMDB errors made the member exit with a traceback and a generic exit code."""
     driver.put(b"a", b"b")
     driver.commit()
     driver.crash()
@@ -637,7 +637,7 @@ def test_failure_to_create_the_backend_directory_is_reported(tmp_path: Path) -> 
 
 
 def test_error_constants_do_not_retain_rejected_requests(driver: Driver) -> None:
-    """Refusals were raised as constants, whose tracebacks grew, and kept the refused requests' frames and bytes."""
+    """Regression: the tracebacks of shared error constants grew and retained the frames of rejected requests."""
     for value in (b"1", b"2", b"3"):
         driver.put(b"k", value)
     driver.compact(3)
@@ -663,7 +663,7 @@ def test_error_constants_do_not_retain_rejected_requests(driver: Driver) -> None
 def test_permission_and_resource_errors_are_not_reported_as_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """The node said *corrupt*, and the operator replaced it."""
+    """Regression: the member reported corruption, and the operator replaced it."""
 
     class Refused(lmdb.Error):
         code = number
@@ -753,7 +753,7 @@ def test_count_cache_for_paginated_lists_is_bounded(driver: Driver, monkeypatch:
 
 
 def test_interrupted_compaction_does_not_resurrect_deleted_keys(driver: Driver) -> None:
-    """Else a deletion could go before what it has deleted, and a start would find the key alive."""
+    """Records are purged in revision order. Otherwise a tombstone could be purged before the value that it deletes."""
     turns = compaction.SWEEP_RECORDS
     for turn in range(turns):
         for key in (b"a", b"b", b"c"):
@@ -767,7 +767,7 @@ def test_interrupted_compaction_does_not_resurrect_deleted_keys(driver: Driver) 
         driver = driver.reopen()
         assert {kv.key for kv in driver.range(b"a", b"\xff").kvs} == {b"a", b"c", b"z"}
         while driver.store.background() and not driver.store.backend.queued_deletes:
-            pass  # one chunk, and then a stop
+            pass  # Purge one chunk, then crash.
         if not driver.store.backend.queued_deletes:
             break
         deleted += [rid for chunk in driver.store.backend.chunks for rid in chunk.deletes]
@@ -801,7 +801,7 @@ def test_compaction_outpaces_writes_even_with_slow_commits(driver: Driver) -> No
     driver.compact(driver.store.revision)
     driver.commit()
     driver.sweep()
-    assert driver.store.compacting, "what waits for one commit is bounded"
+    assert driver.store.compacting, "the deletes queued for one commit are bounded"
     write(written)
     driver.sweep()
     assert driver.store.backend.queued_deletes > written

@@ -1,4 +1,4 @@
-"""Alarms in the store: what they refuse in the log's order, and the same state after a restart or a snapshot."""
+"""Alarms reject writes in log order, and survive restarts and snapshots."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_alarms_survive_restarts_and_snapshots(make_driver: Callable[..., Driver
     assert len(raised) == 2
     driver = driver.reopen()
     assert driver.store.alarms.raised == raised
-    assert driver.store.backend.version == SECOND_VERSION, "a release that does not know them would answer wrongly"
+    assert driver.store.backend.version == SECOND_VERSION, "a release without alarms would respond incorrectly"
     source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
     sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
     sink.feed(source.read(1 << 30))

@@ -22,13 +22,13 @@ from tests.support.store.driver import KINDS, TERM, Driver, batch_of, fast_folde
 LEASE = 7
 KEYS = (b"a", b"b", b"k" * 120, b"k" * 200)
 UNKNOWN = (b"\x78\x05", b"\x82\x04\x01z", b"\x22\x00", b"\x20\x01", b"\x10\x00", b"\x08\x01", b"\x40\x01", b"\x62\x01a")
-"""Fields that mean something in one of the messages, or in none."""
+"""Extra protobuf fields. Some are valid in one of the messages, and others are unknown."""
 
 
-def swap(
+def make_compare_and_put(
     key: bytes, revision: int, value: bytes = b"v", lease: int = 0, put: bytes = b"", read: bytes = b""
 ) -> rpc_pb2.TxnRequest:
-    """As clients of etcd make it."""
+    """Returns a compare-and-put transaction as etcd clients build it."""
     equal, mod = rpc_pb2.Compare.EQUAL, rpc_pb2.Compare.MOD
     compare = rpc_pb2.Compare(key=key, result=equal, target=mod, mod_revision=revision)
     write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=put or key, value=value, lease=lease))
@@ -36,8 +36,8 @@ def swap(
     return rpc_pb2.TxnRequest(compare=[compare], success=[write], failure=failure)
 
 
-def long_number(number: int, size: int) -> bytes:
-    """A varint of so many bytes or more, whatever the number."""
+def padded_varint(number: int, size: int) -> bytes:
+    """Encodes a varint padded to at least `size` bytes."""
     encoded = bytearray(varint(number))
     while len(encoded) < size:
         encoded[-1] |= 128
@@ -47,7 +47,7 @@ def long_number(number: int, size: int) -> bytes:
 
 @st.composite
 def messages(draw: st.DrawFn, fields: list[bytes]) -> bytes:
-    """The fields of a message: mostly as they are, else in another order, with one more, one less or one twice."""
+    """Joins the fields of a message. Sometimes reorders them, or adds, drops or duplicates a field."""
     change = draw(st.sampled_from(["", "", "", "", "", "", "order", "less", "twice", "more"]))
     if change == "order":
         fields = draw(st.permutations(fields))
@@ -62,15 +62,15 @@ def messages(draw: st.DrawFn, fields: list[bytes]) -> bytes:
 
 @st.composite
 def payloads(draw: st.DrawFn) -> bytes:
-    """TxnRequests that are swaps, or nearly."""
+    """Generates serialized compare-and-put transactions and near misses."""
 
     def inside(tag: bytes, fields: list[bytes]) -> bytes:
         content = draw(messages(fields))
-        return tag + long_number(len(content), draw(st.sampled_from([1, 1, 1, 1, 1, 1, 1, 2, 4]))) + content
+        return tag + padded_varint(len(content), draw(st.sampled_from([1, 1, 1, 1, 1, 1, 1, 2, 4]))) + content
 
     keys = st.sampled_from([*KEYS, KEYS[0], KEYS[0], b""] if draw(st.integers(0, 9)) == 0 else KEYS[:1] * 6 + KEYS)
     revision = draw(st.one_of(st.integers(0, 12), st.integers(0, 12), st.sampled_from([-1, 1 << 62, (1 << 63) - 1])))
-    number = long_number(revision, draw(st.sampled_from([1, 1, 10])))
+    number = padded_varint(revision, draw(st.sampled_from([1, 1, 10])))
     compare = inside(b"\x0a", [b"\x10\x02", field(b"\x1a", draw(keys)), b"\x30" + number])
     value = draw(st.sampled_from([b"", b"1", b"1", b"2", b"v" * 127, b"v" * 20_000]))
     lease = draw(
@@ -101,14 +101,14 @@ def test_fast_path_matches_only_valid_compare_and_put_transactions(payload: byte
     assert (found.compared, found.revision) == (request.compare[0].key, request.compare[0].mod_revision)
     assert (found.key, found.lease) == (put.key, put.lease)
     assert found.read == (request.failure[0].request_range.key if request.failure else b"")
-    general = swap(found.compared, found.revision, put.value, found.lease, found.key, found.read)
+    general = make_compare_and_put(found.compared, found.revision, put.value, found.lease, found.key, found.read)
     assert request == general
 
 
 @given(st.binary(max_size=60), st.integers(0, 60))
 @settings(max_examples=200, deadline=None)
 def test_fast_path_parser_handles_arbitrary_bytes(noise: bytes, at: int) -> None:
-    whole = swap(b"key", 5, read=b"key").SerializeToString()
+    whole = make_compare_and_put(b"key", 5, read=b"key").SerializeToString()
     for payload in (noise, whole[:at], whole[:at] + noise, whole[:at] + noise + whole[at + len(noise) :]):
         if match_compare_and_put(payload) is not None:
             assert parsed(payload) is not None
@@ -117,9 +117,9 @@ def test_fast_path_parser_handles_arbitrary_bytes(noise: bytes, at: int) -> None
 def test_kubernetes_transactions_use_the_fast_path() -> None:
     key = b"/registry/leases/kube-node-lease/" + b"n" * 150
     for request in (
-        swap(key, 1 << 40, b"v" * 300, read=key),
-        swap(key, 0, b"v" * 1_500_000, read=key),
-        swap(key, 0, lease=1 << 62),
+        make_compare_and_put(key, 1 << 40, b"v" * 300, read=key),
+        make_compare_and_put(key, 0, b"v" * 1_500_000, read=key),
+        make_compare_and_put(key, 0, lease=1 << 62),
     ):
         assert match_compare_and_put(request.SerializeToString()) is not None
 
@@ -134,7 +134,7 @@ def test_kubernetes_transactions_use_the_fast_path() -> None:
 def test_fast_path_and_general_path_give_identical_results(
     entries: list[list[bytes | None]], want: bool, events: bool, prev: bool
 ) -> None:
-    """The same answers to the byte, events, records, counts and hash; `None` stands for a plain put in between."""
+    """Compares response bytes, events, records, counters and the hash. `None` represents a plain put."""
     with fast_folder() as one, fast_folder() as other:
         ways = [Driver(Path(folder)) for folder in (one, other)]
         for driver in ways:
@@ -151,7 +151,7 @@ def test_fast_path_and_general_path_give_identical_results(
 def _apply(store: Store, requests: list[bytes | None], want: bool, parse: bool) -> object:
     kinds = bytes(commands.PUT if one is None else commands.TXN for one in requests)
     batch = Batch(1, 1, kinds, [one or b"\x0a\x01a\x12\x011" for one in requests])
-    # What is handed in parsed goes the general way.
+    # Requests that are already parsed take the general path.
     decoded = [parsed(one) if one is not None else None for one in requests] if parse else None
     done = store.apply(store.applied_index + 1, TERM, batch, decoded, want)
     return done.revision, [one if isinstance(one, bytes) else str(one) for one in done.results or ()], done.events
@@ -167,11 +167,11 @@ def _state(store: Store) -> object:
 
 
 def test_missing_lease_is_an_error_only_if_the_comparison_succeeds(driver: Driver) -> None:
-    refused = driver.txn(swap(b"a", 0, lease=5))
+    refused = driver.txn(make_compare_and_put(b"a", 0, lease=5))
     assert isinstance(refused, EtcdError) and str(refused) == str(LEASE_NOT_FOUND)
-    assert not driver.txn(swap(b"a", 3, lease=5)).succeeded
+    assert not driver.txn(make_compare_and_put(b"a", 3, lease=5)).succeeded
     driver.grant(5)
-    assert driver.txn(swap(b"a", 0, lease=5)).succeeded
+    assert driver.txn(make_compare_and_put(b"a", 0, lease=5)).succeeded
     assert driver.range(b"a").kvs[0].lease == 5
 
 
@@ -180,8 +180,8 @@ def test_value_read_by_the_failure_branch_is_prefetched(make_driver: Callable[..
     for key in (b"a", b"b"):
         driver.put(key, b"1")
     driver.commit()
-    batch = batch_of(swap(b"a", 2, read=b"a"), swap(b"b", 2, read=b"b"))
-    assert driver.store.needs_of(batch, False) is None, "nobody waits for what it reads"
+    batch = batch_of(make_compare_and_put(b"a", 2, read=b"a"), make_compare_and_put(b"b", 2, read=b"b"))
+    assert driver.store.needs_of(batch, False) is None, "no client waits for the response"
     have: dict[bytes, bytes] = {}
     needs = driver.store.needs_of(batch, True)
     assert needs is not None
@@ -195,7 +195,7 @@ def test_value_read_by_the_failure_branch_is_prefetched(make_driver: Callable[..
 
 
 def test_request_size_and_operation_limits_apply_to_the_fast_path() -> None:
-    request = swap(b"a", 0, read=b"a").SerializeToString()
+    request = make_compare_and_put(b"a", 0, read=b"a").SerializeToString()
     assert admit_txns([1, 2], [request] * 2, len(request), 1).writes.call_ids == [1, 2]
     assert admit_txns([1], [request], len(request) - 1, 1).writes.errors == [(1, REQUEST_TOO_LARGE)]
     assert admit_txns([1], [request], len(request), 0).writes.errors == [(1, TOO_MANY_OPERATIONS)]
@@ -204,7 +204,7 @@ def test_request_size_and_operation_limits_apply_to_the_fast_path() -> None:
 
 
 plain_or_not = st.one_of(
-    st.builds(swap, st.sampled_from(KEYS), st.integers(0, 300), read=st.sampled_from([b"", b"a"])),
+    st.builds(make_compare_and_put, st.sampled_from(KEYS), st.integers(0, 300), read=st.sampled_from([b"", b"a"])),
     st.builds(rpc_pb2.PutRequest, key=st.just(b"a"), value=st.binary(max_size=3), ignore_lease=st.booleans()),
     st.just(rpc_pb2.DeleteRangeRequest(key=b"a")),
 )
@@ -213,7 +213,7 @@ plain_or_not = st.one_of(
 @settings(max_examples=500, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(plain_or_not, st.sampled_from([0, 0, 0, 1, 3])), min_size=1, max_size=4))
 def test_entry_qualifies_for_the_fast_path_only_if_all_its_requests_do(requests) -> None:
-    """Also where one is cut short, and the next one's bytes follow."""
+    """Includes truncated requests that are followed by the bytes of the next request."""
     kinds = [KINDS[type(one)][0] for one, _ in requests]
     payloads = [one.SerializeToString()[: -cut or None] for one, cut in requests]
     expected = all(

@@ -1,4 +1,4 @@
-"""A store that takes over what another one has: the same to the byte, whatever is repeated, lost or cut off."""
+"""A replica's store is byte-identical to its source, even if replication steps are repeated, lost or interrupted."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Record = tuple[bytes, bytes]
 
 
 def step(driver: Driver, phase: int = FOLLOWING, records: list[Record] = [], **more: Any) -> Any:  # noqa: B006
-    """One step on top of what there is, or on top of `after`."""
+    """Applies one replication step at the current position, or at `after` if given."""
     return driver.apply(
         admin_pb2.FollowStep(
             source_cluster_id=more.pop("source", SOURCE),
@@ -40,13 +40,13 @@ def step(driver: Driver, phase: int = FOLLOWING, records: list[Record] = [], **m
 
 
 def records_of(source: Driver, after: bytes = b"") -> list[Record]:
-    """As they are stored."""
+    """Returns the stored records that follow the ID `after`."""
     source.commit()
     return [one for one in source.store.backend.scan(b"", b"\xff" * 12, 1 << 30) if one[0] > after]
 
 
-def work(source: Driver, seed: int, operations: int = 60) -> None:
-    """Something of everything that makes records."""
+def write_randomly(source: Driver, seed: int, operations: int = 60) -> None:
+    """Applies random puts, deletes, transactions and lease operations."""
     rng = random.Random(seed)
     for _ in range(operations):
         key = b"k%d" % rng.randrange(12)
@@ -70,7 +70,7 @@ def leases_of(source: Driver) -> list[admin_pb2.FollowedLease]:
 
 
 def load(driver: Driver, source: Driver, size: int = 7) -> None:
-    """Everything that the source has, as from its snapshot."""
+    """Loads the source's complete state into the replica, as if from a snapshot."""
     assert step(driver, LOADING).taken
     here = driver.store.mvcc.index
     there = dict(records_of(source))
@@ -115,12 +115,12 @@ def test_replica_matches_the_source_despite_duplicates_and_restarts(
 ) -> None:
     rng = random.Random(seed)
     source, driver = make_driver("source"), make_driver("driver")
-    work(source, seed)
+    write_randomly(source, seed)
     source.compact(source.store.revision // 2)
     load(driver, source, rng.randrange(1, 9))
     assert_same(driver, source)
     for more in range(3):
-        work(source, seed * 10 + more, 20)
+        write_randomly(source, seed * 10 + more, 20)
         for revision in by_revision(records_of(source, driver.store.following.position)):
             main = main_of(revision[0][0])
             cut = rng.randrange(len(revision))
@@ -128,7 +128,7 @@ def test_replica_matches_the_source_despite_duplicates_and_restarts(
             if cut:
                 assert step(driver, FOLLOWING, revision[:cut]).taken
                 assert driver.store.revision == main - 1
-                assert driver.range(b"\0", b"\0", revision=main).grpc_code == 11, "a part is seen"
+                assert driver.range(b"\0", b"\0", revision=main).grpc_code == 11, "a partial revision is visible"
             if rng.randrange(4) == 0:
                 driver.commit()
                 driver = driver.reopen()
@@ -146,20 +146,20 @@ def test_replica_matches_the_source_despite_duplicates_and_restarts(
 
 def test_replica_reloads_a_snapshot_after_the_source_compacts(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
-    work(source, 1)
+    write_randomly(source, 1)
     source.put(b"goes", b"1")
     source.put(b"stays", b"1")
     source.put(b"changes", b"1")
     load(driver, source)
     source.delete(b"goes")
     source.put(b"changes", b"2")
-    work(source, 2)
+    write_randomly(source, 2)
     source.compact(source.store.revision)
     source.sweep()
     reading = driver.store.pin(driver.store.revision)
     load(driver, source)
     driver.commit()
-    assert driver.store.backend.buffered_bytes, "what somebody reads has gone"
+    assert driver.store.backend.buffered_bytes, "records were deleted during a read"
     reading()
     assert_same(driver, source)
     driver.commit()
@@ -178,9 +178,9 @@ def test_key_dropped_during_a_compaction_does_not_reappear_after_a_restart(
     source.put(b"goes", b"2")
     load(driver, source)
     assert step(driver, compact_revision=source.store.revision).taken
-    assert driver.store.background(), "the older record is forgotten, and still on the disk"
+    assert driver.store.background(), "the older record is out of the index but still on disk"
     assert step(driver, LOADING).taken and step(driver, LOADING, gone=[b"goes"]).taken
-    driver.store.backend.chunks[-1].held = False  # nobody reads, and the stop comes before the next slice
+    driver.store.backend.chunks[-1].held = False  # There is no reader, and the crash precedes the next slice.
     driver.commit()
     driver = driver.reopen()
     assert b"goes" not in driver.store.mvcc.index.entries
@@ -201,7 +201,7 @@ def test_the_backend_commits_after_consecutive_steps_have_dropped_keys(make_driv
 
 def test_replica_emits_the_same_watch_events_as_the_source(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
-    work(source, 3)
+    write_randomly(source, 3)
     load(driver, source)
     for store in (source.store, driver.store):
         store.watching(True, True)
@@ -240,7 +240,7 @@ def test_replica_rejects_client_writes_until_promoted(make_driver: Callable[...,
     assert driver.txn(rpc_pb2.TxnRequest()) == REPLICA_READ_ONLY
     assert driver.apply(rpc_pb2.AuthRoleAddRequest(name="r"))[0] == REPLICA_READ_ONLY
     assert step(driver, OPENED).phase == OPENED
-    assert not step(driver, OPENED).taken, "it is opened once"
+    assert not step(driver, OPENED).taken, "a second promotion is ignored"
     assert driver.put(b"k", b"x").header.revision == 3
     driver.commit()
     driver = driver.reopen()
@@ -351,7 +351,7 @@ def test_new_member_resumes_replication_from_a_snapshot(make_driver: Callable[..
     left = records_of(source, driver.store.following.position)
     step(driver, FOLLOWING, left[:1])
     driver.commit()
-    assert driver.store.backend.version == SECOND_VERSION, "a release that does not know it would take writes"
+    assert driver.store.backend.version == SECOND_VERSION, "an older release would accept writes"
     stream = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
     sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
     sink.feed(stream.read(1 << 30))
@@ -387,12 +387,12 @@ def test_only_the_latest_cutover_claim_is_accepted(make_driver: Callable[..., Dr
         assert isinstance(step(driver, TAKING_OVER, claim=claim), EtcdError)
     assert driver.put(b"k") == REPLICA_READ_ONLY
     assert step(driver, TAKING_OVER, claim=2).taken
-    assert isinstance(step(driver, claims=True), EtcdError), "nobody can claim what is open"
+    assert isinstance(step(driver, claims=True), EtcdError), "a writable cluster cannot be claimed"
     driver.crash()
 
 
 def test_incremental_replication_cannot_interrupt_a_snapshot_load(make_driver: Callable[..., Driver]) -> None:
-    """While keys have gone that the source has no more, and what it has in their place has not come."""
+    """The load has dropped keys that the source no longer has, and their replacements have not arrived yet."""
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")
     load(driver, source)
@@ -407,12 +407,12 @@ def test_replication_counts_toward_a_quota_but_is_never_rejected(tmp_path: Path)
     source, replica = Driver(tmp_path / "source"), Driver(tmp_path / "replica")
     replica.set_quota(b"k", max_keys=1, max_bytes=1)
     for seed in range(3):
-        work(source, seed)
+        write_randomly(source, seed)
         source.compact(source.store.revision)
         source.commit()
         source.sweep()
         load(replica, source)
-        work(source, 10 + seed)
+        write_randomly(source, 10 + seed)
         for records in by_revision(records_of(source, replica.store.following.position)):
             assert step(replica, FOLLOWING, records, revision=main_of(records[0][0])).taken
         sizes = [len(kv.key) + len(kv.value) for kv in source.range(b"k", b"l").kvs]

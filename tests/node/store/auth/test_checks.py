@@ -1,4 +1,4 @@
-"""What a user may do is decided when it is applied: by etcd's rules, and equally on all members."""
+"""Requests are authorized at apply time, by etcd's rules and identically on all members."""
 
 from __future__ import annotations
 
@@ -35,11 +35,15 @@ ENABLE, DISABLE = rpc_pb2.AuthEnableRequest(), rpc_pb2.AuthDisableRequest()
 Put, Delete, Txn = rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest
 Op, Compare, Range = rpc_pb2.RequestOp, rpc_pb2.Compare, rpc_pb2.RangeRequest
 FOREIGN, OWN, EMPTY = 7, 8, 9
-"""Leases: of a key that nobody but root may touch, of one that the user `both` may, and without keys."""
+"""Lease IDs: with a key that only root may access, with a key that user `both` may access, and without keys."""
 
 
 def enable(driver: Driver) -> None:
-    """Users `reader`, `writer` and `both` may do that with a to b; `end` with all from x on; `none` nothing."""
+    """Creates users and leases, and enables auth.
+
+    `reader` and `writer` have that access to [a, b). `both` can read and write [a, c), and `end` all keys from x.
+    `none` has no permissions.
+    """
     driver.apply(add_user("root", "hash"), grant_role("root", "root"))
     ranges = {"reader": READ, "writer": WRITE, "both": READWRITE}
     for name, kind in ranges.items():
@@ -59,13 +63,13 @@ def guarded(driver: Driver) -> Driver:
     return driver
 
 
-def ask(driver: Driver, user: str, *requests: Any, **more: Any) -> list[Any]:
-    """What a user is answered."""
+def apply_as(driver: Driver, user: str, *requests: Any, **more: Any) -> list[Any]:
+    """Applies requests as a user and returns the responses."""
     return driver.apply(As(user, **more), *requests)[1:]
 
 
-def within(*ops: Any, compare: tuple[Any, ...] = ()) -> Any:
-    """A transaction in a transaction."""
+def nested_txn(*ops: Any, compare: tuple[Any, ...] = ()) -> Any:
+    """Wraps the operations in nested transactions."""
     inner = Txn(compare=compare, success=ops)
     return Txn(failure=[Op(request_txn=Txn(failure=[Op(request_txn=inner)]))])
 
@@ -99,16 +103,16 @@ CASES: list[tuple[str, Any, e.EtcdError | None]] = [
     ("end", Put(key=b"\xff\xff"), None),
     ("end", Delete(key=b"x", range_end=b"\0"), None),
     ("end", Delete(key=b"w", range_end=b"\0"), e.PERMISSION),
-    ("both", within(Op(request_range=Range(key=b"a", range_end=b"c"))), None),
-    ("both", within(Op(request_range=Range(key=b"n"))), e.PERMISSION),
-    ("both", within(Op(request_put=Put(key=b"n"))), e.PERMISSION),
-    ("both", within(Op(request_put=Put(key=b"a1", lease=FOREIGN))), e.PERMISSION),
-    ("both", within(Op(request_delete_range=Delete(key=b"n"))), e.PERMISSION),
-    ("both", within(compare=(MOD,)), e.PERMISSION),
+    ("both", nested_txn(Op(request_range=Range(key=b"a", range_end=b"c"))), None),
+    ("both", nested_txn(Op(request_range=Range(key=b"n"))), e.PERMISSION),
+    ("both", nested_txn(Op(request_put=Put(key=b"n"))), e.PERMISSION),
+    ("both", nested_txn(Op(request_put=Put(key=b"a1", lease=FOREIGN))), e.PERMISSION),
+    ("both", nested_txn(Op(request_delete_range=Delete(key=b"n"))), e.PERMISSION),
+    ("both", nested_txn(compare=(MOD,)), e.PERMISSION),
     ("both", Txn(compare=[MOD]), e.PERMISSION),
-    ("writer", within(Op(request_put=Put(key=b"a1"))), None),
-    ("writer", within(Op(request_put=Put(key=b"a1", prev_kv=True))), e.PERMISSION),
-    ("writer", within(Op(request_delete_range=Delete(key=b"a1", prev_kv=True))), e.PERMISSION),
+    ("writer", nested_txn(Op(request_put=Put(key=b"a1"))), None),
+    ("writer", nested_txn(Op(request_put=Put(key=b"a1", prev_kv=True))), e.PERMISSION),
+    ("writer", nested_txn(Op(request_delete_range=Delete(key=b"a1", prev_kv=True))), e.PERMISSION),
     ("both", add_role("mine"), e.PERMISSION),
     ("both", DISABLE, e.PERMISSION),
     ("", DISABLE, e.USER_EMPTY),
@@ -126,10 +130,13 @@ CASES: list[tuple[str, Any, e.EtcdError | None]] = [
 def test_requests_are_authorized_by_the_roles_of_the_user(
     guarded: Driver, user: str, request_: Any, error: e.EtcdError | None
 ) -> None:
-    """Among them are ways around the permissions that etcd had: a nested transaction (CVE-2026-33343), and in one the
-    value before a put, or a lease. Whatever is refused changes nothing."""
+    """A rejected request changes nothing.
+
+    The cases include permission bypasses that etcd had: nested transactions (CVE-2026-33343), and `prev_kv` or a lease
+    inside a transaction.
+    """
     before = guarded.hash().hash, guarded.store.revision, guarded.store.accounts.revision, len(guarded.store.leases)
-    (answer,) = ask(guarded, user, request_)
+    (answer,) = apply_as(guarded, user, request_)
     if error is None:
         assert not isinstance(answer, e.EtcdError)
         return
@@ -146,7 +153,7 @@ def test_enabling_auth_requires_a_root_user_with_the_root_role(driver: Driver) -
     driver.apply(grant_role("root", "root"))
     assert driver.apply(ENABLE)[0].header.revision
     assert driver.store.accounts.enabled and driver.store.accounts.revision == 3
-    assert ask(driver, "root", DISABLE)[0].header.revision
+    assert apply_as(driver, "root", DISABLE)[0].header.revision
     assert not driver.store.accounts.enabled and driver.store.accounts.revision == 4
 
 
@@ -162,11 +169,11 @@ def test_enabling_auth_affects_later_requests_in_the_same_entry(driver: Driver) 
 def test_writes_with_an_old_auth_revision_are_rejected(guarded: Driver) -> None:
     revision = guarded.store.accounts.revision
     put = Put(key=b"a1", value=b"v")
-    assert ask(guarded, "both", put, revision=revision)[0].header.revision
-    ask(guarded, "root", add_role("another"))
+    assert apply_as(guarded, "both", put, revision=revision)[0].header.revision
+    apply_as(guarded, "root", add_role("another"))
     for request in (put, Put(key=b"a1", prev_kv=True), Txn(success=[Op(request_put=put)]), Delete(key=b"a1")):
-        assert ask(guarded, "both", request, revision=revision) == [e.AUTH_OLD_REVISION]
-    assert ask(guarded, "root", add_role("more"), revision=revision)[0].header.revision, "as with etcd"
+        assert apply_as(guarded, "both", request, revision=revision) == [e.AUTH_OLD_REVISION]
+    assert apply_as(guarded, "root", add_role("more"), revision=revision)[0].header.revision, "as with etcd"
 
 
 def test_internal_commands_require_no_user(guarded: Driver) -> None:
@@ -177,7 +184,7 @@ def test_internal_commands_require_no_user(guarded: Driver) -> None:
 
 
 def test_every_non_internal_command_requires_a_user(guarded: Driver) -> None:
-    """What is added to the log later needs the role root until it has a rule of its own."""
+    """A newly added command kind requires the root role until it has its own rule."""
     for kind in sorted(commands.LEVELS.keys() - commands.INTERNAL_KINDS - {commands.CALLER}):
         batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((kind,)), [b""]))
         results = guarded.store.apply(guarded.index + 1, guarded.store.applied_term, batch).results
@@ -203,7 +210,7 @@ def test_the_caller_of_a_request_is_kept_during_a_pause(guarded: Driver, may: bo
 @pytest.mark.parametrize("forbidden", [None, 0, SLICE_KEYS - 1])
 def test_the_authorization_of_a_large_transaction_pauses(guarded: Driver, forbidden: int | None) -> None:
     store = guarded.store
-    nested = [within(Op(request_put=Put(key=b"n" if at == forbidden else b"a"))) for at in range(SLICE_KEYS)]
+    nested = [nested_txn(Op(request_put=Put(key=b"n" if at == forbidden else b"a"))) for at in range(SLICE_KEYS)]
     # The nested transactions are in the branch that does not run, so only their authorization can pause.
     txn = Txn(success=[Op(request_put=Put(key=b"a2"))], failure=[Op(request_txn=inner) for inner in nested])
     requests, revision = [As("both"), txn], store.revision
@@ -241,19 +248,19 @@ def test_password_change_or_user_deletion_invalidates_tokens(guarded: Driver) ->
     login = Login(b"token", accounts.users["both"])
     guarded.apply(login)
     assert accounts.sessions.user_of(hash_token(b"token")) == "both"
-    ask(guarded, "root", change_password("both", "other"))
+    apply_as(guarded, "root", change_password("both", "other"))
     assert accounts.sessions.user_of(hash_token(b"token")) == ""
-    assert guarded.apply(login) == [e.AUTH_FAILED], "it was compared with the password before"
+    assert guarded.apply(login) == [e.AUTH_FAILED], "the login was checked against the old password"
     guarded.apply(Login(b"token", accounts.users["both"]))
-    ask(guarded, "root", delete_user("both"))
+    apply_as(guarded, "root", delete_user("both"))
     assert accounts.sessions.user_of(hash_token(b"token")) == ""
     assert guarded.apply(login) == [e.AUTH_FAILED]
-    ask(guarded, "root", DISABLE)
+    apply_as(guarded, "root", DISABLE)
     assert guarded.apply(Login(b"token", accounts.users["end"])) == [e.AUTH_NOT_ENABLED]
 
 
 def test_user_without_a_password_cannot_get_a_token(guarded: Driver) -> None:
-    ask(guarded, "root", add_user("cert", no_password=True))
+    apply_as(guarded, "root", add_user("cert", no_password=True))
     assert guarded.apply(Login(b"token", guarded.store.accounts.users["cert"])) == [e.AUTH_FAILED]
 
 
@@ -269,7 +276,7 @@ def test_idle_tokens_expire_and_the_number_of_tokens_is_limited() -> None:
     for number in range(MAX_SESSIONS):
         sessions.begin(b"%d" % number, "bob")
     assert len(sessions) == MAX_SESSIONS
-    assert (sessions.user_of(b"early"), sessions.user_of(b"0")) == ("", "bob"), "the oldest has made room"
+    assert (sessions.user_of(b"early"), sessions.user_of(b"0")) == ("", "bob"), "the oldest token was evicted"
 
 
 def test_auth_state_survives_a_restart(make_driver: Callable[..., Driver]) -> None:
@@ -277,15 +284,15 @@ def test_auth_state_survives_a_restart(make_driver: Callable[..., Driver]) -> No
     enable(driver)
     driver.commit()
     again = driver.reopen()
-    assert ask(again, "", Put(key=b"a1")) == [e.USER_EMPTY]
-    assert ask(again, "both", Put(key=b"n")) == [e.PERMISSION]
-    ask(again, "root", DISABLE)
+    assert apply_as(again, "", Put(key=b"a1")) == [e.USER_EMPTY]
+    assert apply_as(again, "both", Put(key=b"n")) == [e.PERMISSION]
+    apply_as(again, "root", DISABLE)
     again.commit()
     assert not again.reopen().store.accounts.enabled
 
 
 def snapshot(driver: Driver, into: Path) -> None:
-    """What another member would get of it."""
+    """Writes the snapshot that another member would receive."""
     driver.commit()
     source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
     sink = SnapshotSink(into, CLUSTER, 1 << 30)
@@ -299,7 +306,7 @@ def test_etcd_14571_authorization_is_identical_after_a_snapshot_or_restart(
     driver, behind = make_driver("one"), make_driver("two")
     behind.put(b"k", b"v")
     enable(driver)
-    ask(driver, "root", grant("reader", b"n"), revoke("both", b"b", b"c"))
+    apply_as(driver, "root", grant("reader", b"n"), revoke("both", b"b", b"c"))
     snapshot(driver, tmp_path / "taken")
     behind.store.replace(make_driver("taken").store).close()
     driver.commit()
@@ -307,7 +314,7 @@ def test_etcd_14571_authorization_is_identical_after_a_snapshot_or_restart(
     for name in ("reader", "writer", "both", "end", "none", "gone", ""):
         for key in (b"a1", b"b1", b"n", b"x1"):
             put, delete = Put(key=key, value=name.encode()), Delete(key=key, prev_kv=True)
-            answers = [ask(member, name, put, delete) for member in members[1:]]
+            answers = [apply_as(member, name, put, delete) for member in members[1:]]
             assert answers[0] == answers[1]
     assert members[1].hash().hash == members[2].hash().hash
 
@@ -319,12 +326,12 @@ def test_installing_a_snapshot_keeps_only_tokens_that_are_still_valid(
     for one in (driver, behind):
         enable(one)
         one.apply(Login(b"both", one.store.accounts.users["both"]), Login(b"end", one.store.accounts.users["end"]))
-    ask(driver, "root", change_password("end", "other"), revoke("both", b"b", b"c"))
+    apply_as(driver, "root", change_password("end", "other"), revoke("both", b"b", b"c"))
     snapshot(driver, tmp_path / "taken")
     behind.store.replace(make_driver("taken").store).close()
     sessions = behind.store.accounts.sessions
     assert (sessions.user_of(hash_token(b"both")), sessions.user_of(hash_token(b"end"))) == ("both", "")
-    assert ask(behind, "both", Put(key=b"b1")) == [e.PERMISSION]
+    assert apply_as(behind, "both", Put(key=b"b1")) == [e.PERMISSION]
 
 
 def test_adjacent_permission_ranges_are_merged(guarded: Driver) -> None:

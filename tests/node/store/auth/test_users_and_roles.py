@@ -1,4 +1,4 @@
-"""Users and roles in the store: etcd's answers, and the same state after a restart or a snapshot."""
+"""Users and roles behave as in etcd, and survive restarts and snapshots."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of
 
 
 def state(driver: Driver) -> tuple[int, dict[str, bytes], dict[str, bytes]]:
-    """All that is known of users and roles."""
+    """Returns the auth revision, the users and the roles."""
     accounts = driver.store.accounts
     users = {name: user.SerializeToString(deterministic=True) for name, user in accounts.users.items()}
     roles = {name: role.SerializeToString(deterministic=True) for name, role in accounts.roles.items()}

@@ -41,7 +41,7 @@ def make_filled(make_driver):
     return make
 
 
-def spoil(driver: Driver, key: bytes, table: bytes = b"revisions", lose: bool = False) -> bytes:
+def corrupt(driver: Driver, key: bytes, table: bytes = b"revisions", lose: bool = False) -> bytes:
     """Flips the last bit of a stored value, or deletes it. Returns the original."""
     database = driver.store.backend.database
     with database.env.begin(write=True, db=database.tables[table]) as txn:
@@ -54,7 +54,7 @@ def spoil(driver: Driver, key: bytes, table: bytes = b"revisions", lose: bool = 
 @pytest.mark.parametrize(("rid", "lose"), [(BALANCE, False), (TOMBSTONE, True)])
 def test_d19_no_route_returns_a_changed_record_or_skips_a_lost_one(make_filled, tmp_path, rid, lose):
     driver = make_filled()
-    spoil(driver, rid, lose=lose)
+    corrupt(driver, rid, lose=lose)
     backend = driver.store.backend
     source = SnapshotSource(backend, 1, b"")
     for route in (
@@ -86,7 +86,7 @@ def test_d19_no_route_returns_a_changed_record_or_skips_a_lost_one(make_filled, 
 )
 def test_d19_damage_outside_the_records_is_found_and_never_adopted(make_filled, table, key, lose):
     driver = make_filled()
-    spoil(driver, key, table, lose)
+    corrupt(driver, key, table, lose)
     find_damage(driver.store.backend)
     assert driver.store.backend.damage is not None
     with pytest.raises(StoreDamaged):
@@ -98,7 +98,7 @@ def test_d19_damage_outside_the_records_is_found_and_never_adopted(make_filled, 
 
 def test_d29_a_defragmentation_finds_a_damaged_lease_and_the_next_writes_it_from_memory(make_filled):
     driver = make_filled()
-    original = spoil(driver, (1).to_bytes(8), b"leases")
+    original = corrupt(driver, (1).to_bytes(8), b"leases")
     with pytest.raises(StoreDamaged, match="leases"):
         rewrite(driver.store.backend, driver.path, Files())
     rewrite(driver.store.backend, driver.path, Files())
@@ -140,7 +140,7 @@ def test_d24_a_failed_commit_checks_the_file_in_its_renamed_directory(make_fille
 
 def test_d23_a_damaged_list_is_computed_again(make_filled, make_driver):
     driver = make_filled()
-    spoil(driver, BALANCE, b"checksums")
+    corrupt(driver, BALANCE, b"checksums")
     driver.crash()
     driver = make_driver()
     assert "checksum list" in str(driver.store.backend.damage)
@@ -153,7 +153,7 @@ def test_d23_a_damaged_peer_supplies_its_intact_records_without_an_index(make_fi
     first, second = make_filled("first"), make_filled("second")
     expected = first.hash()
     for driver, rid in ((first, BALANCE), (second, TOMBSTONE)):
-        spoil(driver, rid)
+        corrupt(driver, rid)
         driver.crash()
     with closing(Backend(first.path)) as backend, closing(Backend(second.path)) as peer:
         find_damage(backend)
@@ -169,7 +169,7 @@ def test_d23_a_damaged_peer_supplies_its_intact_records_without_an_index(make_fi
 def test_d23_extensive_damage_needs_a_snapshot(make_filled, monkeypatch, limit):
     monkeypatch.setattr(damage, limit, 1)
     driver = make_filled()
-    originals = {rid: spoil(driver, rid) for rid in (BALANCE, DELETED)}
+    originals = {rid: corrupt(driver, rid) for rid in (BALANCE, DELETED)}
     find_damage(driver.store.backend)
     driver.store.backend.supply(originals)
     assert driver.store.backend.damage.needs_snapshot
@@ -177,7 +177,7 @@ def test_d23_extensive_damage_needs_a_snapshot(make_filled, monkeypatch, limit):
 
 def test_d24_a_purged_record_is_not_damage(make_filled):
     driver = make_filled()
-    spoil(driver, DELETED)
+    corrupt(driver, DELETED)
     driver.compact(4)
     driver.sweep()
     driver.commit()

@@ -1,4 +1,4 @@
-"""The pace of commits: they keep up with what comes, and a backlog is worked off over seconds."""
+"""Backend commits keep up with writes, and a backlog is spread over several seconds."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 from raftkv_node.store.backend.pacing import CATCH_UP_SECONDS, MIN_PASS_BYTES, NORMAL_PASS_SECONDS, Pacer
 
 RATE = 8 << 20
-"""Bytes that come in a second."""
+"""Bytes written per second."""
 INTERVAL_SECONDS = 0.1
 
 
 @dataclass
 class Run:
-    """A thread that works at its pace, with time and what comes."""
+    """Simulates the commit thread, its clock and the incoming writes."""
 
     now: float = 100.0
     added: int = 0
@@ -31,7 +31,7 @@ class Run:
         return self.added - self.done
 
     def pass_after(self, seconds: float, rate: float = RATE) -> int:
-        """One pass that begins so long after the last; how much it was to take at most."""
+        """Runs one pass `seconds` after the previous pass and returns its byte limit."""
         self.now += seconds
         self.added += int(rate * seconds)
         take = self.pace.take_bytes(self.added, self.done, self.now)
@@ -57,8 +57,7 @@ def test_commits_keep_up_with_a_steady_write_rate(seconds: float) -> None:
 
 
 def test_a_backlog_is_worked_off_over_seconds(run: Run) -> None:
-    """All members of a cluster committed two seconds of changes at the moment their disks came back, and the 99th
-    percentile of put latency doubled."""
+    """Regression: after a disk stall all members committed two seconds of writes at once, doubling p99 put latency."""
     run.pass_after(2.0)
     backlog = run.waits
     assert backlog > 1.5 * RATE, "the pass at the end of the stall takes no more than a usual one"
@@ -75,7 +74,7 @@ def test_a_backlog_is_worked_off_over_seconds(run: Run) -> None:
 
 
 def test_consistently_slow_commits_keep_up_with_writes(run: Run) -> None:
-    """A slow disk is no stall: what waits is then no more than comes in a few of its passes."""
+    """A slow disk is not a stall. The backlog stays below the writes of a few passes."""
     waits = []
     for _ in range(60):
         run.pass_after(1.5)
@@ -87,7 +86,7 @@ def test_consistently_slow_commits_keep_up_with_writes(run: Run) -> None:
 
 @pytest.mark.parametrize("short_passes", [1, 4, 10])
 def test_occasional_slow_commits_do_not_grow_the_backlog(run: Run, short_passes: int) -> None:
-    """A disk with uneven flushes: short passes made it forget that long ones are usual; each was held for a stall."""
+    """Regression: with uneven flush times, each long pass that followed short passes was treated as a stall."""
     waits = []
     for _ in range(100):
         run.pass_after(1.5)
@@ -130,7 +129,7 @@ def test_any_backlog_is_eventually_committed(steps: list[tuple[float, int]]) -> 
 
 
 def test_pacer_tolerates_a_commit_larger_than_it_planned() -> None:
-    """A commit takes whole chunks, and those that came after the pass had begun."""
+    """A commit includes whole chunks, including those that arrived after the pass started."""
     run = Run()
     run.pass_after(INTERVAL_SECONDS)
     run.added += 10 << 20

@@ -16,7 +16,7 @@ def test_space_freed_by_compaction_is_reused(driver: Driver) -> None:
         sizes.append(driver.store.db_size_bytes)
         driver.compact(driver.delete(b"\0", b"\0").header.revision)
         driver.sweep()
-        for later in range(2):  # what a commit frees, those after the next one may use
+        for later in range(2):  # Freed pages become reusable two commits later.
             driver.put(b"later", b"%d" % later)
             driver.commit()
         assert driver.store.db_size_in_use_bytes < sizes[0] / 10

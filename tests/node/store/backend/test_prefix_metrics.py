@@ -1,4 +1,4 @@
-"""Listed prefixes: what is counted as records come and go is what is there."""
+"""The incrementally updated metrics of monitored prefixes match the stored records."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KEYS += [b"\xff", b"\xff\xff", b"\xff\xff\xff1", b"other"]
 
 
 def _counted(driver: Driver) -> dict[bytes, tuple[int, int]]:
-    """Live keys and bytes of records, by looking at all of them."""
+    """Counts live keys and record bytes per prefix with a full scan."""
     mvcc = driver.store.mvcc
     records = mvcc.backend.scan(record_id(0), record_id(1 << 40), 1 << 20)
     found = {}
@@ -32,7 +32,7 @@ def _counted(driver: Driver) -> dict[bytes, tuple[int, int]]:
     return found
 
 
-def _told(driver: Driver, listed: MonitoredPrefixes) -> dict[bytes, tuple[int, int]]:
+def _reported(driver: Driver, listed: MonitoredPrefixes) -> dict[bytes, tuple[int, int]]:
     return {prefix: (one.keys, one.bytes) for prefix, one in listed.stats(driver.store.mvcc).items()}
 
 
@@ -55,13 +55,13 @@ def test_prefix_metrics_match_the_stored_records(make_driver: Callable[..., Driv
             driver.sweep()
         if step % 10 == 9:
             driver.commit()
-            assert _told(driver, listed) == _counted(driver)
+            assert _reported(driver, listed) == _counted(driver)
     assert {prefix: one.writes for prefix, one in listed.stats(driver.store.mvcc).items()} == written
     assert all(written.values())
     driver.close()
     again = MonitoredPrefixes(PREFIXES)
     opened = make_driver(listed=again)
-    assert _told(opened, again) == _counted(opened)
+    assert _reported(opened, again) == _counted(opened)
     assert not any(one.writes for one in again.stats(opened.store.mvcc).values())
 
 

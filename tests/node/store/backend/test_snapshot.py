@@ -1,6 +1,6 @@
-"""Snapshots of the backend: the stream's bytes, what is refused, and installation with a stop at every step.
+"""Backend snapshots: the stream format, invalid streams, and installation with a crash at every step.
 
-`docs/formats/snapshot.md` has the format; D13, D15, D16 and M4 are what it must not break.
+`docs/formats/snapshot.md` describes the format. The tests cover rules D13, D15, D16 and M4.
 """
 
 from __future__ import annotations
@@ -84,8 +84,8 @@ def sink(folder: Path) -> SnapshotSink:
     return SnapshotSink(folder / install.PARTIAL, CLUSTER, 1 << 26)
 
 
-def taken(folder: Path, stream: bytes, step: int = 777) -> Snapshot:
-    """Takes a stream in, up to where it is durable under its name."""
+def receive_snapshot(folder: Path, stream: bytes, step: int = 777) -> Snapshot:
+    """Receives a stream and makes it durable as a complete snapshot, without installing it."""
     made = sink(folder)
     for at in range(0, len(stream), step):
         made.feed(stream[at : at + step])
@@ -96,7 +96,7 @@ def taken(folder: Path, stream: bytes, step: int = 777) -> Snapshot:
 
 
 def state(store: Store) -> tuple[object, ...]:
-    """All that a store holds, as far as others can see."""
+    """Returns the externally visible state of a store."""
     everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
     read = store.start_range(everything)
     return (
@@ -117,7 +117,7 @@ def state(store: Store) -> tuple[object, ...]:
 
 @pytest.mark.parametrize("step", [1, 100, 4096, 1 << 20])
 def test_snapshot_stream_reproduces_the_complete_state(tmp_path: Path, store: Store, step: int) -> None:
-    snapshot = taken(tmp_path, stream_of(store.backend, max(step, 50)), step)
+    snapshot = receive_snapshot(tmp_path, stream_of(store.backend, max(step, 50)), step)
     assert (snapshot.index, snapshot.term) == (store.applied_index, 3)
     assert snapshot.configuration == REMOVED
     assert snapshot.configuration_index == store.configuration_index
@@ -129,7 +129,7 @@ def test_snapshot_stream_reproduces_the_complete_state(tmp_path: Path, store: St
 
 
 def test_m4_snapshot_includes_removed_member_ids(tmp_path: Path, store: Store) -> None:
-    assert taken(tmp_path, stream_of(store.backend)).configuration.removed == {4, 5}
+    assert receive_snapshot(tmp_path, stream_of(store.backend)).configuration.removed == {4, 5}
     copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert Configuration.decode(copy.configuration).removed == {4, 5}
 
@@ -145,7 +145,7 @@ def test_d14_snapshot_contains_only_state_committed_to_the_backend(tmp_path: Pat
     while not source.done:
         parts.append(source.read(300))
     assert source.index == committed
-    taken(tmp_path, b"".join(parts))
+    receive_snapshot(tmp_path, b"".join(parts))
     copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert copy.applied_index == committed
     read = copy.start_range(rpc_pb2.RangeRequest(key=b"k01"))
@@ -157,14 +157,14 @@ def test_backend_without_a_configuration_sends_the_bootstrap_configuration(tmp_p
     young = Store.open(tmp_path / "backend", start_thread=False)
     apply(young, put(b"a", b"1"))
     commit(young)
-    snapshot = taken(tmp_path, stream_of(young.backend, founding=founding.encode()))
+    snapshot = receive_snapshot(tmp_path, stream_of(young.backend, founding=founding.encode()))
     assert (snapshot.configuration_index, snapshot.configuration) == (0, founding)
     copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert (copy.configuration_index, copy.configuration) == (0, founding.encode())
 
 
 def test_snapshot_stream_matches_the_documented_format(store: Store) -> None:
-    """To the byte, read here by other code than the product's."""
+    """Checks every byte with an independent parser."""
     stream = stream_of(store.backend)
     magic, version, backend, cluster, index, term, at, length = struct.unpack_from(">8sIIQQQQI", stream)
     assert (magic, version, backend, cluster) == (b"RAFTKVSN", 1, 1, CLUSTER)
@@ -189,7 +189,7 @@ def test_snapshot_stream_matches_the_documented_format(store: Store) -> None:
 
 @pytest.mark.parametrize("at", [8, 12])
 def test_d16_snapshot_with_a_newer_format_version_is_rejected(tmp_path: Path, store: Store, at: int) -> None:
-    """The stream's, or its backend's. What is not whole is of no version."""
+    """Covers the stream version and the backend version. A checksum error takes precedence."""
     stream = bytearray(stream_of(store.backend))
     stream[at : at + 4] = struct.pack(">I", 9)
     with pytest.raises(SnapshotInvalid, match="checksum"):
@@ -207,7 +207,7 @@ def test_another_clusters_snapshot_is_refused(tmp_path: Path, store: Store) -> N
 
 
 def test_damaged_snapshot_stream_is_never_accepted(tmp_path: Path, store: Store) -> None:
-    """A flipped bit anywhere, a byte more or less, a stream that ends early: never complete."""
+    """A stream with a flipped bit, an extra byte or a missing byte is not accepted."""
     stream = stream_of(store.backend)
     head = 52 + len(REMOVED.encode()) + 4
     places = {*range(0, head, 7), *range(head, len(stream), 211), *range(len(stream) - 41, len(stream), 5)}
@@ -335,11 +335,11 @@ def test_snapshot_sender_aborts_before_the_growing_backend_fills_the_disk(
 
 
 class Stopped(BaseException):
-    """The process ends here."""
+    """Simulates a process crash."""
 
 
-class Stopping(Files):
-    """Ends the process before or after the n-th operation."""
+class CrashingFiles(Files):
+    """Simulates a crash before or after the n-th operation."""
 
     def __init__(self, at: int) -> None:
         self.left = at
@@ -360,7 +360,7 @@ class Stopping(Files):
 
 
 def old_and_new(root: Path) -> tuple[Path, bytes]:
-    """A data folder with a store at index 10, and a stream of one at index 60."""
+    """Returns a data directory with a store at index 10, and a snapshot stream at index 60."""
     folder = root / "data"
     folder.mkdir(parents=True)
     old = Store.open(folder / install.BACKEND, start_thread=False)
@@ -390,18 +390,18 @@ def leftovers(folder: Path) -> set[str]:
 
 
 def test_d15_crash_at_any_installation_step_leaves_the_old_or_new_state(tmp_path: Path) -> None:
-    """Up to the mark the old state is found, from the mark on the new one, and nothing else remains."""
+    """Recovery finds the old state before the log records the snapshot, and the new state afterwards."""
     steps = 0
     while True:
         folder, stream = old_and_new(tmp_path / str(steps))
-        files = Stopping(steps)
+        files = CrashingFiles(steps)
         mark: tuple[int, int] | None = None
         try:
             made = sink(folder)
             made.feed(stream)
             snapshot = made.finish()
             install.complete(files, folder)
-            mark = (snapshot.index, snapshot.term)  # the log has it now, durably
+            mark = (snapshot.index, snapshot.term)  # The log has durably recorded the snapshot.
             install.swap(files, folder)
         except Stopped:
             install.recover_interrupted(Files(), folder, mark)
@@ -417,9 +417,9 @@ def test_d15_crash_at_any_installation_step_leaves_the_old_or_new_state(tmp_path
 def test_d15_recovery_of_an_interrupted_installation_survives_another_crash(tmp_path: Path) -> None:
     for stop in range(20):
         folder, stream = old_and_new(tmp_path / str(stop))
-        taken(folder, stream)
+        receive_snapshot(folder, stream)
         try:
-            install.recover_interrupted(Stopping(stop), folder, (60, 3))
+            install.recover_interrupted(CrashingFiles(stop), folder, (60, 3))
         except Stopped:
             install.recover_interrupted(Files(), folder, (60, 3))
             assert applied(folder) == 60 and not leftovers(folder)
@@ -430,9 +430,9 @@ def test_d15_recovery_of_an_interrupted_installation_survives_another_crash(tmp_
 
 
 def test_d15_installation_completes_if_the_old_backend_is_partly_deleted(tmp_path: Path) -> None:
-    """What is left of the old backend means nothing once the log has the snapshot's mark."""
+    """The remains of the old backend are ignored once the log has recorded the snapshot."""
     folder, stream = old_and_new(tmp_path)
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     (folder / install.BACKEND / "data.mdb").unlink()
     assert install.recover_interrupted(Files(), folder, (60, 3))
     assert applied(folder) == 60
@@ -441,14 +441,14 @@ def test_d15_installation_completes_if_the_old_backend_is_partly_deleted(tmp_pat
 @pytest.mark.parametrize("mark", [None, (59, 3), (60, 2), (5, 1)])
 def test_d15_snapshot_not_recorded_in_the_log_is_deleted(tmp_path: Path, mark: tuple[int, int] | None) -> None:
     folder, stream = old_and_new(tmp_path)
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     assert not install.recover_interrupted(Files(), folder, mark)
     assert applied(folder) == 10 and not leftovers(folder)
 
 
 def test_d15_recovery_does_not_repeat_a_completed_installation(tmp_path: Path) -> None:
     folder, stream = old_and_new(tmp_path)
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     install.swap(Files(), folder)
     assert not install.recover_interrupted(Files(), folder, (60, 3))
     assert applied(folder) == 60
@@ -458,9 +458,9 @@ def test_d15_recovery_does_not_repeat_a_completed_installation(tmp_path: Path) -
 def test_d15_crash_while_deleting_a_snapshot_keeps_the_backend(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remove: str
 ) -> None:
-    """A process that is killed while many gigabytes are deleted. The log still has the mark of an older snapshot."""
+    """The process is killed during a long deletion. The log still records an older snapshot."""
     folder, stream = old_and_new(tmp_path)
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     whole = shutil.rmtree
 
     def killed(path: Path, ignore_errors: bool = False) -> None:
@@ -483,9 +483,9 @@ def test_d15_crash_while_deleting_a_snapshot_keeps_the_backend(
 
 
 def test_an_unreadable_snapshot_fails_closed(tmp_path: Path) -> None:
-    """With the mark in the log only it explains the gap: nobody guesses."""
+    """The log has recorded the snapshot, so the old backend cannot be used as a fallback."""
     folder, stream = old_and_new(tmp_path)
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     (folder / install.COMPLETE / "data.mdb").write_bytes(b"no database" * 1000)
     with pytest.raises(StoreCorrupt, match="snapshot"):
         install.recover_interrupted(Files(), folder, (60, 3))
@@ -501,7 +501,7 @@ def test_leftovers_of_a_transfer_are_removed(tmp_path: Path) -> None:
     assert applied(folder) == 10 and not leftovers(folder)
 
 
-# -- a store that takes a snapshot over --------------------------------------------------------------------------------
+# -- replacing the state of a running store --------------------------------------------------------------------------
 
 
 def test_reads_in_progress_finish_on_the_state_before_the_snapshot(tmp_path: Path) -> None:
@@ -509,7 +509,7 @@ def test_reads_in_progress_finish_on_the_state_before_the_snapshot(tmp_path: Pat
     store = Store.open(folder / install.BACKEND, start_thread=False)
     history = store.start_range(rpc_pb2.RangeRequest(key=b"k", revision=5))
     cold = store.start_hash()
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     old = store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     old.retire()
     install.swap(Files(), folder)
@@ -528,7 +528,7 @@ def test_reads_in_progress_finish_on_the_state_before_the_snapshot(tmp_path: Pat
 def test_large_replaced_index_is_freed_in_the_background_after_its_last_reader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To let millions of keys go at once took the turn most of a second, in the middle of an installation."""
+    """Regression: freeing millions of keys at once blocked the event loop for almost a second."""
     monkeypatch.setattr(mvcc_module, "INCREMENTAL_FREE_KEYS", 10)
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
@@ -537,16 +537,16 @@ def test_large_replaced_index_is_freed_in_the_background_after_its_last_reader(
     reader: Mvcc | None = store.mvcc
     entries = store.mvcc.index.entries
     store.applied_index = 0
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     store.replace(Store.open(folder / install.COMPLETE, start_thread=False)).retire()
     gc.collect()
-    assert len(entries) >= 10, "somebody still reads it"
+    assert len(entries) >= 10, "a reader still uses the index"
     del reader
     gc.collect()
     deadline = monotonic() + 10
     while entries and monotonic() < deadline:
         sleep(0.001)
-    assert not entries, "taken apart step by step, by a thread of its own"
+    assert not entries, "a background thread frees the index incrementally"
     shutil.rmtree(folder / install.BACKEND)
 
 
@@ -555,7 +555,7 @@ def test_installing_a_snapshot_does_not_decrease_counters(tmp_path: Path) -> Non
     store = Store.open(folder / install.BACKEND, start_thread=False)
     apply(store, put(b"k", b"1"))
     before = store.puts_total
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     assert store.puts_total >= before
     shutil.rmtree(folder / install.BACKEND)
@@ -566,12 +566,12 @@ def test_snapshot_older_than_the_applied_state_is_rejected(tmp_path: Path) -> No
     store = Store.open(folder / install.BACKEND, start_thread=False)
     for number in range(60):
         apply(store, put(b"k", b"%d" % number))
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     with pytest.raises(Exception, match="not newer"):
         store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
 
 
-# -- watches over the change -------------------------------------------------------------------------------------------
+# -- watches across an installation ----------------------------------------------------------------------------------
 
 
 def watching(store: Store, start: int) -> tuple[WatchHub, WatchStream]:
@@ -582,8 +582,8 @@ def watching(store: Store, start: int) -> tuple[WatchHub, WatchStream]:
     return hub, stream
 
 
-def told(hub: WatchHub) -> list[rpc_pb2.WatchResponse]:
-    """All that the hub says until it has no more to say."""
+def all_responses(hub: WatchHub) -> list[rpc_pb2.WatchResponse]:
+    """Returns all responses that the hub produces until it is idle."""
     found = []
     while True:
         job = hub.start_resync()
@@ -600,16 +600,16 @@ def test_watcher_misses_no_event_across_a_snapshot_installation(tmp_path: Path) 
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     hub, _ = watching(store, 2)
-    assert [event.kv.mod_revision for one in told(hub) for event in one.events] == list(range(2, 12))
-    taken(folder, stream)
+    assert [event.kv.mod_revision for one in all_responses(hub) for event in one.events] == list(range(2, 12))
+    receive_snapshot(folder, stream)
     before = store.revision
     store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     hub.restored(before)
-    assert [event.kv.mod_revision for one in told(hub) for event in one.events] == list(range(12, 62))
+    assert [event.kv.mod_revision for one in all_responses(hub) for event in one.events] == list(range(12, 62))
     store.watching(True, False)
     result = store.apply(61, 3, Batch(1, 99, bytes([commands.PUT]), [put(b"k", b"later")[1]]))
     hub.publish(result.events)
-    assert [event.kv.mod_revision for one in told(hub) for event in one.events] == [62]
+    assert [event.kv.mod_revision for one in all_responses(hub) for event in one.events] == [62]
 
 
 def test_watch_catch_up_in_progress_survives_a_snapshot_installation(tmp_path: Path) -> None:
@@ -619,13 +619,13 @@ def test_watch_catch_up_in_progress_survives_a_snapshot_installation(tmp_path: P
     hub.take_output()
     job = hub.start_resync()
     assert job is not None
-    taken(folder, stream)
+    receive_snapshot(folder, stream)
     before = store.revision
     store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     hub.restored(before)
     job.run()
     hub.finish_resync(job)
-    assert [event.kv.mod_revision for one in told(hub) for event in one.events] == list(range(2, 62))
+    assert [event.kv.mod_revision for one in all_responses(hub) for event in one.events] == list(range(2, 62))
 
 
 def test_a_watcher_behind_the_snapshots_compaction_is_cancelled_as_compacted(tmp_path: Path) -> None:
@@ -639,10 +639,10 @@ def test_a_watcher_behind_the_snapshots_compaction_is_cancelled_as_compacted(tmp
     commit(newer)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     hub, _ = watching(store, 2)
-    told(hub)
-    taken(folder, stream_of(newer.backend))
+    all_responses(hub)
+    receive_snapshot(folder, stream_of(newer.backend))
     before = store.revision
     store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     hub.restored(before)
-    (response,) = told(hub)
+    (response,) = all_responses(hub)
     assert response.canceled and response.compact_revision == 40

@@ -1,4 +1,4 @@
-"""Leases in the store: what ends with them, and what is kept of them. All answers are the model's (test_mvcc_model)."""
+"""Lease revocation, expiry and persistence in the store. `test_model.py` compares the responses with a model."""
 
 from __future__ import annotations
 
@@ -170,7 +170,7 @@ def test_snapshots_include_leases(make_driver: Callable[..., Driver], tmp_path: 
 
 
 def test_snapshot_without_leases_is_compatible_with_older_releases(driver: Driver) -> None:
-    """They know three databases; `meta`, `members` and `revisions`."""
+    """Older releases know only the databases `meta`, `members` and `revisions`."""
     driver.put(b"k", b"v")
     driver.grant(7)
     driver.revoke(7)
@@ -187,7 +187,7 @@ def test_snapshot_without_leases_is_compatible_with_older_releases(driver: Drive
 def test_first_lease_permanently_raises_the_backend_format_version(
     make_driver: Callable[..., Driver], tmp_path: Path
 ) -> None:
-    """0.1.0 knows version 1 only. Without leases it stays at that, so that an upgrade can be taken back."""
+    """Release 0.1.0 reads only version 1. A backend without leases keeps that version, which allows a rollback."""
 
     def version(driver: Driver) -> int:
         return int(VERSION.unpack(driver.store.backend.load_meta()[VERSION_KEY])[0])

@@ -1,4 +1,4 @@
-"""The value cache counts what it holds, stays under its limit, and holds on to nothing that has gone."""
+"""The value cache tracks its size, stays under its limit, and does not retain deleted keys."""
 
 from __future__ import annotations
 

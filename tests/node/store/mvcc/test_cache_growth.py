@@ -1,4 +1,4 @@
-"""The cache begins small and grows by what is missed; what comes back into it is never outdated."""
+"""The value cache starts small, grows on misses, and never caches a stale value."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def test_batched_reads_return_their_start_revision_in_bounded_parts(driver) -> N
     answers = [rpc_pb2.RangeResponse.FromString(one) for part in parts for one in part]
     assert [(one.header.revision, one.count, one.kvs[0].key, one.kvs[0].value) for one in answers] == expected
     assert all(sum(map(len, part[:-1])) < PART_BYTES * 1.01 for part in parts)
-    assert store.compacting, "the read holds it back"
+    assert store.compacting, "the read delays the compaction"
     cold.close()
     driver.sweep()
     assert not store.compacting

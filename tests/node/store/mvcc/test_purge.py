@@ -1,4 +1,4 @@
-"""Records go off the disk in the order of their ids, each once."""
+"""Compacted records are deleted from disk in ID order, each exactly once."""
 
 from __future__ import annotations
 

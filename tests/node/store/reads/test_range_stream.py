@@ -1,4 +1,4 @@
-"""RangeStream: merged, its pieces are the range, whatever happens between them."""
+"""The merged chunks of a RangeStream equal the Range response, regardless of writes between the chunks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Range = rpc_pb2.RangeRequest
 
 
 class Reader:
-    """One stream over a store, read when it is told to."""
+    """Reads a RangeStream one chunk at a time."""
 
     def __init__(self, driver: Driver, request: Range, piece_bytes: int) -> None:
         self.cursor: RangePieces = driver.store.open_range(request)
@@ -35,19 +35,19 @@ class Reader:
         self.pieces: list[bytes] = []
 
     def read(self, driver: Driver) -> bool:
-        """Another piece; whether there are more."""
+        """Reads the next chunk and returns whether more follow."""
         self.pieces.append(driver.store.start_piece(self.cursor, self.piece_bytes).run())
         return not self.cursor.finished
 
     @property
     def merged(self) -> rpc_pb2.RangeResponse:
-        """What a client puts together."""
+        """The response that a client assembles from the chunks."""
         whole = rpc_pb2.RangeStreamResponse()
         for piece in self.pieces:
             whole.MergeFromString(piece)
         for piece in self.pieces[:-1]:
             part = rpc_pb2.RangeStreamResponse.FromString(piece).range_response
-            assert not (part.HasField("header") or part.more or part.count), "they come with the last piece"
+            assert not (part.HasField("header") or part.more or part.count), "only the last chunk has these fields"
             assert part.kvs, "no piece but the last is empty"
         return whole.range_response
 
@@ -86,18 +86,18 @@ def test_merged_chunks_equal_the_range_at_the_start_revision(
                 pair.write(*requests)
                 pair.disturb(moment)
             for one in [one for one in reading if data.draw(st.booleans())]:
-                if not _goes_on(pair, *one):
+                if not _read_and_check(pair, *one):
                     reading.remove(one)
         for one in reading:
-            while _goes_on(pair, *one):
+            while _read_and_check(pair, *one):
                 pass
         pair.driver.sweep()
         assert not pair.driver.store.compacting, "nothing is pinned between pieces"
         pair.driver.close()
 
 
-def _goes_on(pair: Pair, reader: Reader, expected: Any, _asked: int) -> bool:
-    """Reads a piece, and checks the answer when it was the last; whether there are more."""
+def _read_and_check(pair: Pair, reader: Reader, expected: Any, _asked: int) -> bool:
+    """Reads a chunk and returns whether more follow. Checks the merged response after the last chunk."""
     if reader.cursor.revision < pair.model.compacted:
         with pytest.raises(EtcdError) as refused:
             reader.read(pair.driver)
@@ -147,7 +147,7 @@ def test_future_revision_is_rejected(driver: Driver) -> None:
 def test_chunk_exceeds_the_size_limit_by_at_most_one_record(
     make_driver: Callable[..., Driver], cache_bytes: int
 ) -> None:
-    """Small records and then large ones: what came before says nothing of what comes."""
+    """Large records follow small ones, so earlier sizes do not predict later sizes."""
     driver = make_driver(value_cache_bytes=cache_bytes)
     sizes = [10] * 300 + [50_000] * 20 + [10] * 100
     for n, size in enumerate(sizes):
@@ -167,14 +167,14 @@ def test_chunk_exceeds_the_size_limit_by_at_most_one_record(
         pass
     assert [len(kv.value) for kv in reader.merged.kvs] == sizes
     assert max(map(len, reader.pieces)) < 100_000 + 51_000
-    assert max(read_bytes, default=0) < 100_000 + 51_000, "nor is more read for one"
+    assert max(read_bytes, default=0) < 100_000 + 51_000, "backend reads have the same limit"
     assert len(rpc_pb2.RangeStreamResponse.FromString(reader.pieces[0]).range_response.kvs) == 10
     assert len(reader.pieces) < 20
 
 
 @pytest.fixture
 def looked_at(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many keys the index told of, a number for each time it was asked."""
+    """The number of keys that each index lookup returned."""
     asked: list[int] = []
     real = SortedKeys.slice
 
@@ -206,7 +206,7 @@ def test_a_stream_reads_no_key_twice(driver: Driver, looked_at: list[int], writt
 
 @pytest.mark.interpreted("counts calls")
 def test_deleted_keys_cause_no_empty_chunks_or_long_index_scans(driver: Driver, looked_at: list[int]) -> None:
-    """More of them in a row than one look at the index takes, at the start, amid and at the end."""
+    """Runs of deleted keys longer than one index slice are at the start, middle and end of the range."""
     batch = SLICE_KEYS + 300
     for name in (b"a", b"c", b"e"):
         driver.apply(*(rpc_pb2.PutRequest(key=b"%s%05d" % (name, n)) for n in range(batch)))
@@ -224,13 +224,13 @@ def test_deleted_keys_cause_no_empty_chunks_or_long_index_scans(driver: Driver, 
     assert merged.count == 60 and not merged.more
     assert max(looked_at) <= SLICE_KEYS
     first = rpc_pb2.RangeStreamResponse.FromString(reader.pieces[0]).range_response
-    assert len(first.kvs) == range_stream.FIRST_KEYS, "however far the index had to be searched for them"
+    assert len(first.kvs) == range_stream.FIRST_KEYS, "the first chunk is full despite the deleted keys"
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 120, 100_000])
 @pytest.mark.parametrize("limit", [0, 1, 3, 9, 10, 11, 12, 19, 20, 21, 30])
 def test_stream_with_a_limit_at_a_past_revision_matches_range(driver: Driver, limit: int, piece_bytes: int) -> None:
-    """What lies beyond the limit is counted, whether it is dead now or then, and once."""
+    """Each key beyond the limit is counted once if it existed at the requested revision."""
     for n in range(30):
         driver.put(b"k%02d" % n, b"v")
     for n in range(0, 30, 3):
@@ -264,7 +264,7 @@ def test_keys_only_stream_batches_keys_of_large_uncached_values(make_driver: Cal
 
 
 def test_stream_continues_across_a_snapshot_installation(tmp_path: Path, driver: Driver) -> None:
-    """The state that replaces this one is of the same history: the rest is read from there, or was compacted there."""
+    """The snapshot has the same history, so the stream continues from it or fails as compacted."""
     for n in range(40):
         driver.put(b"k%02d" % n, b"v%d" % n)
     driver.commit()

@@ -73,7 +73,7 @@ def test_duplicate_watch_id_empty_range_and_negative_revision_are_rejected(
 
 def test_watchers_receive_only_events_in_their_key_range(watching: Watching, stream: WatchStream) -> None:
     create(stream, b"")  # the key of one zero byte
-    create(stream, b"b", b"\0")  # b and everything behind it
+    create(stream, b"b", b"\0")  # b and all later keys
     create(stream, b"a", b"c")
     create(stream, b"", b"\0")  # everything
     watching.take(stream)
@@ -178,7 +178,7 @@ def test_progress_is_reported_on_request_when_synced_and_periodically_when_idle(
     watching: Watching, stream: WatchStream
 ) -> None:
     ask_progress(stream)
-    assert watching.take(stream) == [], "nobody watches on this stream"
+    assert watching.take(stream) == [], "the stream has no watchers"
     create(stream, b"a", progress_notify=True)
     create(stream, b"b")
     watching.put(b"c")
@@ -187,7 +187,7 @@ def test_progress_is_reported_on_request_when_synced_and_periodically_when_idle(
     assert (answer.watch_id, answer.header.revision) == (-1, 2) and not answer.events
     create(stream, b"a", start_revision=1)
     ask_progress(stream)
-    assert len(watching.take(stream)) == 1, "silent while one is behind"
+    assert len(watching.take(stream)) == 1, "no progress response while a watcher is unsynced"
     watching.catch_up()
     ask_progress(stream)
     assert watching.take(stream)[-1].watch_id == -1
@@ -198,7 +198,7 @@ def test_progress_is_reported_on_request_when_synced_and_periodically_when_idle(
     watching.put(b"a")
     watching.take(stream)
     watching.hub.tick(1400.0)
-    assert watching.take(stream) == [], "it had events since"
+    assert watching.take(stream) == [], "the watcher received events during the interval"
     watching.hub.tick(2100.0)
     assert len(watching.take(stream)) == 1
 
@@ -244,8 +244,8 @@ def test_slow_stream_has_a_bounded_buffer_and_misses_no_event(driver: Driver) ->
         watching.catch_up()
         held += [part for stream, output in watching.hub.take_output() for part in output]
         slow.set_queued(0)
-    told = [ev.kv.mod_revision for part in held for ev in Response.FromString(part).events]
-    assert told == list(range(2, 202)) and watching.hub.slow_watchers == 0
+    delivered_events = [ev.kv.mod_revision for part in held for ev in Response.FromString(part).events]
+    assert delivered_events == list(range(2, 202)) and watching.hub.slow_watchers == 0
 
 
 def test_events_published_during_catch_up_are_delivered(watching: Watching, stream: WatchStream) -> None:
@@ -261,8 +261,8 @@ def test_events_published_during_catch_up_are_delivered(watching: Watching, stre
     watching.hub.finish_resync(job)
     assert watching.hub.slow_watchers == 0
     watching.put(b"a")
-    told = [ev.kv.mod_revision for r in watching.take(stream) for ev in r.events]
-    assert told == [2, 3, 4, 5, 6, 7, 9, 10]
+    delivered_events = [ev.kv.mod_revision for r in watching.take(stream) for ev in r.events]
+    assert delivered_events == [2, 3, 4, 5, 6, 7, 9, 10]
 
 
 def test_closing_a_stream_removes_its_watchers(watching: Watching, stream: WatchStream) -> None:
@@ -417,7 +417,7 @@ def _play(watching: Watching, model: Model, script: list[Any]) -> None:
 def test_catch_up_never_splits_a_revision_across_responses(
     make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch, records: int
 ) -> None:
-    """Slices end at revisions, however small they are."""
+    """Even the smallest slices end at revision boundaries."""
     from raftkv_node.store.watch import resync_job
 
     monkeypatch.setattr(resync_job, "SLICE_RECORDS", 2)
@@ -443,8 +443,8 @@ def test_watch_starting_inside_a_batch_skips_the_earlier_revisions(watching: Wat
     create(stream, b"a", start_revision=4)
     create(stream, b"a", b"z", start_revision=3)
     watching.apply(*(rpc_pb2.PutRequest(key=b"a", value=b"%d" % n) for n in range(4)))
-    told = {r.watch_id: [ev.kv.mod_revision for ev in r.events] for r in watching.take(stream)[2:]}
-    assert told == {0: [4, 5], 1: [3, 4, 5]}
+    delivered_events = {r.watch_id: [ev.kv.mod_revision for ev in r.events] for r in watching.take(stream)[2:]}
+    assert delivered_events == {0: [4, 5], 1: [3, 4, 5]}
 
 
 def test_batch_missed_by_a_full_stream_is_delivered_later(driver: Driver) -> None:
@@ -455,7 +455,7 @@ def test_batch_missed_by_a_full_stream_is_delivered_later(driver: Driver) -> Non
     stream.set_queued(1000)
     watching.apply(*(rpc_pb2.PutRequest(key=b"a", value=b"%d" % n) for n in range(4)))
     assert watching.take(stream) == [] and watching.hub.slow_watchers == 1
-    assert watching.hub.start_resync() is None, "no room yet"
+    assert watching.hub.start_resync() is None, "the stream is still full"
     stream.set_queued(0)
     watching.catch_up()
     assert [ev.kv.mod_revision for r in watching.take(stream) for ev in r.events] == [2, 3, 4, 5]
@@ -472,8 +472,8 @@ def test_compaction_keeps_the_history_that_a_running_catch_up_needs(watching: Wa
     watching.driver.commit()
     job.run()
     watching.hub.finish_resync(job)
-    told = [(ev.kv.mod_revision, ev.prev_kv.value) for r in watching.take(stream) for ev in r.events]
-    assert told == [(3, b"0"), (4, b"1"), (5, b"2"), (6, b"3"), (7, b"4")]
+    delivered_events = [(ev.kv.mod_revision, ev.prev_kv.value) for r in watching.take(stream) for ev in r.events]
+    assert delivered_events == [(3, b"0"), (4, b"1"), (5, b"2"), (6, b"3"), (7, b"4")]
     watching.driver.sweep()
     assert not watching.driver.store.compacting
 

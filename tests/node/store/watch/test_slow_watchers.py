@@ -1,4 +1,4 @@
-"""Watchers that read slowly, and revisions that are too long to be held: the same events at any pace."""
+"""Slow watchers and revisions too large to buffer. Clients receive the same events at any read speed."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PREFIX_BYTES = 5
 
 
 class Wire:
-    """A stream on its way to a client who reads when it likes, as the engine keeps it: bytes, framed as gRPC does."""
+    """Simulates the engine's send queue for one stream, with gRPC framing and a client that reads at any time."""
 
     def __init__(self, stream: WatchStream, high_bytes: int = 100) -> None:
         self.stream = stream
@@ -37,7 +37,7 @@ class Wire:
         self._received = bytearray()
 
     def queue(self, message_bytes: int, part: bytes) -> int:
-        """What a client has yet to take after this; whether it was more than the engine calls little."""
+        """Queues bytes. Returns the queue size if it has reached the high-water mark, otherwise 0."""
         if message_bytes:
             self._queue += b"\0" + message_bytes.to_bytes(4, "big")
         self._queue += part
@@ -46,7 +46,7 @@ class Wire:
         return len(self._queue) if self._awaited else 0
 
     def read(self, size: int) -> list[Response]:
-        """The client takes so many bytes; what it can make of them."""
+        """Reads up to `size` bytes as the client and returns the complete responses."""
         self._received += self._queue[:size]
         del self._queue[:size]
         if self._awaited and len(self._queue) < self._high / 2:
@@ -56,7 +56,7 @@ class Wire:
         found = []
         while len(self._received) >= PREFIX_BYTES:
             end = PREFIX_BYTES + int.from_bytes(self._received[1:PREFIX_BYTES], "big")
-            assert self._received[0] == 0, "nothing stands between the pieces of a message"
+            assert self._received[0] == 0, "messages must not be interleaved"
             if len(self._received) < end:
                 break
             found.append(Response.FromString(bytes(self._received[PREFIX_BYTES:end])))
@@ -65,7 +65,7 @@ class Wire:
 
 
 class Server:
-    """What stands between a hub and the wires: the turn's part, and a worker's."""
+    """Simulates the event loop and the worker that move responses from a hub to the send queues."""
 
     def __init__(self, watching: Watching) -> None:
         self.watching = watching
@@ -77,7 +77,7 @@ class Server:
         return wire
 
     def flush(self) -> None:
-        """The end of a turn."""
+        """Sends pending output, as at the end of an event loop iteration."""
         hub = self.watching.hub
         for stream, responses in hub.take_output():
             for response in responses:
@@ -101,7 +101,7 @@ class Server:
             large_revisions.sent(wire.stream, wire.queue(message_bytes, part))
 
     def read_all(self, wire: Wire) -> list[Response]:
-        """All that the client is told when it reads as fast as it can."""
+        """Returns all responses that a client receives when it reads without delay."""
         found: list[Response] = []
         for _ in range(1000):
             self.watching.catch_up()
@@ -153,7 +153,7 @@ def test_large_revision_is_delivered_completely_with_bounded_buffering(
         (Event.DELETE, b"k%03d" % n, 4) for n in range(100)
     ]
     assert [event.prev_kv.value for event in events] == [b"before", *[b"v" * 100] * 99]
-    assert wire.most < 3000, "a piece and what was left of the one before"
+    assert wire.most < 3000, "at most one piece and the rest of the previous piece are queued"
     assert watching.hub.events_total == 102
 
 
@@ -166,8 +166,8 @@ def test_watcher_that_matches_few_keys_of_a_large_revision_stays_synced(server: 
     server.watching.apply(_txn(100))
     assert server.watching.hub.slow_watchers == 1
     server.watching.put(b"z")
-    told = {response.watch_id: len(response.events) for response in server.read_all(wire)}
-    assert told == {0: 100, 1: 1, 2: 1}
+    delivered = {response.watch_id: len(response.events) for response in server.read_all(wire)}
+    assert delivered == {0: 100, 1: 1, 2: 1}
 
 
 def test_catch_up_delivers_a_few_keys_of_a_large_revision_without_chunking(server: Server) -> None:
@@ -209,8 +209,8 @@ def test_cancelled_watcher_does_not_receive_a_pending_large_revision(server: Ser
     watching.apply(_txn(100))
     watching.catch_up()
     cancel(wire.stream, 0)
-    told = [(response.watch_id, len(response.events)) for response in server.read_all(wire)]
-    assert told == [(0, 0), (1, 0), (0, 0), (1, 100)]
+    delivered = [(response.watch_id, len(response.events)) for response in server.read_all(wire)]
+    assert delivered == [(0, 0), (1, 0), (0, 0), (1, 100)]
 
 
 @pytest.mark.parametrize("begun", [False, True])
@@ -237,18 +237,20 @@ def test_compacting_a_pending_large_revision_cancels_the_watch_or_stream(server:
 
 
 def test_stalled_client_does_not_delay_other_streams(server: Server) -> None:
-    """Neither others on other streams, nor those who are nearly up to date."""
+    """The stalled stream has a bounded queue and catches up when its client reads again."""
     stopped, quick = server.open(), server.open()
     create(stopped.stream, b"k", b"l")
     create(quick.stream, b"k", b"l")
-    told = 0
+    delivered = 0
     for n in range(100):
         server.watching.put(b"k%03d" % n, bytes(100))
         server.flush()
-        told += sum(len(response.events) for response in quick.read(1 << 30))
-    assert told == 100
+        delivered += sum(len(response.events) for response in quick.read(1 << 30))
+    assert delivered == 100
     assert stopped.most < 2300 and server.watching.hub.slow_watchers == 1
-    assert server.watching.hub.start_resync() is None and not server.watching.hub.output.ready, "it is not looked at"
+    assert server.watching.hub.start_resync() is None and not server.watching.hub.output.ready, (
+        "the stalled stream is skipped"
+    )
     assert sum(len(response.events) for response in server.read_all(stopped)) == 100
 
 
@@ -337,12 +339,12 @@ def test_watchers_receive_the_same_events_at_any_read_speed(first: list[Any], sc
     with fast_folder() as folder:
         driver = Driver(Path(folder), value_cache_bytes=300)
         watching = Watching(driver, stream_limit_bytes=400, response_bytes=150, large_revision_bytes=250)
-        Play(watching).run([*(("create", item) for item in first), *script])
+        ScriptRunner(watching).run([*(("create", item) for item in first), *script])
         driver.close()
 
 
-class Play:
-    """A script, and what clients may conclude from it."""
+class ScriptRunner:
+    """Runs a script and checks the events that clients receive against the model."""
 
     def __init__(self, watching: Watching) -> None:
         self.watching = watching
@@ -405,7 +407,7 @@ class Play:
             self.server.flush()
 
     def read(self, at: int, size: int) -> None:
-        """A client reads; of a stream that had to end it may read what was on its way."""
+        """Reads as a client. Bytes that were queued before a stream closed can still be read."""
         wire = self.wires[at]
         for response in wire.read(size):
             if response.created:
