@@ -16,7 +16,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.crd_status import (
     BackupStatus,
 )
-from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.location import BackupLocation, scheduled_key_secret
 from raftkv_operator.api.objects import Object
 from raftkv_operator.api.restore import Restore
 
@@ -124,9 +124,7 @@ def encrypted_like_schedules(to: BackupLocation, cluster: str, schedules: Iterab
 
     The restore source may predate the encryption, and the final backup must not be plaintext for that reason.
     """
-    destinations = (item["spec"]["to"] for item in schedules if item["spec"]["cluster"] == cluster)
-    names = (item["encryption"]["secretName"] for item in destinations if "encryption" in item)
-    return replace(to, key_secret_name=to.key_secret_name or min(names, default=""))
+    return replace(to, key_secret_name=to.key_secret_name or scheduled_key_secret(cluster, schedules))
 
 
 def manifest(

@@ -7,7 +7,7 @@ secret values. Secrets must be in the custom resource's namespace, because a pod
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 from urllib.parse import urlencode
@@ -25,6 +25,13 @@ PACKING_RELEASE: Final = "0.5.0"
 
 MESSAGE_ONE_PLACE: Final = "exactly one of s3 and volume must be set"
 MESSAGE_PATH: Final = "path must not contain '..'"
+
+
+def scheduled_key_secret(cluster: str, schedules: Iterable[Object]) -> str:
+    """Returns the name of a Secret with which one of the cluster's schedules encrypts. Empty if none does."""
+    destinations = (item["spec"]["to"] for item in schedules if item["spec"]["cluster"] == cluster)
+    names = (item["encryption"]["secretName"] for item in destinations if "encryption" in item)
+    return min(names, default="")
 
 
 @dataclass(frozen=True, slots=True)

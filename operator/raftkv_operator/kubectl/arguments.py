@@ -42,6 +42,13 @@ def backup() -> argparse.ArgumentParser:
 "destination of the cluster's backup schedule)",
     )  # fmt: skip
     parser.add_argument("--secret", metavar="NAME", help="name of the Secret with the S3 credentials")
+    encryption = parser.add_mutually_exclusive_group()
+    encryption.add_argument(
+        "--encryption-secret",
+        metavar="NAME",
+        help="name of the Secret with the age keys (default: the Secret of the cluster's backup schedule, if any)",
+    )
+    encryption.add_argument("--no-encryption", action="store_true", help="write plaintext even if a schedule encrypts")
     parser.add_argument(
         "--wait", action="store_true", help="wait for the backup to finish, and exit with 1 if it fails"
     )

@@ -50,6 +50,12 @@ def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
     return to
 
 
+def with_keys(to: Object, secret: str) -> Object:
+    """Returns the destination encrypted with the keys in this Secret, or unencrypted if ``secret`` is empty."""
+    plain = {field: value for field, value in to.items() if field != "encryption"}
+    return {**plain, "encryption": {"secretName": secret}} if secret else plain
+
+
 def backup(cluster: str, to: Object, now: datetime, *, allow_incomplete: bool = False) -> Object:
     """Returns a ``RaftKVBackup`` manifest for the cluster, named after the cluster and the current time."""
     return {

@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.location import scheduled_key_secret
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.api.wording import count
 from raftkv_operator.clients.api_connection import KubeconfigError
@@ -348,10 +349,9 @@ def screen() -> Screen:
 
 async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
     cluster = await _cluster(client, options)
-    if options.to:
-        to = backups.place(options.to, options.secret)
-    else:
-        to = backups.of_schedules(options.name, await client.select(SCHEDULES, options.namespace, ""))
+    to = await _backup_destination(client, options)
+    if "encryption" in to:
+        print(f"The backup is encrypted with the keys in Secret {to['encryption']['secretName']}.", file=sys.stderr)
     body = backups.backup(cluster["metadata"]["name"], to, datetime.now(UTC), allow_incomplete=options.allow_incomplete)
     found = await client.create(BACKUPS, options.namespace, body)
     name = found["metadata"]["name"]
@@ -367,6 +367,27 @@ async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
         )
     if status.get("phase") == "Failed":
         raise BackupFailedError(backups.sentence(found))
+
+
+async def _backup_destination(client: ApiClient, options: argparse.Namespace) -> Object:
+    """Returns the backup's ``spec.to``. Only a flag can turn off the encryption that a schedule requests."""
+    if options.encryption_secret == "":
+        raise backups.DestinationError("--encryption-secret is empty. Specify the name of a Secret")
+    keys = "" if options.no_encryption else options.encryption_secret
+    to = backups.place(options.to, options.secret) if options.to else None
+    if to is not None and keys is not None:
+        return backups.with_keys(to, keys)
+    try:
+        schedules = await client.select(SCHEDULES, options.namespace, "")
+    except KubeError as error:
+        if to is None:
+            raise
+        problem = f"cannot check whether a backup schedule of {options.name} encrypts: {error}"
+        raise backups.DestinationError(f"{problem}. Specify --encryption-secret or --no-encryption") from error
+    to = to or backups.of_schedules(options.name, schedules)
+    if keys is None:
+        keys = to.get("encryption", {}).get("secretName") or scheduled_key_secret(options.name, schedules)
+    return backups.with_keys(to, keys)
 
 
 async def _wait_for_backup(client: ApiClient, options: argparse.Namespace, name: str) -> Object:
